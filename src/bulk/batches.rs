@@ -1,8 +1,9 @@
 //! Runs the requests of bulk commands in batches that are bounded by bytes as well as by keys.
 //!
-//! The size of a value is only known once it has been read. So a batch starts no further request once its results have
-//! reached [`BYTES_MAX`], and the sizes in one batch decide how many keys the next one may have. Where small values are
-//! followed by large ones, one batch overshoots by the requests that [`Client::batch`] has in flight.
+//! The size of a value is only known once it has been read. So a batch starts no further request once its
+//! results have reached [`BYTES_MAX`], and the sizes in one batch decide how many keys the next one may have.
+//! If small values are followed by large ones, one batch exceeds the budget by the results of the requests
+//! that [`Client::batch`] has in flight.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -8,7 +8,7 @@
 use starling_client::Lease;
 use starling_client::held_lease::before_nonce;
 
-/// The holder, if the value has the shape of a lease of any version.
+/// The lease's holder, if the value looks like a lease written by any Starling release.
 pub fn holder(value: &[u8]) -> Option<&[u8]> {
     before_nonce(value).map(|rest| rest.strip_suffix(Lease::MARKER.as_bytes()).unwrap_or(rest))
 }

@@ -110,7 +110,7 @@ pub struct History {
     pub inserts: Vec<usize>,
     /// The listing pages that clients received.
     pub listings: Vec<Listing>,
-    /// Whether a healthy cluster was asked to list all its keys and has not done so.
+    /// Whether the healed cluster was asked to list all its keys and never completed the listing.
     pub owes_listing: bool,
     /// The watch's events. Set once the healed cluster has been polled for the final changes.
     pub watch: Option<watch::Watched>,
@@ -125,15 +125,16 @@ pub struct History {
     /// Whether an operation takes effect at most once, however often it is retried. False if node clocks
     /// differ by more than the deduplication window (the lifetime of an operation ID).
     pub retries_are_exact: bool,
-    /// The time and machine of each disk loss. An earlier write must survive only if a majority acknowledged
-    /// it or an atomic read returned it; any other write may have existed only on that disk.
+    /// The time and machine of each disk loss. A write from before the loss is required to survive only if a
+    /// majority acknowledged it or an atomic read returned it; any other write may have existed only on that
+    /// disk.
     pub lost_disks: Vec<(Moment, usize)>,
     /// The number of hints left on each node at the end, for the nodes that reported it.
     pub hints: Vec<(String, u64)>,
     /// For each key, the final read from all replicas after healing.
     pub final_reads: BTreeMap<Bytes, FinalReads>,
-    /// For each key, the dots that a certified round of tombstone GC ("reaping") removed. Records need not
-    /// cover them. `None` if GC rounds were not observed.
+    /// For each key, the dots that tombstone GC ("reaping") removed in rounds that all replicas agreed to. A
+    /// record's context need not cover these dots. `None` if GC rounds were not observed.
     pub reaped: Option<BTreeMap<Bytes, BTreeSet<Dot>>>,
 }
 
@@ -207,7 +208,7 @@ impl Counter {
     }
 }
 
-/// An increment ("addition") or a delete of a counter.
+/// An increment of a counter (an "addition"), or a delete of the counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addition {
     pub started: Moment,
@@ -248,7 +249,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Whether the key exists according to this page, or `None` if it is out of range or undecided.
+    /// Whether the key exists according to this page, or `None` if the key is out of range or in `undecided`.
     #[must_use]
     pub fn states(&self, key: &Bytes) -> Option<bool> {
         if *key < self.from || self.through.as_ref().is_some_and(|through| key > through) {
@@ -448,7 +449,7 @@ impl Operation {
 }
 
 impl History {
-    /// Whether a certified round of tombstone GC may have removed this dot.
+    /// Whether tombstone GC may have removed this dot. Always true if GC rounds were not observed.
     #[must_use]
     pub fn may_be_reaped(&self, key: &Bytes, dot: Dot) -> bool {
         let of_key = self.reaped.as_ref().map(|reaped| reaped.get(key));
@@ -461,8 +462,8 @@ impl History {
         lost.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len()
     }
 
-    /// The history adjusted for lost disks. A write that fewer than a majority of the replicas acknowledged
-    /// becomes *unknown* if at least that many machines have lost their disks since it started.
+    /// The history adjusted for lost disks. A committed write that was sloppy, or whose W is below a
+    /// majority, becomes *unknown* if at least W machines have lost their disks since it started.
     #[must_use]
     pub fn after_lost_disks(&self) -> Cow<'_, History> {
         if self.lost_disks.is_empty() {
@@ -482,7 +483,8 @@ impl History {
         Cow::Owned(history)
     }
 
-    /// Whether a value that this read returned must survive, given whether its write was committed.
+    /// Whether a value that this read returned is required to survive, given the disks lost since the read.
+    /// `is_committed` says whether the value's write was committed.
     #[must_use]
     pub fn is_binding_read(&self, read: &Operation, is_committed: bool) -> bool {
         self.disks_lost_since(read.invoked) == 0 || is_committed || read.as_atomic().is_some()
@@ -495,8 +497,8 @@ impl History {
         write.is_committed() && !write.sloppy && has_majority
     }
 
-    /// Records how many replicas acknowledged a write. If that satisfies its consistency level, no hint was
-    /// counted. This does not hold in runs with ring changes, where a write also needs a quorum of the new
+    /// Clears a write's `sloppy` flag if `acks` replicas satisfy its consistency level, since no hint was
+    /// needed then. Does nothing in runs with ring changes, where a write also needs a quorum of the new
     /// replicas.
     pub fn set_acks(&mut self, index: usize, acks: usize) {
         if self.owners_change {
@@ -524,7 +526,8 @@ impl History {
     #[must_use]
     pub fn quorums_overlap(&self, r: Level, w: Level) -> bool {
         let (r, w, majority) = (r.of(self.owners), w.of(self.owners), Level::Majority.of(self.owners));
-        // A ring change copies the writes that a majority acknowledged. The others follow later, as hints.
+        // A ring change copies the writes that a majority acknowledged. Other writes reach the new replicas
+        // only later, as hints.
         if self.owners_change { r.min(w) >= majority } else { r + w > self.owners }
     }
 }

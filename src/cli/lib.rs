@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
-/// Shadows the standard macro throughout this module tree, because that one panics when stderr is closed.
+/// Shadows `std::eprintln!` throughout this crate, because the standard macro panics when stderr is closed.
 macro_rules! eprintln {
     ($($text:tt)*) => { $crate::output::error_line(format_args!($($text)*)) };
 }

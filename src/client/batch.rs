@@ -44,7 +44,8 @@ impl<I: Iterator<Item = R>, R: IntoFuture> Batch<I, R> {
                 }
                 Poll::Pending => true,
             });
-            // A new request has to be polled once before it can wake the task.
+            // If any request finished, loop again: its replacement must be polled once before it can wake the
+            // task.
             if self.in_flight.len() == count {
                 return Poll::Pending;
             }

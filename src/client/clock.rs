@@ -51,7 +51,7 @@ pub(super) struct NodeTime {
     reported: WallTime,
     /// The same moment on the local monotonic clock.
     at: Instant,
-    /// [`asleep`] at that time.
+    /// The value of [`asleep`] at that moment.
     asleep: Duration,
 }
 

@@ -43,8 +43,8 @@ const UNUSED_MAX: Duration = Duration::from_secs(120);
 /// The state that all clones of a client share.
 pub(super) struct Cluster {
     pub(super) options: ConnectOptions,
-    /// The node that `options.via` resolved to at connect time. The fallback while the topology has no node
-    /// with that name.
+    /// The node that `options.via` resolved to at connect time. Used whenever the current topology has no
+    /// node with that name.
     pub(super) initial_via: Option<NodeId>,
     pub(super) read_throttle: Throttle,
     /// Separate from the read throttle, because reads keep working while disks reject writes.
@@ -55,7 +55,8 @@ pub(super) struct Cluster {
     state: Mutex<State>,
     rng: Mutex<Rng>,
     read_latencies: Mutex<ReadLatencies>,
-    /// Whether a topology refresh is wanted. Latches a request made while the refresh task is busy.
+    /// Whether a topology refresh has been requested. Stays set if the refresh task is busy, so that the
+    /// request is not lost.
     refresh_requested: AtomicBool,
     /// Wakes the refresh task.
     refresh_event: Event,
@@ -81,8 +82,8 @@ struct Node {
     redial_at: Option<Instant>,
     /// The address that last worked. Tried before the node's advertised addresses.
     last_address: Option<SocketAddr>,
-    /// Numbers the connections to this node, so that an old one closing late is not mistaken for the current
-    /// one closing.
+    /// Numbers the connections to this node, so that a late close callback from an old connection is not
+    /// mistaken for the loss of the current one.
     generation: u64,
     /// The [credentials version](State::credentials_version) that the latest connection was dialled with.
     credentials_version: u64,
@@ -198,8 +199,8 @@ impl Cluster {
                 attempts: attempted.iter().filter(|other| **other == node).count() as u32,
             }
         };
-        // Ranking every member on each request would be slow in a large cluster. The replicas suffice as long
-        // as one of them is reachable and untried.
+        // Ranking every member on each request would be slow in a large cluster. Consider only the key's
+        // replicas, as long as one of them is reachable and untried.
         let from_owners: Candidates = owners.iter().copied().map(candidate).collect();
         if from_owners.iter().any(|owner| owner.reachability == Reachability::Good && owner.attempts == 0) {
             return from_owners;
@@ -338,8 +339,8 @@ impl Cluster {
         }
     }
 
-    /// Connects to the first of a node's addresses that presents its certificate name, trying another address
-    /// every [`NEXT_ADDRESS_AFTER`].
+    /// Connects to the first of the node's addresses at which the peer's certificate has the node's name.
+    /// Starts on another address every [`NEXT_ADDRESS_AFTER`].
     async fn connect(&self, node: NodeId) -> Result<Link, Problem> {
         let (view, mut addresses) = {
             let state = self.state();
@@ -385,8 +386,8 @@ impl Cluster {
         entry.last_address = Some(link.remote_address());
         (entry.failures, entry.redial_at) = (0, None);
         let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
-        // Start it under the lock, so that the close callback cannot run before the connection is in the
-        // entry.
+        // Start the connection under the lock, so that its close callback cannot run before it is stored in
+        // `entry`.
         let connection = Connection::start(link, move || {
             if let Some(cluster) = cluster.upgrade() {
                 cluster.connection_lost(node, generation);
@@ -437,7 +438,7 @@ impl Cluster {
     /// Reuses the link that delivered the topology for requests, unless the node already has a connection.
     pub(super) fn add_link(self: &Arc<Cluster>, node: NodeId, link: Link) {
         if self.state().connection(node).is_none() {
-            // Its credentials may be outdated by now.
+            // The link's credentials may be outdated by now, so give it the lowest version.
             self.use_link(node, link, 0);
         }
     }
@@ -486,7 +487,7 @@ impl State {
         }
     }
 
-    /// Assumes that the node's connection, if it has one, is not silent.
+    /// How well this client can reach `node`. The caller checks separately whether the connection is silent.
     fn reachability(&self, node: NodeId, now: Instant) -> Reachability {
         let reported_reachability =
             if self.view.is_reachable(node) { Reachability::Good } else { Reachability::Doubtful };
@@ -514,8 +515,8 @@ impl NodeConnection {
         }
     }
 
-    /// Retires this state after a dial, successful or not, and returns the queued attempts. A stale
-    /// connection is closed at once; a working one is drained first.
+    /// Disposes of the node's previous connection state after a dial, successful or not, and returns the
+    /// queued attempts. A stale connection is closed at once; a working one is drained first.
     fn end_dial(self) -> Vec<Attempt> {
         match self {
             NodeConnection::Dialling { waiting, replaces, .. } => {

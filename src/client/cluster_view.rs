@@ -76,8 +76,8 @@ impl ClusterView {
         self.topology.members.iter().find(|member| member.entry.id == node)
     }
 
-    /// Looks up a node by name. After a machine is reinstalled, two members share a name; the healthier one
-    /// wins, then the one started last.
+    /// Looks up a node by name. After a machine is reinstalled, two members share a name: prefers the
+    /// healthier one, then the one with the higher incarnation.
     pub(super) fn node_named(&self, name: &Name) -> Option<NodeId> {
         let same_name = self.topology.members.iter().filter(|member| member.entry.name == *name);
         let best = same_name.min_by_key(|member| {
@@ -97,7 +97,8 @@ impl ClusterView {
     }
 
     /// Whether the topology reports `node` as reachable. If the node that sent the topology cannot reach most
-    /// members, we assume that it is the isolated one and treat every other node as reachable.
+    /// members, we assume that the sender itself is isolated, and treat every node except the sender as
+    /// reachable.
     pub(super) fn is_reachable(&self, node: NodeId) -> bool {
         let is_source = node == self.topology.node;
         if self.source_is_isolated {

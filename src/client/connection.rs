@@ -1,5 +1,5 @@
 //! A connection to one node. Requests are numbered and pipelined, and responses can arrive in any order
-//! (Request Pipeline).
+//! (Request Pipeline, in *Patterns of Distributed Systems*).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,8 +24,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 256;
 /// connection.
 const SILENT_AFTER: Duration = Duration::from_millis(300);
 
-/// A connection stops counting as silent after this long, so that it gets tried again. Its callers may have
-/// abandoned all of its requests.
+/// A connection stops counting as silent after this long, so that it gets tried again. Otherwise it could
+/// stay silent for ever once its callers have abandoned all of its requests.
 const SILENCE_FORGIVEN_AFTER: Duration = Duration::from_secs(3);
 
 /// A connection is *stale* if no datagram, not even an acknowledgement, has arrived for this long after a
@@ -33,15 +33,15 @@ const SILENCE_FORGIVEN_AFTER: Duration = Duration::from_secs(3);
 /// and QUIC would only keep probing at ever longer intervals.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
-/// An unsent batch attracts more requests until it reaches this size. Beyond that, spreading the load pays
-/// off more.
+/// Routing prefers a connection that has queued requests, so that they share datagrams, until the queue
+/// reaches this size. Beyond that, it is better to spread the load.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
 /// A connection is *prompt* while none of its requests has waited this long.
 const PROMPT_WITHIN: Duration = Duration::from_millis(20);
 
-/// How long to stop sending direct reads to a node that declined one. Most causes persist, and each try costs
-/// a round trip.
+/// How long to stop sending direct reads to a node that declined one. Most reasons for declining last a
+/// while, and each declined read wastes a round trip.
 const DIRECT_READ_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Connection {
@@ -58,8 +58,8 @@ struct State {
     ended: Option<Problem>,
     /// Since when requests have been waiting without any response arriving.
     unanswered_since: Option<Instant>,
-    /// The send time of a request that no datagram is known to have followed, and the number of datagrams
-    /// received by then.
+    /// When a request was sent after which no datagram is known to have arrived, and the number of datagrams
+    /// received up to that time. See [`Connection::is_stale`].
     unacknowledged_since: Option<(Instant, u64)>,
     /// When the last request was sent, or the connection was opened.
     used_at: Instant,
@@ -133,8 +133,8 @@ impl Connection {
         async_std::task::spawn(async move {
             let problem = reader.read(link.receiver).await;
             let pending = reader.end(&problem);
-            // Call this before replying, so that an operation that retries immediately cannot pick this
-            // connection again.
+            // Call `on_end` before failing the pending requests, so that an operation that retries
+            // immediately cannot pick this connection again.
             on_end();
             for request in pending.into_values() {
                 request.reply(Reply::Lost(problem.clone()));
@@ -153,7 +153,8 @@ impl Connection {
             return None;
         }
         if self.sender.version() < attempt.request.since() {
-            // Reply as the node would if it could decode the request.
+            // The node's protocol version is too old to decode this request, so refuse it on the node's
+            // behalf.
             let reply = Reply::Answer(Answer::Refused(unsupported()));
             attempt.replies.send(AttemptReply { attempt: attempt.number, reply });
             return None;
@@ -254,7 +255,7 @@ impl Connection {
         };
         let received = self.sender.datagrams_received();
         if received != before {
-            // The node has not responded, but it has sent something since the request. Restart the clock.
+            // No response yet, but some datagram has arrived since the request was sent. Restart the timeout.
             state.unacknowledged_since = Some((now, received));
         }
         received == before

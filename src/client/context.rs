@@ -8,7 +8,7 @@ use starling_core::causality::ContextToken;
 use starling_core::codec;
 use thiserror::Error;
 
-/// The causal context of one key: the set of writes that a client has seen (Version Vector). A write that
+/// The causal context of one key: the set of writes that a client has seen, as a version vector. A write that
 /// carries a context replaces exactly those writes.
 ///
 /// A context includes its key, and the functions that accept a context take the key from it, so you cannot

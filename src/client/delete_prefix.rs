@@ -38,7 +38,8 @@ pub struct PrefixDeletion {
     pub deleted: u64,
     /// The number of keys that were skipped because they are held leases.
     pub leases_kept: u64,
-    /// Where to [continue](DeletePrefix::after) if the [limit](DeletePrefix::limit) was reached; `None` if no keys remain.
+    /// The key to pass to [`after`](DeletePrefix::after) to continue, if the [limit](DeletePrefix::limit) was
+    /// reached; `None` if no keys remain.
     pub next: Option<Bytes>,
 }
 
@@ -63,11 +64,11 @@ enum KeyOutcome {
 }
 
 impl Client {
-    /// Deletes every key that begins with `prefix`, including counters and compare-and-set keys. Held leases are kept, because
-    /// deleting one would let a second holder acquire it.
+    /// Deletes every key that begins with `prefix`, including counters and compare-and-set keys. Held leases
+    /// are kept, because deleting one would let a second holder acquire it.
     ///
-    /// The keys are deleted one by one, not atomically. A key that is written during the deletion may survive it. An empty
-    /// prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
+    /// The keys are deleted one by one, not atomically. A key that is written during the deletion may survive
+    /// it. An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -102,7 +103,8 @@ impl DeletePrefix {
         DeletePrefix { after: bytes_of(last), ..self }
     }
 
-    /// Stops after this many keys, at least one, for example to report progress. Default: no limit.
+    /// Stops after this many keys, so that you can report progress, for example. 0 counts as 1. Default: no
+    /// limit.
     pub fn limit(self, keys: u64) -> DeletePrefix {
         DeletePrefix { limit: keys.max(1), ..self }
     }

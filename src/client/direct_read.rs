@@ -1,5 +1,5 @@
-//! The client side of a [direct read](starling_protocol::replication::direct_read): sends the requests and
-//! collects the responses.
+//! The client side of a direct read, which queries the replicas without a coordinator: sends the requests and
+//! collects the responses. See `docs/design/quorums.md`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,7 +39,8 @@ pub(super) enum DirectResult {
 /// coordinator.
 pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instant) -> Option<Owners> {
     let (reads, writes) = (cluster.read_throttle.running(), cluster.write_throttle.running());
-    // In a write-heavy workload, reads follow the writes; see `Preference::Together`.
+    // In a write-heavy workload, send reads to the coordinator that gets the writes, which keeps the batches
+    // large; see `Preference::Together`.
     if writes > reads {
         return None;
     }
@@ -50,7 +51,8 @@ pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instan
         return None;
     }
     candidates.retain(|owner| owner.reachability == Reachability::Good);
-    // A coordinated read will soon dial the unconnected replica, whereas direct reads would never use it.
+    // Direct reads use only connected replicas, so they would never dial a missing one. Use coordinated reads
+    // until one of them has dialled it.
     if candidates.iter().any(|owner| !owner.is_connected) {
         return None;
     }

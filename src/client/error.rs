@@ -91,7 +91,7 @@ pub struct UnknownOutcome {
     pub attempts: u32,
 }
 
-/// An update that did not leave its result as the key's only value.
+/// An error from an update: the read or the write failed, or concurrent values remain after the write.
 ///
 /// **Not all of these errors mean that the change failed.** Check [`committed`](UpdateError::committed)
 /// before retrying an update, or handle that case in a `match`:
@@ -103,7 +103,7 @@ pub struct UnknownOutcome {
 ///     let append = |log: Option<Bytes>| [log.as_deref().unwrap_or_default(), line.as_bytes()].concat();
 ///     match client.update_merging("log", |logs| logs.concat(), append).await {
 ///         Ok(_) => Ok(()),
-///         // The line is written. To repeat the update would write it twice.
+///         // The line was written. Retrying the update would append it twice.
 ///         Err(CommittedWithConflict(_)) => Ok(()),
 ///         Err(error) => Err(error),
 ///     }

@@ -43,7 +43,7 @@ impl Get {
 
     /// Makes the read atomic: the result is stored on a majority of the replicas before it is returned, so no
     /// later majority read can return an older state. This costs a write to each replica that does not have
-    /// it yet.
+    /// the result yet.
     pub fn atomic(mut self) -> Get {
         self.options.atomic = true;
         self
@@ -96,8 +96,8 @@ impl Get {
         Ok(Reading::new(self.key, answer, node))
     }
 
-    /// Starts a direct read if this request qualifies. That requires a spare attempt for the fallback, and a
-    /// latency estimate to decide when to use it.
+    /// Starts a direct read if this request qualifies. It needs a spare attempt for falling back to a
+    /// coordinator, and a latency estimate to decide when to fall back.
     fn start_directly(&self, started: Instant) -> Option<DirectAttempt> {
         let Get { cluster, key, options } = self;
         let may_hedge = cluster.options.hedge && cluster.options.via.is_none() && options.common.attempts > 1;
@@ -118,8 +118,8 @@ impl Get {
         })
     }
 
-    /// Waits for a direct read. Falls back to a coordinator if the read fails, and races one against it if it
-    /// is slow.
+    /// Waits for a direct read. If it fails, falls back to a coordinator. If it is slow, also asks a
+    /// coordinator and takes the first result.
     async fn finish_directly(&self, started: Instant, direct: DirectAttempt) -> ReadResult {
         let DirectAttempt { requests, began, hedge_at } = &direct;
         let succeed = |answer| {
@@ -144,7 +144,7 @@ impl Get {
         };
         // Boxed, so that this rare case does not inflate the future of every read.
         let first = Box::pin(future::or(late, self.ask_coordinator(started, options, &slow_owners))).await;
-        // We are out of attempts, but the replicas may still respond.
+        // The coordinated read has failed, but the direct read may still succeed before the deadline.
         if matches!(first, Err(ReadError::Unavailable(_)))
             && !has_ended
             && options.wait_for_owners >= options.deadline

@@ -64,8 +64,8 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
     groups
 }
 
-/// Sends the insert, with at most one attempt that can take effect. Backs off and resends if the node is
-/// overloaded, because individual puts would load it even more.
+/// Sends the insert, and never resends it after an attempt that may have taken effect. If the node refuses it
+/// as overloaded, backs off and resends, because falling back to individual puts would add even more load.
 async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insertion> {
     let (count, until, mut refusals) = (insert.entries.len(), clock::now() + DEADLINE, 0);
     let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };

@@ -62,8 +62,8 @@ impl Client {
         Ok(programs.nodes.into_iter().map(|node| (node.node, node.program.version)).collect())
     }
 
-    /// Fetches the versioned ring from the named node, or from any node. If that node leads ring changes, it
-    /// also starts the change that `request` asks for.
+    /// Fetches the versioned ring from the named node, or from any node. If that node is the leader for ring
+    /// changes, it also starts the change that `request` asks for.
     #[doc(hidden)]
     pub async fn ring(&self, node: Option<&Name>, request: RingRequest) -> Result<RingAnswer, AskError> {
         let extract = |answer| match answer {
@@ -97,7 +97,7 @@ impl Client {
         result.map(|success| success.value).map_err(AskError::new)
     }
 
-    /// Polls once for a watch. Returns the page and the node that sent it.
+    /// Sends one poll for a watch. Returns the page of changes and the node that sent it.
     #[doc(hidden)]
     pub async fn poll_changes(&self, ask: PollChanges) -> Result<(ChangePage, NodeId), ReadError> {
         let extract = |answer| match answer {

@@ -8,8 +8,8 @@ const SAMPLES_MAX: usize = 256;
 /// The estimate is recomputed after this many samples: sorting on every read would cost too much.
 const SAMPLES_PER_ESTIMATE: usize = 32;
 
-/// Reads that start within this interval yield a single sample. They travel in one batch, and a few batches
-/// would otherwise fill the window.
+/// Reads that start within this interval of each other yield a single sample. Such reads travel in one batch,
+/// and a few batches would otherwise fill the window.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Separate estimates, since a coordinated read takes twice as many hops as a direct one.
@@ -19,8 +19,9 @@ pub(super) struct ReadLatencies {
     pub(super) direct: ReadLatency,
 }
 
-/// Hedging cuts tail latency (*The Tail at Scale*, Dean and Barroso, 2013). When all reads slow down, the
-/// estimate rises with them, so hedging does not add load to an overloaded cluster for long.
+/// A latency estimate for one kind of read, used for hedging (*The Tail at Scale*, Dean and Barroso, 2013).
+/// When all reads slow down, the estimate rises with them, so hedging does not add load to an overloaded
+/// cluster for long.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadLatency {
     /// A ring buffer, in microseconds.

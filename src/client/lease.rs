@@ -11,8 +11,8 @@ use super::conditional_put::{Decided, Found};
 use super::error::WriteError;
 use super::{Client, bytes_of};
 
-/// How much earlier than everyone else the holder considers its lease expired. Node clocks may differ by half
-/// a second.
+/// The holder considers its lease expired this much earlier than other clients do, because node clocks may
+/// differ by half a second.
 const MARGIN: Duration = Duration::from_secs(1);
 
 /// The minimum TTL, which leaves some time to renew the lease.
@@ -39,10 +39,10 @@ pub struct Lease {
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     at: Instant,
-    /// [`clock::asleep`] at that time.
+    /// The value of [`clock::asleep`] at that time.
     asleep: Duration,
-    /// How much too early the expiry time sent to the nodes is, because the client's estimate of node time
-    /// lags.
+    /// How far the client's estimate of node time lags after a suspend. The expiry time is computed from that
+    /// estimate, so the lease expires this much earlier.
     lag: Duration,
 }
 
@@ -81,8 +81,8 @@ pub(super) async fn acquire(
         return Err(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, message) });
     }
     let asked = Asked::now(client);
-    // The nonce distinguishes this lease from earlier ones with the same holder. 0.2.0 clients expect it at
-    // the end.
+    // The nonce distinguishes this lease from earlier ones with the same holder. Clients of version 0.2.0
+    // expect it at the end of the value.
     let nonce = client.cluster.with_rng(|rng| rng.bits());
     let holder =
         Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
@@ -100,7 +100,7 @@ pub(super) async fn acquire(
 }
 
 impl Lease {
-    /// Follows the holder in the stored value, so that backups can tell leases from data.
+    /// Appended to the holder's name in the stored value, so that backups can tell leases from ordinary data.
     #[doc(hidden)]
     pub const MARKER: &str = " (starling-lease)";
 
@@ -112,8 +112,8 @@ impl Lease {
         self.token
     }
 
-    /// Returns how long this client is guaranteed to hold the lease without renewing it. This ends one second
-    /// before other clients can acquire it.
+    /// Returns how long this client is guaranteed to hold the lease without renewing it. That period ends one
+    /// second before other clients can acquire the lease.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.held_since.map(|asked| asked.remaining(self.ttl)).unwrap_or_default()
@@ -151,8 +151,8 @@ impl Lease {
         }
     }
 
-    /// Adopts the version in `found` if it comes from one of our own renewals whose outcome was unknown.
-    /// Returns whether it does.
+    /// Adopts the version in `found` if it was written by one of our own renewals whose outcome was unknown.
+    /// Returns whether the version was adopted.
     fn adopt(&mut self, found: &Found) -> bool {
         let is_newer = found.version > Some(self.version) && found.values == [self.holder.clone()];
         if is_newer {
@@ -167,8 +167,8 @@ impl Client {
     /// client holds it.
     ///
     /// The lease is stored under the key `name`, in a value that starts with `holder`. It uses conditional
-    /// writes, so only one of several competing clients gets it, and during a partition only the side with a
-    /// majority of the key's replicas can.
+    /// writes, so only one of several competing clients gets it. During a partition, it can be acquired only
+    /// on the side that has a majority of the key's replicas.
     ///
     /// ```no_run
     /// # use starling::client::{Acquired, Client, WriteError};

@@ -146,7 +146,7 @@ pub type Unsettled = UnknownOutcome;
 /// let credentials = Credentials::load("ca.pem".as_ref(), "me.pem".as_ref(), "me.key".as_ref())?;
 /// let client = Client::connect(ConnectOptions::new(["127.0.0.1:7400".parse()?], credentials)).await?;
 ///
-/// // Read, modify, write: the closure gets every concurrent value and makes one of them.
+/// // Read-modify-write: the closure receives all concurrent values and returns their replacement.
 /// let updated = client
 ///     .update("cart:7", |carts| {
 ///         let mut items: Vec<&[u8]> = carts.iter().flat_map(|cart| cart.split(|byte| *byte == b',')).collect();
@@ -158,7 +158,7 @@ pub type Unsettled = UnknownOutcome;
 ///     .await;
 /// match updated {
 ///     Ok(_) => println!("the apple is in the cart"),
-///     // Committed, too: the next update merges what others wrote at the same time. Do not repeat this one.
+///     // Also committed, so do not retry. The next update merges the concurrent values.
 ///     Err(CommittedWithConflict(left)) => println!("the apple is in one of the carts: {}", left.reason),
 ///     Err(error) => return Err(error.into()),
 /// }
@@ -299,11 +299,13 @@ impl Client {
     ///
     /// If another client writes the key concurrently, both values are kept and the update runs another round,
     /// up to five in all. In those rounds `change` finds **its own earlier result** among the values, so it
-    /// must be idempotent, like adding to a set. For a change that is not, such as appending to a list, use
-    /// [`update_merging`](Client::update_merging). For counters, use [`increment`](Client::increment).
+    /// must be idempotent, like adding to a set. For a change that is not idempotent, such as appending to a
+    /// list, use [`update_merging`](Client::update_merging). For counters, use
+    /// [`increment`](Client::increment).
     ///
-    /// On a key that has had a conditional write, a concurrent change makes the write fail instead, and the
-    /// update starts over with the new value until the request deadline.
+    /// On a key that has had a conditional write, a concurrent change makes the write fail instead of
+    /// creating a sibling. The update then starts over with the new value, and keeps trying until the request
+    /// deadline.
     ///
     /// # Errors
     ///
@@ -336,7 +338,7 @@ impl Client {
     ///         |log| [log.as_deref().unwrap_or_default(), b"one more line\n"].concat(),
     ///     )
     ///     .await;
-    /// // To repeat an update that is committed would add the line twice.
+    /// // Retrying a committed update would append the line twice.
     /// if let Err(error) = updated
     ///     && error.committed().is_none()
     /// {

@@ -92,8 +92,9 @@ impl List {
     pub(super) async fn run(mut self) -> Result<KeyPage, ReadError> {
         let ends_at = clock::now() + self.options.deadline;
         let mut page = KeyPage::default();
-        // Deleted and expired keys use up a request's limit without filling the page. Each further request therefore asks
-        // for twice as much, so that a small limit does not cost one round trip per dead key.
+        // Deleted and expired keys use up a request's limit without filling the page. Each further request
+        // therefore asks for twice as many keys, so that a small limit does not cost one round trip per dead
+        // key.
         let mut factor: usize = 1;
         loop {
             let wanted = (self.limit - page.keys.len()).saturating_mul(factor).min(KEYS_MAX as usize);
@@ -119,7 +120,8 @@ impl List {
         }
     }
 
-    /// Sends one request with this listing's options, and leaves undecided keys to the caller.
+    /// Sends one request with this listing's options. The caller must read the keys that the response marks
+    /// as `undecided`, to find out whether they exist.
     pub(super) async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let query = Query { ask, patience: self.cluster.options.deadlines.patience };
@@ -133,7 +135,8 @@ impl List {
     async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
         let ask = ListKeys { range: self.range.clone(), keys_max };
         let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
-        // These keys expire, or their replicas disagree. A read merges the records, and repairs the replicas.
+        // An undecided key may not exist: it has a TTL, or its replicas disagree. A read settles that by
+        // merging the records, and also repairs the replicas.
         let undecided: Vec<Bytes> =
             undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
         let read = |key: Bytes| {

@@ -66,7 +66,8 @@ pub(super) trait Operation {
         false
     }
 
-    /// Whether the payload costs the coordinator more than the operation's share of a log sync.
+    /// Whether handling the payload costs the coordinator more than the operation's share of a log sync. Such
+    /// operations gain little from group commit, so they go to the least busy replica.
     fn is_large(&self) -> bool {
         false
     }
@@ -76,7 +77,7 @@ pub(super) trait Operation {
         false
     }
 
-    /// Nodes that have yet to respond to a request sent before the first attempt, such as a direct read.
+    /// Nodes that have not yet responded to an earlier request for the same result, such as a direct read.
     /// Other nodes are tried first.
     fn slow_nodes(&self) -> &[NodeId] {
         &[]
@@ -242,8 +243,8 @@ pub(super) async fn run_admitted<O: Operation>(
             _ if !retry::is_retryable(problem.code) => next_at = None,
             // A late failure of an earlier attempt does not reschedule the next one.
             _ if attempt != run.attempts.count() => {}
-            // A broken connection says nothing about other nodes, so try the next one immediately, at most
-            // twice.
+            // A broken connection says nothing about other nodes, so try the next node without a backoff, but
+            // only for the operation's first two failures.
             Code::Connection if failures <= 2 && !matches!(run.target, Target::Node(_)) => {
                 next_at = next_at.map(|_| clock::now());
             }
@@ -340,7 +341,8 @@ impl Run<'_> {
         let running = self.cluster.read_throttle.running() + writes;
         let preference = match () {
             () if operation.prefers_first_owner() => Preference::First,
-            // This applies to reads too: responses that arrive together trigger the next writes together.
+            // Reads also join the writes' coordinator: callers whose responses arrive together issue their
+            // next writes together, which keeps the batches large.
             () if writes > 0 && !operation.is_large() => Preference::Together { running },
             () => Preference::LeastBusy { running },
         };
@@ -380,8 +382,8 @@ impl Run<'_> {
     }
 
     fn failed(mut self, deadline: Duration, slow_nodes: &[NodeId]) -> Failure {
-        // Attempts that are still waiting for a connection were never sent, and cannot be once `replies` is
-        // closed.
+        // Attempts that are still waiting for a connection were never sent, and closing `replies` ensures
+        // that they never will be.
         let sent = self.replies.close();
         for number in (1..=self.attempts.count()).filter(|number| !sent.contains(number)) {
             self.attempts.record(number, AttemptOutcome::NotSent);

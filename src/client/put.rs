@@ -22,7 +22,7 @@ use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::receipt::Receipt;
 use super::throttle::Throttle;
 
-/// The delay before a write that was rejected as expired is retried as a new operation.
+/// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
 const BEGIN_ANEW_AFTER: Duration = Duration::from_millis(50);
 
 /// Writes with a longer value count as [large](Operation::is_large).
@@ -35,9 +35,9 @@ const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 /// [`Client::increment`](super::Client::increment).
 ///
 /// A write takes effect at most once, however often the client retries it: all attempts carry the same
-/// operation id, which the replicas use to deduplicate them (Idempotent Receiver). Replicas remember a key's
-/// last 64 operations for one minute, and the client makes no attempts after that minute. Increments are
-/// deduplicated by the single node that receives all their attempts, as long as it does not restart.
+/// operation id, which the replicas use to deduplicate them. Replicas remember a key's last 64 operations for
+/// one minute, and the client makes no attempts after that minute. Increments are deduplicated by the single
+/// node that receives all their attempts, as long as it does not restart.
 #[derive(Clone)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Put {
@@ -81,8 +81,8 @@ impl Put {
         Put { cluster, key, mutation, requires_context: false, expiry: None, repeats: None, options }
     }
 
-    /// Turns the write into a retry of a bulk insert of the same value. If the insert was applied, the
-    /// context has no effect.
+    /// Turns the write into a retry of a bulk insert of the same value. If the insert was applied, the write
+    /// is deduplicated and its context is ignored.
     #[doc(hidden)]
     pub fn repeating(self, operation: OperationId) -> Put {
         Put { repeats: Some(operation), ..self }
@@ -116,15 +116,16 @@ impl Put {
         self
     }
 
-    /// Uses a sloppy quorum: a hint on another node counts towards [`w`](Put::w) in place of an unreachable replica. Reads
-    /// and backups can miss the write until the hint is delivered. This is the default for increments, unless `w` asks for
-    /// all replicas.
+    /// Uses a sloppy quorum: a hint on another node counts towards [`w`](Put::w) in place of an unreachable
+    /// replica. Reads and backups can miss the write until the hint is delivered. This is the default for
+    /// increments, unless `w` asks for all replicas.
     pub fn sloppy(mut self) -> Put {
         self.options.sloppy = Some(true);
         self
     }
 
-    /// Uses a strict quorum: only replicas of the key count towards [`w`](Put::w). This is the default for puts and deletes.
+    /// Uses a strict quorum: only replicas of the key count towards [`w`](Put::w). This is the default for
+    /// puts and deletes.
     pub fn strict(mut self) -> Put {
         self.options.sloppy = Some(false);
         self
@@ -158,8 +159,8 @@ impl Put {
     /// differ from the error of the last attempt.
     pub async fn answer(self) -> Written {
         let context = self.mutation.context().cloned();
-        // A put with neither a context nor a condition is rejected because the key is a register. The error
-        // message explains that, whereas returning the conflicting value would not.
+        // Return the conflicting value only if the write had a context or a condition. A write with neither
+        // conflicts only because the key is a register (a CAS key), which the error message explains better.
         let is_told = context.is_some() || self.mutation.is_conditional();
         match self.run_attempts().await {
             Ok((_, success)) => success.value,
@@ -216,8 +217,9 @@ impl Put {
 
     /// Runs the write and returns the key with the successful response.
     ///
-    /// If a register changes so often that it cannot distinguish a write from a late duplicate, it rejects
-    /// the write as expired. Nothing was applied, so the write is retried under a new operation id.
+    /// A register (a CAS key) that changes very often may be unable to tell a new write from a late
+    /// duplicate, and then rejects the write as expired. Nothing was applied, so the write is retried under a
+    /// new operation id.
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let until = clock::now() + self.options.common.deadline;
         loop {
@@ -316,8 +318,8 @@ impl FailedWrite {
     }
 }
 
-/// The copies of the record that nodes reported for attempts with an unknown outcome. An attempt that was not
-/// applied leaves no copies.
+/// Where the write is known to be stored, according to the responses to attempts with an unknown outcome. An
+/// attempt that was not applied stores nothing.
 #[derive(Default)]
 struct ReportedCopies {
     dot: Option<Dot>,
@@ -360,8 +362,8 @@ impl Operation for WriteOperation<'_> {
             Answer::Written(written) => {
                 let names_nothing = written.dot.is_none() && written.found.is_none();
                 let outcome = match written.outcome {
-                    // A decided conditional write must carry either the dot it wrote or the key's current
-                    // state.
+                    // A successful response to a conditional write must carry either the new dot or, if the
+                    // condition failed, the key's current state.
                     Outcome::Committed if self.write.mutation.is_conditional() && names_nothing => {
                         return Interpretation::wrong_kind();
                     }

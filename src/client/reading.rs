@@ -32,8 +32,8 @@ pub struct Reading {
 
 /// The protocol response to a read, for proxies and gateways.
 ///
-/// Programs can construct this type, so it keeps the fields it had in the first release. The message on the
-/// wire has more.
+/// Applications can construct this type, so adding a field would break them. It therefore keeps the fields of
+/// the first release, although the wire message now has more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {
     /// Whether enough replicas replied. If not, the response carries no data.

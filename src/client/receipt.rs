@@ -10,9 +10,9 @@ use super::context::Context;
 /// The result of a committed write: one that is on disk on as many nodes as its consistency level requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The context for the next write of the key. It covers the context that this write carried. It also
-    /// covers the write itself, but only if there are no concurrent values: a writer must not replace a value
-    /// that it has not read.
+    /// The context for the next write of the key. It covers the context that was passed to this write. It
+    /// also covers the write itself, but only if there are no concurrent values: a writer must not replace a
+    /// value that it has not read.
     pub context: Context,
     /// The write's dot (its unique id), if known.
     pub dot: Option<Dot>,

@@ -111,8 +111,8 @@ impl ReplySender {
     }
 }
 
-/// The receiving end, which the operation holds. Dropping it makes the connections forget the operation's requests.
-/// Other requests on the same connections are not affected.
+/// The receiving end, which the operation holds. Dropping it makes the connections forget the operation's
+/// requests. Other requests on the same connections are not affected.
 #[derive(Debug)]
 pub(super) struct ReplyReceiver(Arc<ReplySender>);
 

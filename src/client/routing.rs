@@ -70,10 +70,12 @@ const NON_OWNER_HANDICAP: u32 = 3;
 /// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
 
-/// A batch may always grow to this many requests. Smaller batches cost more than their parallelism gains.
+/// A batch may always grow to this many requests. Splitting it further would cost more in overhead than it
+/// gains in parallelism.
 const BATCH_REQUESTS_MIN: usize = 8;
 
-/// Under [`Preference::Together`], a prompt replica attracts requests until it has this many pending.
+/// Under [`Preference::Together`], a replica that responds promptly is preferred until it has this many
+/// pending requests.
 const TOGETHER_MAX: usize = 64;
 
 /// How to choose between equally good replicas.
@@ -81,9 +83,10 @@ const TOGETHER_MAX: usize = 64;
 pub(super) enum Preference {
     /// The first replica, for operations that contend on a key unless one node coordinates them all.
     First,
-    /// The replica with the fewest pending requests, except that requests issued together follow the first
-    /// one, to share datagrams and wake-ups on every hop. A batch is capped at half of the client's `running`
-    /// operations: with a single batch, only one process would be busy at a time while the others wait.
+    /// The replica with the fewest pending requests. However, a request joins a batch that is already queued
+    /// for a replica, to share datagrams and wake-ups on every hop. A batch is capped at half of the client's
+    /// `running` operations: with a single batch, only one process would be busy at a time while the others
+    /// wait.
     LeastBusy { running: usize },
     /// A replica that already has requests from this client and is responding promptly; otherwise as
     /// `LeastBusy`. Writes through one coordinator stay batched and share group commits on all replicas.

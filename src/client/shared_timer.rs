@@ -13,10 +13,12 @@ use event_listener::{Event, EventListener};
 
 use super::clock;
 
-/// Deadlines that fall in the same interval of this length share a timer until the interval starts.
+/// Deadlines in the same interval of this length share a timer that fires at the start of the interval. Only
+/// operations that are still waiting then get their own timer.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Closer deadlines, such as those for hedging, are rounded up to a multiple of this and share that timer.
+/// Deadlines too close for that, such as those for hedging, are rounded up to a multiple of this, and share a
+/// timer with others that round to the same instant.
 const TICK: Duration = Duration::from_millis(1);
 
 /// A shared deadline timer fires within this time, which bounds the number of timers.
@@ -53,7 +55,8 @@ fn listen(moment: Instant) -> Option<EventListener> {
     match timers().entry(moment) {
         Entry::Occupied(shared) => Some(shared.get().1.listen()),
         Entry::Vacant(place) => {
-            // The reactor calls this waker itself, so the timer needs no task, and fires while executors are blocked.
+            // The reactor calls this waker directly, so the timer needs no task, and fires even while
+            // executors are blocked.
             let (mut timer, waker) = (Timer::at(moment), Waker::from(Arc::new(Expiry(moment))));
             let is_pending = Pin::new(&mut timer).poll(&mut Context::from_waker(&waker)).is_pending();
             is_pending.then(|| place.insert((timer, Event::new())).1.listen())

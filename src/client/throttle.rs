@@ -35,7 +35,7 @@ const DECREASE_INTERVAL: Duration = Duration::from_millis(200);
 /// tasks.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(10);
 
-/// See the [module](self).
+/// Limits the number of operations in flight; see the [module documentation](self).
 #[derive(Debug)]
 pub(super) struct Throttle(Mutex<State>);
 
@@ -74,7 +74,8 @@ impl Throttle {
     }
 
     /// Waits to admit an operation whose time limit is `time`. Returns `None` if the queue is long and its
-    /// head has already waited a tenth of `time`, or once too little time is left for an attempt.
+    /// oldest operation has already waited a tenth of `time`, or if this operation is not admitted within
+    /// four fifths of `time`.
     pub(super) async fn admit(&self, now: Instant, time: Duration) -> Option<Permit<'_>> {
         let Some((permit, is_running)) = self.enter(now, time / 10) else {
             shared_timer::pause(REFUSAL_PAUSE.min(time)).await;

@@ -114,7 +114,8 @@ pub(super) async fn run(
             return Ok(Updated::Written(receipt.clone()));
         }
         let edit = change(Round { values: reading.values(), is_first: written.is_none() });
-        // A delete without a context would also delete values that were written since the read.
+        // The read found no record, so its context is empty. A delete without a context would remove values
+        // that were written since the read.
         let nothing_to_delete = edit == Edit::Delete && reading.context().has_seen_nothing();
         if edit == Edit::Keep || nothing_to_delete {
             return Ok(match written {

@@ -30,7 +30,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Limits for one batch of reads: the number of keys, and the approximate number of bytes.
 const READ_BATCH: (usize, usize) = (64, 1 << 20);
 
-/// The deadline of a background listing, during which no changes are delivered.
+/// The time limit for a background listing. No changes are delivered while one runs.
 const SCAN_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The pause after a background listing has failed.
@@ -54,8 +54,8 @@ pub enum WatchEvent {
     /// A safe point to resume from. A watch started [after](Watch::after) this cursor delivers every change
     /// that was not delivered before this event.
     Checkpoint(Cursor),
-    /// The watch is resynchronising. Every existing key is reported before the next checkpoint, so discard
-    /// any key that is not.
+    /// The watch is resynchronising. Every existing key is reported before the next checkpoint, so treat any
+    /// key that has not been reported by then as deleted.
     ///
     /// This is the first event if [`Watch::with_existing`] is set. It also occurs whenever the nodes have
     /// discarded history that the watch has not read yet.
@@ -192,7 +192,8 @@ impl Watcher {
                 self.checkpoint_at = now + CHECKPOINT_INTERVAL;
                 return Ok(WatchEvent::Checkpoint(Cursor(checkpoint)));
             }
-            // An idle checkpoint is a sign of life, so none follows a failure.
+            // Callers take an idle checkpoint as a sign that the watch is healthy, so postpone it after a
+            // failure.
             self.step().await.inspect_err(|_| self.checkpoint_at = clock::now() + PAUSE.1)?;
         }
     }
@@ -204,7 +205,8 @@ impl Watcher {
         let listing = self.state.listing().filter(|_| self.state.is_resetting() || self.scan_at <= now);
         let has_unread = self.state.unread().next().is_some();
         let busy = now - *self.reading_since.get_or_insert(now);
-        // Changes must not wait for a background scan, but may wait for the keys that hold up a checkpoint.
+        // A background listing must not delay the next poll. Reads that hold up a checkpoint may delay it, up
+        // to the maximum pause.
         let busy_max = if self.state.checkpoint().is_some() { self.pause } else { PAUSE.1 };
         let may_read = busy <= busy_max && !self.is_poll_failing;
         match listing {
@@ -245,7 +247,8 @@ impl Watcher {
         }
         match list.request(ask).await {
             Ok(listed) => self.state.on_listed(listed),
-            // Listings also fail while replicas rebuild, when polls still work.
+            // Do not report this error: listings fail while replicas are being rebuilt, even though polls
+            // still work.
             Err(_) if is_background => self.scan_at = clock::now() + SCAN_BACKOFF,
             Err(error) => return Err(error),
         }

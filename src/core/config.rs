@@ -188,7 +188,8 @@ pub struct ReapConfig {
     pub sweep: Duration,
     /// The minimum time between the last operation on a key and the removal of its tombstone. Default 62 s:
     /// the period during which the record recognises retries, plus a margin for clock skew. A shorter time is
-    /// safe, because a retry that arrives after the removal is refused, but it turns away slow clients.
+    /// safe, because a retry that arrives after the removal is refused, but slow clients then see more of
+    /// their retries fail.
     pub rest: Duration,
 }
 
@@ -237,8 +238,8 @@ impl Limits {
     /// may add this much, and the merged record must still fit into one message and one log entry.
     pub const RECORD_BYTES_MAX_CEILING: u64 = (DECODED_BYTES_MAX - (1 << 20)) / Replicas::MAX as u64;
 
-    /// The lowest allowed `record_bytes_max`: enough for one value of the maximum size, a full context and a
-    /// full window of operation marks.
+    /// The lowest allowed `record_bytes_max`: enough for one value of the maximum size, a context of the
+    /// maximum length, and one mark for each of [`OPERATIONS_MAX`] operations.
     #[must_use]
     pub fn record_bytes_max_floor(&self) -> u64 {
         let entries = self.context_entries_max as u64;

@@ -131,8 +131,8 @@ pub enum Planted {
     VersionIgnoresSiblings,
     SumsKeepTheirVersions,
     NegativeCountersUnlisted,
-    /// Not in the catalogue: found by the storage engine's tests. Elsewhere the per-slot hash sums reveal the
-    /// missing data before it does any harm.
+    /// Not in the catalogue: found by the storage engine's tests. Outside those tests, the slot checksums
+    /// reveal the missing data before it does any harm.
     FlushForgetsReplaced,
     /// Not in the catalogue: found by the storage engine's tests.
     CacheKeepsRemoved,

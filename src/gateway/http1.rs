@@ -26,8 +26,8 @@ use super::limits::{BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, REA
 use super::message::{Body, Request, set_header};
 use super::{Gateway, routes};
 
-/// When authenticated clients hold every connection slot: the number of extra connections that get a single
-/// response, and the time limit for each.
+/// When authenticated clients hold every connection slot, a few extra connections are accepted for a single
+/// response each. This is their maximum number, and the time limit for each.
 const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
 /// A listening TCP socket.
@@ -64,7 +64,8 @@ impl Listener {
                 gateway.draining.wait().await;
                 None
             };
-            // Empty the backlog first: closing the socket would reset the connections in it.
+            // Prefer `accept` to `draining`, to empty the backlog first: closing the socket would reset the
+            // connections in it.
             let Some(accepted) = future::or(async { Some(self.socket.accept().await) }, draining).await
             else {
                 return;
@@ -131,8 +132,8 @@ impl Connection {
         http.keep_alive(!self.is_overflow);
         let service = service_fn(|request| self.respond(&peer, request));
         let mut connection = pin!(http.serve_connection(FuturesIo::new(stream), service));
-        // A busy client gets `Connection: close` with its next response, so that none of its requests hits a
-        // closed socket.
+        // Wait before shutting down, so that a busy client gets `Connection: close` with its next response
+        // and none of its requests hits a closed socket.
         let closing = async {
             self.gateway.closing(&peer).await;
             Timer::after(CLOSE_GRACE).await;

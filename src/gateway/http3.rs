@@ -32,9 +32,9 @@ const BUDGET_BYTES: usize = 2 * HEAD_BYTES_MAX;
 /// The maximum number of consecutive empty DATA frames in a body.
 const EMPTY_FRAMES_MAX: usize = 8;
 
-/// Stop discarding an unread request body once it stalls for this long. When an error response overtakes its
-/// upload, curl may neither send the rest nor finish the stream, yet it reports the response only after the
-/// stream has closed.
+/// Stop discarding an unread request body once it stalls for this long. When curl receives an error response
+/// before it has finished uploading, it may neither send the rest nor finish the stream, yet it reports the
+/// response only after the stream has closed.
 const SKIP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Serves the connections that the node's endpoint hands over.
@@ -98,8 +98,8 @@ async fn serve(gateway: Arc<Gateway>, connection: &Http3Connection, peer: Arc<Pe
             drop(permit);
         });
     }
-    // GOAWAY carries the first stream that will not be processed (RFC 9114, 5.2), so clients can safely retry from there. With
-    // 0, h3 would name the last stream that it has accepted.
+    // GOAWAY carries the first stream that will not be processed (RFC 9114, 5.2), so clients can safely retry
+    // from there. With an argument of 0, h3 would send the last stream that it has accepted instead.
     timeout(READ_TIMEOUT, connection.shutdown(1)).await.ok()?.ok()?;
     running.idle().await;
     Timer::after(CLOSE_GRACE).await;

@@ -165,7 +165,8 @@ impl KeyRequest<'_> {
     pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
         let reading = self.reading().await?;
         let mut entry = serde_json::json!(ReadingJson::of(&reading, false));
-        // Never null: a client that passes it on must not end up writing without a context.
+        // Never return null: a client that passes the context on to a write must not end up writing without
+        // one.
         entry["context"] = context_text(reading.context()).into();
         Ok(with_metadata(json(StatusCode::OK, &entry), &reading))
     }

@@ -116,8 +116,8 @@ impl Gateway {
         });
     }
 
-    /// Stops accepting connections, ends the watches, and waits for the requests in flight. The node must keep serving until
-    /// this returns.
+    /// Stops accepting connections, ends the watches, and waits for the requests in flight. The node must
+    /// keep serving until this returns.
     pub async fn drain(&self) {
         self.draining.set();
         if async_std::future::timeout(limits::DRAIN_TIMEOUT, self.sockets.idle()).await.is_err() {
@@ -161,7 +161,8 @@ impl Gateway {
     }
 }
 
-/// The loopback address at which a socket bound to `[::]` is reachable. Containers often support IPv6 sockets but have no `::1`.
+/// The loopback address at which a socket bound to `[::]` is reachable. Containers often support IPv6 sockets
+/// but have no `::1`.
 fn dual_stack_loopback() -> IpAddr {
     match UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) {
         Ok(_) => Ipv6Addr::LOCALHOST.into(),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The request line and headers together. Leaves room for the longest key, percent-encoded, plus a context.
+/// The maximum size of the request line and headers together. Leaves room for the longest key,
+/// percent-encoded, plus a context.
 pub(super) const HEAD_BYTES_MAX: usize = 48 << 10;
 
 /// The timeout for a handshake, and for receiving request headers over HTTP/3.
@@ -38,8 +39,8 @@ pub(super) const LISTED_KEYS_MAX: usize = 10_000;
 /// In-flight requests per HTTP/3 connection. RFC 9114, 6.1, recommends at least this many.
 pub(super) const STREAMS_MAX: u32 = 100;
 
-/// Anonymous HTTP/3 connections, and the requests in flight on each. The limit is low because QUIC buffers up to 4 MiB per
-/// connection.
+/// The maximum number of anonymous HTTP/3 connections, and of requests in flight on each. The limits are low
+/// because QUIC buffers up to 4 MiB per connection.
 pub(super) const ANONYMOUS_MAX: (usize, u32) = (128, 8);
 
 /// HTTP/3 connections waiting to be served.

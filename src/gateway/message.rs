@@ -25,7 +25,7 @@ const SKIPPED_BYTES_MAX: usize = 16 << 20;
 /// A request whose body has not been read yet.
 pub(super) struct Request {
     pub(super) head: Parts,
-    /// An error says why the body is incomplete.
+    /// The chunks of the body. An `Err` item says why the body is incomplete.
     pub(super) body: Boxed<Result<Bytes, String>>,
 }
 

@@ -43,7 +43,8 @@ enum Action {
 struct Route {
     action: Action,
     method: &'static str,
-    /// A trailing `{key}` matches the rest of the path, slashes included. Other routes take the key as the parameter `key`.
+    /// A trailing `{key}` matches the rest of the path, slashes included. Other routes take the key as the
+    /// parameter `key`.
     path: &'static str,
     role: Option<Role>,
     parameters: &'static [&'static str],

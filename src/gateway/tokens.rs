@@ -46,7 +46,8 @@ impl Tokens {
         Ok(Tokens(tokens))
     }
 
-    /// Looks up a token's role. The lookup time depends only on the token's hash.
+    /// Looks up a token's role. The lookup time depends only on the token's hash, so it reveals nothing about
+    /// valid tokens.
     pub(super) fn role_of(&self, token: &str) -> Option<Role> {
         self.0.get(&sha256(token)).filter(|_| !token.is_empty()).map(|(_, role)| *role)
     }

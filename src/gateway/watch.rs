@@ -20,7 +20,7 @@ use super::{Gateway, STOPPING, not_ready};
 use crate::json::EventJson;
 use crate::text::to_line;
 
-/// A comment is sent after this much silence, so that proxies keep the connection open.
+/// A server-sent events comment is sent after this much silence, so that proxies keep the connection open.
 const KEEP_ALIVE: Duration = Duration::from_secs(6);
 
 /// How long clients should wait before they reconnect.
@@ -64,10 +64,10 @@ pub(super) async fn open(
     }
 }
 
-/// Reports a temporary error as a stream of one event. `EventSource` reconnects when a stream ends, but gives up for good after
-/// any status other than 200.
+/// Reports a temporary error as a stream of one event. A browser's `EventSource` reconnects when a stream
+/// ends, but gives up for good after any status other than 200.
 pub(super) fn retry_later(error: &HttpError, last_event_id: Option<&Cursor>) -> Response {
-    // Repeated for clients that forget their last id when a stream has none.
+    // Send the id again, because some clients forget their last id when a stream has none.
     let id = last_event_id.map(|cursor| format!("id: {cursor}\n")).unwrap_or_default();
     event_stream(Body::Whole((id + &waiting_event(error)).into()))
 }
@@ -91,8 +91,8 @@ async fn stopping<T>(gateway: &Gateway) -> Result<T, HttpError> {
 }
 
 impl EventStream {
-    /// The next event, and the stream unless that event is its last. The stream ends without an event when the caller's token
-    /// or certificate is no longer valid.
+    /// Returns the next event, and the stream to continue with, unless that event is the last. The stream
+    /// ends without an event when the caller's token or certificate is no longer valid.
     async fn next(mut self) -> Option<(Bytes, Option<EventStream>)> {
         let event = async { Ok(timeout(KEEP_ALIVE, self.changes.next_event()).await) };
         let event = match future::or(stopping(&self.gateway), event).await {

@@ -247,7 +247,7 @@ mod tests {
             ControlRequest { line: "status".to_owned(), json: false, base64: false, is_for_person: false };
         let error = ask_within(Duration::from_millis(50), dir.path(), &request).unwrap_err().to_string();
         assert!(error.contains("not responded for 50ms") && error.contains("kill -CONT 4711"), "{error}");
-        // The same if the lab does not even read the request.
+        // The client also times out if the lab does not even read the request.
         let long = ControlRequest { line: "x".repeat(8 << 20), ..request.clone() };
         let error = ask_within(Duration::from_millis(50), dir.path(), &long).unwrap_err().to_string();
         assert!(error.contains("not responded for 50ms"), "{error}");

@@ -23,7 +23,8 @@ pub struct LabRecord {
     pub cluster: String,
     /// Replicas per key.
     pub replicas: u8,
-    /// The configuration directory that holds the CA. It overrides the current user's own.
+    /// The configuration directory that holds the CA. It overrides the current user's configuration
+    /// directory.
     pub config_dir: PathBuf,
     /// The nodes, in order.
     pub nodes: Vec<NodeRecord>,

@@ -37,7 +37,7 @@ pub enum DiskPurpose {
         actor: Actor,
         /// The slot of the key.
         slot: Slot,
-        /// That actor's partial sum, if the record is a counter that it increments.
+        /// The dot of that actor's partial sum, if the record is a counter that the actor has incremented.
         subtotal: Option<Dot>,
     },
     /// A coordinator asked for a record.
@@ -115,8 +115,8 @@ pub enum DiskPurpose {
     /// Adds a node to a slot's durable [hint-holder list](crate::hints::holders::HintHolders). The
     /// operation sends the hint once the entry is durable.
     Register(Slot, NodeId, RequestId),
-    /// Any other update of the hint-holder list, such as removing holders or adding suspects after a disk
-    /// loss. Also used for other metadata writes that nothing waits for.
+    /// Any other update of the hint-holder list, such as removing holders or listing all members as possible
+    /// holders after a disk loss. Also used for other metadata writes that nothing waits for.
     RemoveHintHolders,
     /// A coordinator sent a hint for an unreachable replica.
     Hint {
@@ -175,7 +175,7 @@ pub struct PendingDirectRead {
     pub key: Bytes,
     /// The key's slot.
     pub slot: Slot,
-    /// The slot's digest when the request arrived.
+    /// The hash of the slot's configuration when the request arrived.
     pub digest: SlotDigest,
     /// Whether the client has asked for the values.
     pub wants_values: bool,
@@ -242,7 +242,6 @@ pub enum SyncWaiter {
         to: NodeId,
         /// The coordinator's request id.
         request: RequestId,
-        /// The page.
         page: KeyPage,
     },
     /// The node may use its new incarnation and actor; see [`DiskPurpose::Start`].

@@ -18,7 +18,6 @@ pub enum Input {
     Peer {
         /// The sender.
         from: NodeId,
-        /// The message.
         message: PeerMessage,
     },
     /// A request from a client.
@@ -29,7 +28,6 @@ pub enum Input {
         id: u64,
         /// How long the client waits, in milliseconds.
         deadline_ms: u32,
-        /// The request.
         request: Request,
     },
     /// A reply from the disk.

@@ -18,14 +18,13 @@ use crate::slots::reap::ReapTable;
 use crate::slots::table::{SlotStatus, SlotTable};
 use crate::storage::op::DiskRequest;
 
-/// The number of disk requests and sync waiters allowed for each client request that may be in flight. With
-/// three replicas, a node works for its own clients and for those of two other coordinators.
+/// The limit on disk requests and sync waiters, as a multiple of `requests_max`. With three replicas, a
+/// node's disk serves its own clients and those of two other coordinators.
 const DISK_WAITERS_PER_REQUEST: usize = 4;
 
 /// A record, with its slot's GC epoch at the time it was read from a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordAtEpoch {
-    /// The record.
     pub record: Record,
     /// The reading node's [`ReapState::raised`](starling_core::wire::reap::ReapState::raised) at the time
     /// of the read.

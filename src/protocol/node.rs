@@ -95,7 +95,7 @@ pub struct Node {
     reads: ReadState,
     /// Matches disk replies and log syncs to the requests that wait for them.
     disk_tracker: DiskTracker,
-    /// Tracks which local slots are readable, and rebuilds the others.
+    /// Tracks which slots this node can serve reads for, and rebuilds the others.
     recovery: Recovery,
     antientropy: AntiEntropy,
     reaper: Reaper,

@@ -31,26 +31,19 @@ pub enum Destination {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send a message. Delivery is best effort; the node resends when necessary.
-    Send {
-        /// The recipient.
-        to: Destination,
-        /// The message.
-        message: PeerMessage,
-    },
+    Send { to: Destination, message: PeerMessage },
     /// Respond to a client.
     Respond {
         /// The client's connection.
         session: SessionId,
         /// The client's request id.
         id: u64,
-        /// The response.
         answer: Answer,
     },
     /// Submit a request to the disk.
     Disk {
         /// Identifies the request. The disk's reply carries the same ticket.
         ticket: Ticket,
-        /// The request.
         request: DiskRequest,
     },
     /// Log an event.
@@ -77,7 +70,8 @@ pub enum Notice {
     /// The node is switching to a new actor, because it has lost writes of the old one or its clock has
     /// jumped back.
     Amnesia,
-    /// The disk found corruption. The affected slots are not readable until they have been rebuilt.
+    /// The disk found corruption. The node serves no reads for the affected slots until they have been
+    /// rebuilt.
     DamageFound {
         /// The number of affected slots.
         slots: usize,
@@ -88,7 +82,7 @@ pub enum Notice {
     Ring(Box<VersionedRing>),
     /// Progress of a rebuild that has been running for more than ten seconds.
     Rebuilding {
-        /// Slots that are not yet readable.
+        /// Slots that have yet to be rebuilt.
         slots_left: usize,
         /// Records rebuilt so far.
         records: u64,
@@ -97,11 +91,11 @@ pub enum Notice {
         /// The estimated time remaining, available once the first slot is done.
         left_for: Option<Duration>,
     },
-    /// Recovery is complete: all of the node's slots are readable again, and it can vote on ring changes.
+    /// Recovery is complete: the node serves reads for all its slots again, and can vote on ring changes.
     Rebuilt {
         /// The number of records rebuilt.
         records: u64,
-        /// The time since the first slot became unreadable.
+        /// The time since the node stopped serving reads for the first affected slot.
         took: Duration,
     },
     /// Another process has recovered this node's identity with a higher amnesia generation. This process has

@@ -33,7 +33,7 @@ pub const CLUSTER_DEFAULT: &str = "starling";
 /// The complete configuration of a node process.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The protocol's configuration. Its addresses are the advertised ones.
+    /// The protocol's configuration. The addresses in it are those that the node advertises.
     pub node: NodeConfig,
     /// The cluster's name, as in its nodes' certificates.
     pub cluster: String,
@@ -140,11 +140,8 @@ pub struct Settings {
     pub found: Option<u16>,
     /// Whether a new node automatically acquires its share of the data.
     pub join: Option<JoinMode>,
-    /// The node's name.
     pub name: Option<String>,
-    /// The node's zone.
     pub zone: Option<String>,
-    /// The node's weight.
     pub weight: Option<u16>,
     /// The cluster's name.
     pub cluster: Option<String>,
@@ -341,7 +338,8 @@ fn listen_address(setting: &'static str, text: &str) -> Result<SocketAddr, Confi
         .to_socket_addrs()
         .map_err(|error| wrong(format!("{text:?} is not a valid HOST:PORT: {error}")))?;
     let mut found: Vec<_> = found.collect();
-    // A name like `localhost` may have IPv4 and IPv6 addresses; IPv4 comes first because it works in most networks.
+    // A name like `localhost` may have IPv4 and IPv6 addresses; IPv4 comes first because it works in most
+    // networks.
     found.sort_by_key(SocketAddr::is_ipv6);
     let listen =
         found.first().copied().ok_or_else(|| wrong(format!("{text:?} does not resolve to any address")))?;

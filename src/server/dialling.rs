@@ -1,4 +1,4 @@
-//! Dials other nodes, and exchanges the hellos that open every link between two nodes.
+//! Dials other nodes, and exchanges the `Hello` messages that open every link between two nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -57,8 +57,8 @@ impl DialFailure {
 /// Dials the node `wanted` at each of its addresses in order, with staggered starts. `None` accepts any node.
 /// If all attempts fail, returns the failures in address order.
 ///
-/// An address may now belong to a different node. That node will already be using the new link, so the link
-/// is passed to `keep_other` rather than closed.
+/// An address may now belong to a different node. That node will already have started using the new link, so
+/// the link is passed to `keep_other` rather than closed.
 pub(super) async fn dial_any_address(
     endpoint: &Endpoint,
     own: &Hello,

@@ -33,13 +33,13 @@ use super::process_status;
 /// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.
 const PREFETCH_GROUP: usize = 64;
 
-/// Reads are refused while a connection has this many bytes of unsent responses. This is half the amount that
-/// would close it.
+/// Reads are refused while a connection has this many bytes of unsent responses. At twice this amount, the
+/// send queue is full and the connection is closed.
 const UNSENT_ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// Connects a node to its disk and its connections (Singular Update Queue). A task that has an input takes
-/// the lock, handles the input, and executes all resulting outputs. There is a single executor thread, so
-/// only a configuration reload contends for the lock.
+/// Connects a node to its disk and its connections. A task that has an input takes the lock, handles the
+/// input, and executes all resulting outputs. There is a single executor thread, so only a configuration
+/// reload contends for the lock.
 pub(super) struct Driver {
     state: Mutex<DriverState>,
     peers: Peers,
@@ -153,16 +153,17 @@ impl Driver {
         self.lock_unless_poisoned()?.node.hello()
     }
 
-    /// The offset of the node's clock from the median of all members' clocks, in milliseconds (positive: ahead), and
-    /// the node's advertised addresses.
+    /// The offset of the node's clock from the median of all members' clocks, in milliseconds (positive:
+    /// ahead), and the node's advertised addresses.
     pub(super) fn clock_and_addresses(&self) -> Option<(i64, Vec<SocketAddr>)> {
         let state = self.lock_unless_poisoned()?;
         let membership = state.node.membership();
         Some((membership.clock_offset(), membership.own().addresses.clone()))
     }
 
-    /// The message that makes an outdated process of `member` exit. It carries the entry under which the
-    /// member was recovered elsewhere after `incarnation` started. `None` if there has been no such recovery.
+    /// If `member` has been recovered in another process since `incarnation` started, returns the gossip
+    /// message that tells the outdated process to exit. The message carries the member's new membership
+    /// entry.
     pub(super) fn later_process(&self, member: NodeId, incarnation: Incarnation) -> Option<PeerMessage> {
         self.lock_unless_poisoned()?
             .node
@@ -171,7 +172,8 @@ impl Driver {
             .map(PeerMessage::Gossip)
     }
 
-    /// Whether the membership has changed since bootstrap. Once it has, 0.1.0 nodes can no longer take part.
+    /// Whether the membership has changed since bootstrap. Once it has, nodes that run 0.1.0 can no longer be
+    /// part of the cluster.
     pub(super) fn has_ring_changed(&self) -> bool {
         let state = self.lock_unless_poisoned();
         let version = state.and_then(|state| state.node.ring().map(VersionedRing::version));
@@ -222,12 +224,12 @@ impl Driver {
         }
     }
 
-    /// The connections to other nodes.
     pub(super) fn peers(&self) -> &Peers {
         &self.peers
     }
 
-    /// Passes [`Input::Deadline`] to the node whenever its next deadline has passed, until the driver is dropped.
+    /// Passes [`Input::Deadline`] to the node whenever its next deadline has passed, until the driver is
+    /// dropped.
     pub(super) async fn run_timer(driver: Weak<Driver>) {
         loop {
             let Some(strong) = driver.upgrade() else { return };
@@ -301,7 +303,6 @@ impl Driver {
         self.lock().disk.take()
     }
 
-    /// The client connections.
     pub(super) fn clients(&self) -> Vec<LinkSender> {
         self.lock().sessions.values().cloned().collect()
     }
@@ -320,7 +321,8 @@ impl Driver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the state to use the node. `None` after a panic, which may have left the node's state inconsistent.
+    /// Locks the state to use the node. `None` after a panic, which may have left the node's state
+    /// inconsistent.
     fn lock_unless_poisoned(&self) -> Option<MutexGuard<'_, DriverState>> {
         self.state.lock().ok()
     }

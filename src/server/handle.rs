@@ -56,8 +56,8 @@ impl NodeHandle {
         }
     }
 
-    /// Uses these credentials for new links. If they no longer include a CA, links that depend on it are
-    /// closed.
+    /// Uses these credentials for new links. If they drop a CA that was trusted before, the links that depend
+    /// on that CA are closed.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let Some(driver) = self.driver.upgrade() else { return Ok(()) };
         let endpoint = driver.peers().endpoint();
@@ -66,8 +66,8 @@ impl NodeHandle {
         if !trusted_before.is_subset(&credentials.authority_fingerprints()) {
             let links = driver.clients().into_iter().chain(driver.peers().senders());
             for link in links.filter(|link| !link.is_trusted_by(credentials)) {
-                // Do not use *forbidden*: the other side may have a new certificate by now, and should
-                // redial.
+                // Do not use `CloseCode::FORBIDDEN`: the other side may have a new certificate by now, and
+                // should redial.
                 link.close(CloseCode::DONE, "the CA of this connection is no longer trusted");
             }
         }

@@ -27,7 +27,7 @@ const HEALTHY_LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// For this long after startup, names are looked up at the short interval even if nothing fails. A node that
 /// has moved may at first get its old address from DNS caches (for up to 30 s on Kubernetes) and advertise
-/// it. It sees no error from that, because its outgoing connections work.
+/// that address. The node itself sees no error, because its outgoing connections work.
 const STALE_CACHE_PERIOD: Duration = Duration::from_secs(120);
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
@@ -153,7 +153,8 @@ impl HostNames {
         self.all().any(|name| name.problem.is_some())
     }
 
-    /// Resolves all names again and logs changes. A name that is both a seed and an advertised address is logged once.
+    /// Resolves all names again and logs changes. A name that is both a seed and an advertised address is
+    /// logged once.
     fn refresh(&mut self) {
         let Some(listen) = self.listen else { return };
         let all = self.seeds.iter_mut().chain(&mut self.advertise);
@@ -288,7 +289,8 @@ fn is_host_name(text: &str) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Removes IPv6 addresses if the node listens on IPv4 and there are IPv4 addresses: an IPv4 socket cannot use them.
+/// Removes the IPv6 addresses, which an IPv4 socket cannot use, if the node listens on IPv4 and the list also
+/// has IPv4 addresses.
 fn filter_by_family(listen: SocketAddr, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     if listen.is_ipv4() && found.iter().any(SocketAddr::is_ipv4) {
         found.retain(SocketAddr::is_ipv4);

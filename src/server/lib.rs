@@ -79,8 +79,8 @@ pub struct ServerOptions {
     pub node: NodeConfig,
     /// The address to listen on.
     pub listen: SocketAddr,
-    /// The host names of the node's seeds and advertised addresses, which are resolved again while the node runs.
-    /// Empty if there are none.
+    /// The host names of the node's seeds and advertised addresses, which are resolved again while the node
+    /// runs. Empty if there are none.
     pub names: HostNames,
     /// The data directory.
     pub data: PathBuf,
@@ -101,9 +101,10 @@ pub enum Recovery {
     /// An empty directory means a new node. An untrusted directory is an error.
     #[default]
     Off,
-    /// The operator wants the node rebuilt from the other replicas if its data is lost. Both an empty and an
-    /// untrusted directory fail with an error for which [`RunError::is_data_loss`] is true. The caller then
-    /// asks the members for this node's entry, and runs the node again with `As`.
+    /// The operator wants the node rebuilt from the other replicas if its data is lost. With an empty or
+    /// untrusted directory, [`run`] fails with an error for which [`RunError::is_data_loss`] is true. The
+    /// caller then asks the other members for this node's membership entry, and runs the node again with
+    /// [`Recovery::As`].
     Wanted,
     /// The directory is empty, and the node is recovered as the member with this entry.
     As(Box<Entry>),
@@ -139,8 +140,8 @@ pub enum RunError {
     /// The node's code panicked, so its state can no longer be trusted.
     #[error("the node panicked (see the log); restart it, and please report the bug")]
     Panicked,
-    /// This node was recovered without its disk by another process. This process must exit, because its
-    /// acknowledgements no longer count.
+    /// Another process has taken over this node's identity by recovering it without its data. This process
+    /// must exit, because its acknowledgements no longer count.
     #[error(
         "this node was recovered by another process (amnesia generation {generation}), so this process is \
          fenced off. Either move its data directory aside, or stop the other process and restart this one \
@@ -150,8 +151,8 @@ pub enum RunError {
         /// The other process's amnesia generation, which a node increases whenever it has lost records.
         generation: u32,
     },
-    /// Another member remembers a later state of this node than its data directory holds: the directory is an old
-    /// copy, or another process runs from a copy.
+    /// Another member remembers a later state of this node than the node's data directory holds. Either the
+    /// directory is an old copy, or another process is running from a copy.
     #[error(
         "the data directory is stale: {by} has seen a later state of this node ({}). The directory is a \
          restored backup or a copy, or another process is running from a copy of it. Make sure that no other \
@@ -164,7 +165,7 @@ pub enum RunError {
         by: String,
         /// The latest run of this node that the member knows of, and the log position it had reached.
         remembers: BootRecord,
-        /// This process's claim about its current and previous runs.
+        /// What this process reported about its current and previous runs.
         claim: BootClaim,
     },
     /// The node is new, but the cluster already has a member with its name.
@@ -199,7 +200,7 @@ pub enum RunError {
     SocketFailed,
 }
 
-/// Describes how the member's boot record differs from the data directory.
+/// Describes how the run that another member remembers differs from the run that the data directory records.
 fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
     let BootClaim { now, began, .. } = claim;
     format!(
@@ -209,8 +210,8 @@ fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
 }
 
 impl RunError {
-    /// Whether the node must not be restarted from this data directory, because the data is older than what
-    /// the node has done since, possibly in another process.
+    /// Whether the node must not be restarted from this data directory: the node has left the cluster, or has
+    /// moved on from the state in the directory, possibly in another process.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         matches!(self, RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::Retired { .. })
@@ -319,7 +320,7 @@ pub async fn run(
 
     let (stop, stop_asked) = bounded(1);
     let admin = AdminHandler { faults, stop };
-    // Polled here rather than spawned: it holds the socket, and must end when this future is dropped.
+    // Poll this future here rather than spawning it: it holds the socket, and must end when `run` is dropped.
     let mut accepting = pin!(accept_links(&driver, &endpoint, &admin));
     observer.listening(NodeHandle::new(&driver));
 
@@ -340,8 +341,8 @@ pub async fn run(
     };
     let outcome = future::or(future::or(stop_requested, driver_failed), socket_failed).await;
     if let Err(RunError::Poisoned(_) | RunError::Panicked) = outcome {
-        // The disk is neither flushed nor dropped: after a failed sync its contents are unknown. The next start
-        // recovers from the log.
+        // The disk is neither flushed nor dropped: after a failed sync its contents are unknown. The next
+        // start recovers from the log.
         std::mem::forget(driver.take_disk());
         endpoint.close("the node has failed").await;
         return outcome;
@@ -368,7 +369,8 @@ pub async fn run(
     }
     tracing::info!("stopping");
     let stop = async {
-        // The HTTP gateway is a client of this node, and may have to open its link first.
+        // Keep accepting links while the HTTP gateway drains: it is a client of this node, and may still have
+        // to connect.
         let keep_accepting = async {
             if outcome.is_ok() {
                 accepting.await;
@@ -394,8 +396,8 @@ pub async fn run(
     outcome
 }
 
-/// The member whose name this node duplicates, if this node once started without its data and joined as a new
-/// member. Only 0.1.0 allowed that.
+/// The existing member that has the same name as this node, if this node once started without its data and
+/// joined as a new member under its old name. Only version 0.1.0 allowed that.
 fn overshadowed_member(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
     let own: node::Identity = codec::decode(meta.get(&MetaKey::Identity)?).ok()?;
     Some(Recovered::parse(meta).ok()?.namesake(own.node)?.id)

@@ -11,8 +11,8 @@ use starling_transport::validity::Lifetime;
 pub(super) use self::requests::RequestMetrics;
 use super::dialling::PROGRAM_VERSION;
 
-/// The status counts that need no conversion: name in the status, metric name after `starling_`, and help
-/// text.
+/// The status counts that are exported without conversion. Each row has the name in the status, the metric
+/// name without its `starling_` prefix, and the help text.
 const COUNTS: &[(&str, &str, &str)] = &[
     ("actor_changes", "actor_changes_total", "Times the node switched to a new actor id."),
     ("cached_record_bytes", "cached_record_bytes", "Memory used by the record cache."),

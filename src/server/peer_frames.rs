@@ -8,9 +8,9 @@ use starling_transport::link::{CloseCode, LinkSender};
 
 use super::driver::Driver;
 
-/// Decodes a peer's frames and passes the messages to the node. A message that was added in version 2 is
-/// skipped or refused individually if it is unknown or does not decode. Any other malformed frame closes the
-/// link.
+/// Decodes a peer's frames and passes the messages to the node. If a message kind that protocol version 1
+/// does not have is unknown or does not decode, only that message is skipped or refused. Any other malformed
+/// frame closes the link.
 pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames: &mut Vec<Bytes>) {
     let skip =
         |why: &dyn std::fmt::Display| tracing::debug!(%peer, "skipped a message from a newer release: {why}");
@@ -19,7 +19,7 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
         match PeerMessage::decode(sender.version(), &frame) {
             Ok(ReceivedMessage::Known(message)) => messages.push(message),
             Ok(ReceivedMessage::Program(program)) => driver.peers().set_program(peer, program),
-            // Nodes do not yet send any message that could get this reply.
+            // This node does not yet send any message to which a peer could reply `UNSUPPORTED`.
             Ok(ReceivedMessage::Unsupported) => {}
             Ok(ReceivedMessage::Undecodable(error)) => skip(&error),
             Ok(ReceivedMessage::Unknown { kind, number: 0 }) => {

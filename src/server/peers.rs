@@ -28,18 +28,18 @@ use super::peer_frames;
 const PENDING_MESSAGES_MAX: usize = 256;
 const PENDING_MESSAGE_BYTES_MAX: usize = 8 << 20;
 
-/// After this long without receiving anything on a link, the next message sent on it starts a probe of
-/// whether the other side still acknowledges data.
+/// Once nothing has been received on a link for this long, the next message sent on it starts a probe: a
+/// check that the other side still acknowledges data.
 const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
 /// A link is stale if nothing, not even a QUIC acknowledgement, arrives within this time of sending. Another
-/// link is then dialled in parallel. Left to itself, QUIC would back off its retransmissions until the idle
-/// timeout, delaying recovery for as long after a partition heals. Silence alone proves nothing, because most
-/// pairs of nodes in a large cluster exchange few messages.
+/// link is then dialled in parallel. Otherwise QUIC would keep backing off its retransmissions until the idle
+/// timeout, and recovery could take that long after a partition heals. Silence on a link on which nothing was
+/// sent proves nothing, because most pairs of nodes in a large cluster exchange few messages.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
-/// When two nodes dial each other simultaneously, both attempts finish within this time. A node that opens
-/// another link any later has abandoned the existing link.
+/// When two nodes dial each other simultaneously, both attempts finish within this time. If a node opens
+/// another link later than that, it must have abandoned the existing link.
 const DIAL_RACE_MAX: Duration = Duration::from_secs(10);
 
 /// The initial and maximum backoff after a failed dial. It doubles with each failure.
@@ -53,11 +53,12 @@ const OUTDATED_PROGRAM: &str = "the cluster's membership has changed, and this n
 /// How long a failed dial counts as recent.
 const RECENT_FAILURE_WITHIN: Duration = Duration::from_secs(30);
 
-/// Minimum interval between log lines about peers that are refused repeatedly for the same reason or from the same
-/// address.
+/// Minimum interval between log lines about peers that are refused repeatedly for the same reason or from the
+/// same address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The limit on remembered addresses, larger than any cluster. Reaching it evicts the unused ones.
+/// The maximum number of addresses to remember, which is more than any cluster has. Reaching it evicts old
+/// entries.
 const ADDRESSES_MAX: usize = 1 << 12;
 
 /// A redundant link is closed only after this time, so that messages in flight can arrive.
@@ -67,8 +68,8 @@ const SUPERFLUOUS_LINK_GRACE: Duration = Duration::from_secs(1);
 /// is outdated if it still sends messages but has a lower incarnation than the peer's connected process.
 const LATER_PROCESS_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node's connections to other nodes, one per pair (Single-Socket Channel). When two nodes dial each other
-/// simultaneously, the connection opened by the node with the lower id is kept.
+/// A node's connections to other nodes, one per pair of nodes. When two nodes dial each other simultaneously,
+/// the connection opened by the node with the lower id is kept.
 pub(super) struct Peers {
     endpoint: Endpoint,
     clock: Clock,
@@ -110,8 +111,8 @@ struct PeerLink {
     serial: u64,
 }
 
-/// The messages queued for a connection, and its dialling state. A node with several addresses is listed
-/// under the first one tried.
+/// The messages queued for a connection that is not open yet, and its dialling state. A node with several
+/// addresses is listed under the first address that is tried.
 #[derive(Default)]
 struct PendingConnection {
     messages: Vec<PendingMessage>,
@@ -124,7 +125,8 @@ struct PendingConnection {
     problem: String,
 }
 
-/// An encoded message without its envelope, and its destination. `None` means whichever node answers.
+/// An encoded message without its envelope, and its destination. If `to` is `None`, the message is for
+/// whichever node answers at the address.
 struct PendingMessage {
     to: Option<NodeId>,
     message: Vec<u8>,
@@ -190,8 +192,9 @@ impl Peers {
         self.lock().pending_connections.values().any(has_failed_recently)
     }
 
-    /// Sends a message immediately, or as soon as there is a connection. Never blocks; messages above the limits are
-    /// dropped. `addresses` returns all addresses of a node, and is called only if the node must be dialled.
+    /// Sends a message immediately, or as soon as there is a connection. Never blocks: if a queue is full,
+    /// the message is dropped. `addresses` returns all addresses of a node, and is called only if the node
+    /// must be dialled.
     pub(super) fn send(
         &self,
         now: Moment,
@@ -264,8 +267,9 @@ impl Peers {
                 drop(strong);
                 serve(&driver, hello.node, peer_link, receiver, early_frames).await;
             }
-            // Not a refusal: the other side is using another link, or noticed that it dialled itself. If its
-            // close reason was lost, it will redial and send it again.
+            // Do not log this as a refusal: the other side closed the link because it is using another one,
+            // or noticed that it dialled itself. A reset means that its close reason was lost; it will redial
+            // and send the reason again.
             Err(_)
                 if matches!(
                     sender.close_reason(),
@@ -323,12 +327,13 @@ impl Peers {
         new
     }
 
-    /// Logs a refusal. Repeated refusals are logged at an interval, so that a peer which keeps trying cannot fill the
-    /// log.
+    /// Logs a refusal. Repeated refusals are logged at an interval, so that a peer which keeps trying cannot
+    /// fill the log.
     fn log_refusal(&self, from: SocketAddr, reason: &str) {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
-        // The same peer may be refused for two alternating reasons: ours and its own.
+        // Also match on the address, because the reason for one peer may alternate between ours and the one
+        // that it sent.
         let is_logged = table.last_refusal.as_ref().is_some_and(|(logged_reason, address, at)| {
             (logged_reason == reason || *address == from) && now.since(*at) < REFUSAL_LOG_INTERVAL
         });
@@ -359,8 +364,8 @@ impl ConnectionTable {
     }
 
     /// Called when a message arrives from `peer` on `link`. If the link in use is closed or stale, `link`
-    /// replaces it: it may be the only one that works, for example when only one of the two nodes can dial
-    /// the other.
+    /// replaces it. `link` may be the only one that works, for example when only one of the two nodes can
+    /// dial the other.
     fn on_received(&mut self, peer: NodeId, link: &PeerLink, now: Moment) {
         let is_needed = self.links.get(&peer).is_none_or(|used| {
             used.serial != link.serial
@@ -372,7 +377,8 @@ impl ConnectionTable {
         }
     }
 
-    /// Whether there is an open link to a later process of `peer` than the one on this link.
+    /// Whether there is an open link to a process of `peer` with a higher incarnation than the process on
+    /// `link`.
     fn has_later_process(&self, peer: NodeId, link: &PeerLink) -> bool {
         let used = self.links.get(&peer);
         used.is_some_and(|used| used.incarnation > link.incarnation && used.sender.close_reason().is_none())
@@ -455,8 +461,8 @@ impl PeerLink {
     }
 }
 
-/// Dials a node at its addresses, or any node at the address of a seed. Sends the queued messages and serves the link
-/// until it ends.
+/// Dials a node at its addresses, or any node at the address of a seed. Sends the queued messages and serves
+/// the link until it ends.
 async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, wanted: Option<NodeId>) {
     let Some(&first) = addresses.first() else { return };
     let Some(strong) = driver.upgrade() else { return };
@@ -493,8 +499,8 @@ pub(super) fn serve_other_node(driver: &Weak<Driver>, dialled: Dialled) {
     async_std::task::spawn(start_link(driver.clone(), None, dialled));
 }
 
-/// Registers a dialled link, sends the queued messages, and serves the link until it ends. `first` is the address
-/// under which the messages are queued; `None` if there are none.
+/// Registers a dialled link, sends the queued messages, and serves the link until it ends. `first` is the
+/// address under which the messages are queued; `None` if there are none.
 async fn start_link(driver: Weak<Driver>, first: Option<SocketAddr>, dialled: Dialled) {
     let Dialled { address, own, hello, sender, receiver, early_frames } = dialled;
     let Some(strong) = driver.upgrade() else { return };
@@ -551,8 +557,8 @@ async fn serve(
     }
 }
 
-/// Passes the messages on one stream of a link to the driver until the stream ends. Returns why it ended; `None` if
-/// the driver was dropped.
+/// Passes the messages on one stream of a link to the driver until the stream ends. Returns why it ended;
+/// `None` if the driver was dropped.
 async fn read_stream(
     driver: &Weak<Driver>,
     peer: NodeId,
@@ -574,8 +580,8 @@ async fn read_stream(
             table.on_received(peer, peer_link, now);
             table.has_later_process(peer, peer_link)
         };
-        // All replies go to the later process, so without this notice the outdated one would never learn that
-        // its node was recovered elsewhere.
+        // All replies go to the peer's newer process, so without this notice the outdated process would never
+        // learn that its node was recovered elsewhere.
         if has_later_process
             && notified_at.is_none_or(|at| now.since(at) >= LATER_PROCESS_NOTICE_INTERVAL)
             && let Some(message) = driver.later_process(peer, peer_link.incarnation)

@@ -1,5 +1,5 @@
-//! The secret that lets a restarted node reset connections to its previous process. It is stored in
-//! `DIR/reset`.
+//! The secret that lets a restarted node reset the QUIC connections that peers still have to its previous
+//! process. It is stored in `DIR/reset`.
 //!
 //! See [`transport::closed_connections`](starling_transport::closed_connections). The secret is not part of the
 //! node's durable state. If it is lost or corrupt, a new one is created, and peers of the previous process
@@ -12,8 +12,8 @@ use std::path::Path;
 
 use starling_transport::ResetSecret;
 
-/// Loads the secret from the directory, which the caller has locked, or creates one. Returns `None` if it cannot be
-/// stored.
+/// Loads the secret from the directory, which the caller has locked, or creates one. Returns `None` if it
+/// cannot be stored.
 pub(super) fn load_or_create(data: &Path) -> Option<ResetSecret> {
     let path = data.join("reset");
     if let Some(stored) = fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {

@@ -109,7 +109,8 @@ fn check_listen_address(alert: &mut Alert, listen: SocketAddr) {
 }
 
 /// Dials this node at its advertised addresses. A failure alone proves nothing, because some routers do not
-/// support hairpin NAT. It counts only if there is also no open incoming link from another node.
+/// support hairpin NAT. It counts as a problem only if no other node has an open link that it dialled to this
+/// node.
 async fn check_advertised_addresses(alert: &mut Alert, driver: &Weak<Driver>, addresses: &[SocketAddr]) {
     let Some(strong) = driver.upgrade() else { return };
     let (endpoint, own) = (strong.peers().endpoint().clone(), strong.hello());

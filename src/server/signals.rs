@@ -42,7 +42,7 @@ impl Signals {
     /// Waits for the next signal.
     pub async fn next(&mut self) {
         // Signals that arrive together count as one, because some programs signal a process and then its
-        // whole group. The sending end stays open as long as the handlers do, so any other result is a
+        // whole group. The sending end stays open as long as the handlers do, so reading no bytes means a
         // permanent error.
         if !matches!(self.received.read(&mut [0; 64]).await, Ok(1..)) {
             std::future::pending().await

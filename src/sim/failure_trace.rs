@@ -142,7 +142,7 @@ impl Selection<'_> {
                 Action::Read { .. } | Action::Compare if Some(operation.ended) == until => {
                     ("", "the violation is visible here")
                 }
-                // The first operation of a violation that names no write.
+                // If the violation names no write, mark the operation with which it begins.
                 _ if self.named.is_empty() && Some(operation.invoked) == from => ("", ""),
                 _ => continue,
             };

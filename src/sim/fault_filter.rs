@@ -16,7 +16,6 @@ use super::faults::FaultKind;
 pub struct InjectedFault {
     /// The fault's number in the run, starting at 1. Removed faults still use up their numbers.
     pub number: u32,
-    /// Its kind.
     pub kind: FaultKind,
     /// When it was injected.
     pub at: Moment,

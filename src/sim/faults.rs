@@ -85,14 +85,12 @@ pub enum Fault {
     Cut {
         /// Description for the trace.
         shape: String,
-        /// The links.
         links: Vec<(usize, usize)>,
         /// How long.
         span: Duration,
     },
     /// Messages on this link take longer.
     Clog {
-        /// The link.
         link: (usize, usize),
         /// The extra delay.
         delay: Duration,
@@ -204,7 +202,8 @@ impl Swarm {
         let span_max = Duration::from_millis(one_of(rng, &[500, 3_000, 10_000, 20_000]));
         let from_the_start = rng.chance(200);
         let mut swarm = Swarm { interval, span_max, from_the_start, ..Swarm::calm() };
-        // Draw every value, even for disabled kinds.
+        // Draw every value, even for disabled kinds, so that the same random numbers are consumed whichever
+        // kinds are enabled.
         let mut hardness = |kind: FaultKind, choices: &[u64], calm: u64| {
             let hard = one_of(rng, choices);
             if kinds.contains(&kind) { hard } else { calm }

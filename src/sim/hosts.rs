@@ -153,7 +153,8 @@ impl Hosts {
             && host.node().is_some_and(|node| node.slots().status(slot) == SlotStatus::Readable)
     }
 
-    /// A member's newest entry, if enough of the other nodes are available to report it.
+    /// The newest membership entry that the other running nodes have for `id`. `None` if too few of them have
+    /// one to recover the node.
     pub(super) fn known_to_others(&self, index: usize, id: NodeId) -> Option<Entry> {
         let running = self.peers(index).filter_map(Host::node);
         let known: Vec<&Entry> = running.filter_map(|node| node.membership().entry(id)).collect();

@@ -7,7 +7,7 @@
 //!                             │    │                    Node ◀─▶ Network   │   violations, trace of the failure
 //!                             └────┼───────────────────────┼───────────────┘
 //!                                  ▼                       ▼
-//!                     History ─▶ check::invariants    Observer ─▶ sim::invariants
+//!                     History ─▶ starling_check       Observer ─▶ crate::invariants
 //! ```
 //!
 //! A run has one thread, one seed, and one event heap ordered by (time, sequence number). The same seed gives

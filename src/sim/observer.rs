@@ -107,7 +107,8 @@ enum DiskOperation {
 impl ObservedHost {
     /// The durable record of a key, as far as it was observed.
     fn on_disk(&self, key: usize) -> Option<&RecordSummary> {
-        // Records in entries that were synced earlier count as durable.
+        // A record that is still listed in `unsynced` counts as durable if the log has already been synced
+        // past its position.
         let newer = self.unsynced.iter().rev().find(|(lsn, of, _)| *of == key && *lsn <= self.synced);
         let known = self.replicas.get(&key).map(|replica| &replica.durable);
         newer.map(|(_, _, summary)| &**summary).or(known.map(|summary| &**summary))
@@ -378,8 +379,8 @@ impl Observer {
                 let was_current = std::mem::replace(&mut replica.is_current, true);
                 observed.unsynced.push_back((lsn, key, Rc::default()));
                 if matches!(requested, DiskOperation::Reap) {
-                    // The record may not have been observed since a crash, but all replicas held the same
-                    // one.
+                    // If the record has not been observed since a crash, we do not know its contents, only
+                    // that all replicas held the same record.
                     let known = was_current.then_some(held);
                     return self.reaped_by_round(host, key, now, known.as_deref());
                 }

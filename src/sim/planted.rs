@@ -4,7 +4,7 @@
 //! catalogue entry ─┬─▶ profile ─┬─▶ nodes, faults and clients that expose the bug           ┐
 //!                  │            └─▶ an extra fault that a correct store survives            ├─▶ checkers
 //!                  └─▶ bug ─────┬─▶ BugInjector: alters disks, messages, responses, starts  │
-//!                               └─▶ protocol::planted: bugs inside the node                 ┘
+//!                               └─▶ starling_core::planted: bugs inside the node            ┘
 //! ```
 //!
 //! Each bug either shipped in another store or came up while modelling this protocol. They exist only in test
@@ -113,8 +113,9 @@ impl BugInjector {
         self.bug == Some(bug)
     }
 
-    /// Whether to hide from a node what the other members remember about its last start. That is a bug in
-    /// itself, and several others need it: the check for stale data directories would otherwise mask them.
+    /// Whether to hide from a node what the other members remember about its last start. Hiding this is a
+    /// planted bug in itself, and several other planted bugs depend on it: the check for stale data
+    /// directories would otherwise mask them.
     fn drops_boot_records(&self) -> bool {
         matches!(
             self.bug,
@@ -273,7 +274,8 @@ impl BugInjector {
         Some(reply)
     }
 
-    /// Called after a host may have written its log up to `through`. Returns replies that precede the sync.
+    /// Called after a host may have written its log up to `through`. With the bug `DurableBeforeTheSync`,
+    /// returns a reply that reports the log as durable before it is synced.
     pub(super) fn replies_before_sync(&self, host: &Host, through: Option<Lsn>) -> Vec<DiskReply> {
         let through = through.filter(|_| self.is(Planted::DurableBeforeTheSync) && host.is_listening());
         Vec::from_iter(through.map(|through| DiskReply::Durable { through }))
@@ -436,8 +438,8 @@ impl BugInjector {
     }
 }
 
-/// Called when a client's attempt has failed. Unless the client retries or is in doubt, the bug makes it
-/// ignore earlier attempts that are still in flight.
+/// Called when a client's attempt has failed. Unless the client retries or is in doubt, the bug
+/// `LastAttemptDecides` makes it ignore earlier attempts that are still in flight.
 pub(super) fn forget_attempts(in_flight: &mut BTreeSet<u64>, retries_or_doubts: bool) {
     if planted::is(Planted::LastAttemptDecides) && !retries_or_doubts {
         in_flight.clear();

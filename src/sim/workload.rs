@@ -305,7 +305,8 @@ impl Workload {
                         (!deletes).then(|| id.to_value()),
                         wrong.or_else(|| sent.as_ref().map(|held| held.token.clone())),
                     ),
-                    // The first attempt sets the start time, from the node that receives it.
+                    // `started` is set on the first attempt, to the node time of the node that receives that
+                    // attempt.
                     operation: OperationId { started: WallTime(0), nonce: actor.rng.bits() },
                     attempt: 0,
                     w,

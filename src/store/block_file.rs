@@ -40,8 +40,9 @@ const NAME: &str = "blocks";
 /// Blocks are aligned to this many bytes, to avoid leaving tiny gaps. Smaller blocks stay in sled.
 pub(super) const ALIGNMENT: usize = 256;
 
-/// sled is synced once the retired space reaches a quarter of the file, clamped to these bounds. Until then
-/// every update grows the file, so the upper bound must fit in the free space that a node reserves.
+/// sled is synced once the retired space reaches a quarter of the file, clamped to these bounds. Retired
+/// space cannot be reused before that sync, so updates grow the file in the meantime. The upper bound must
+/// therefore fit in the free space that a node reserves.
 const RETIRED_BYTES_MIN: u64 = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 const RETIRED_BYTES_MAX: u64 = 128 << 20;
 
@@ -88,7 +89,8 @@ impl Address {
     }
 }
 
-/// See the [module](self). Any thread may read, but only one may call the other methods.
+/// A store's block file; see the [module documentation](self). Any thread may call `read`, but only one
+/// thread may call the other methods.
 #[derive(Debug)]
 pub(super) struct BlockFile {
     folder: PathBuf,
@@ -120,8 +122,8 @@ impl BlockFile {
         self.file.get().is_some()
     }
 
-    /// Marks all space as free except for `used`, which must come from a synced sled. Sorts `used` by offset,
-    /// and fails if two blocks overlap.
+    /// Marks all space as free except for `used`, which must be the addresses in a fully synced sled
+    /// database. Sorts `used` by offset, and fails if two blocks overlap.
     pub(super) fn set_used(&self, used: &mut [Address]) -> Result<(), DamagedBlock> {
         used.sort_unstable_by_key(|address| address.offset);
         let free = FreeList::around(used.iter().map(|address| address.extent())).ok_or(DamagedBlock)?;

@@ -1,8 +1,9 @@
-//! Packs adjacent entries of an ordered map into *blocks*, because sled takes about as long for 4 KiB as for
-//! a few bytes.
+//! Packs adjacent entries of an ordered map into *blocks*, because a sled operation takes about as long for a
+//! 4 KiB value as for a few bytes.
 //!
-//! A block is stored under its last key, so a key belongs to the first block at or after it. A map without
-//! blocks is simply one in which every block has a single entry, so no migration is needed.
+//! A block is stored under its last key, so a key belongs to the first block whose last key is not smaller. A
+//! store written before blocks existed is simply a map in which every block has a single entry, so no
+//! migration is needed.
 //!
 //! ```text
 //! before a split                    f: [a b d e f]
@@ -10,10 +11,10 @@
 //! second write      c: [a b c]      f: [d e f]
 //! ```
 //!
-//! sled's atomic batches block all readers, so they are not used. Instead, writes are ordered so that after
+//! sled's atomic batches stall all readers, so they are not used. Instead, writes are ordered so that after
 //! each one, every key has either its old or its new value, both for readers and after a crash. A crash may
-//! leave *shadowed* entries, whose keys belong to an earlier block. They are never read, and are dropped
-//! before their block is split or the preceding block is removed.
+//! leave *shadowed* entries: stale copies of keys that now belong to an earlier block. They are never read,
+//! and are dropped before their block is split or the preceding block is removed.
 
 mod encoding;
 mod staged;
@@ -35,7 +36,8 @@ pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 /// A block's last key and its new bytes, or `None` to remove it.
 pub(super) type Write = (Bytes, Option<Bytes>);
 
-/// An ordered map of blocks with a single writer. A crash can lose only a suffix of the writes.
+/// An ordered map of blocks with a single writer. A crash may lose the most recent writes, but never an
+/// earlier write without all later ones.
 pub(super) trait BlockMap {
     type Error: From<DamagedBlock>;
 

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use starling_core::id::Lsn;
 
 /// A checkpoint is due once this long has passed without record reads, record writes or checkpoints. Under
-/// load, a checkpoint costs more CPU time than it saves the next start. On an idle node it delays nobody.
+/// load, a checkpoint costs more CPU time than it would save in log replay at the next start. On an idle node
+/// it delays no requests.
 pub(super) const QUIET_SPAN: Duration = Duration::from_secs(30);
 
 pub(super) struct CheckpointSchedule {
@@ -13,7 +14,8 @@ pub(super) struct CheckpointSchedule {
     pub(super) logged_bytes: u64,
     /// When a record was last read or written.
     pub(super) used_at: Instant,
-    /// Whether a record has been read or written since `used_at`, which is updated only once per batch.
+    /// Whether a record has been read or written since `used_at` was set. This flag lets `used_at` be updated
+    /// only once per batch.
     pub(super) is_used: bool,
     /// When the last checkpoint began.
     pub(super) last: Instant,
@@ -21,9 +23,10 @@ pub(super) struct CheckpointSchedule {
     pub(super) entry: Lsn,
     /// Set when a checkpoint is due: the LSN that it must cover.
     pub(super) wanted: Option<Lsn>,
-    /// Whether the store has been written since the last checkpoint began.
+    /// Whether a flush batch has been sent to the store since the last checkpoint began.
     pub(super) is_flushed_since: bool,
-    /// The store is durable up to this LSN, but the log entry that records it is not synced yet.
+    /// Set while a checkpoint is incomplete: the store is durable up to this LSN, but the checkpoint's log
+    /// entry is not synced yet, so older segments cannot be freed.
     pub(super) unconfirmed_low_water: Option<Lsn>,
     /// Whether a checkpoint is due as soon as replay finishes.
     pub(super) after_replay: bool,

@@ -9,9 +9,9 @@
 //! ```
 //!
 //! The store thread runs every step, one chunk at a time between flush batches, so no key changes while it is
-//! being copied. Updates to keys that have been copied go to both stores; later keys are copied with their
-//! new contents. Until `current` is replaced, the old store is complete, durable and in use, even after a
-//! crash.
+//! being copied. Updates to keys that have been copied go to both stores; the other keys are copied later,
+//! with their new contents. Until the file `current` is replaced, the old store is complete, durable and in
+//! use, even after a crash.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ pub(super) enum CompactionTask {
     CreateCopy,
     /// Copy about this many bytes.
     Copy(u64),
-    /// Sync the copy, then make it the current store. It has all entries up to this LSN.
+    /// Sync the copy, then make it the current store. The copy has all log entries up to this LSN.
     Switch(Lsn),
     /// Close and delete the old store.
     RemoveOld,
@@ -73,7 +73,7 @@ enum Phase {
     CreatingCopy,
     /// Records are being copied.
     Copying,
-    /// The copy is being verified against the log's sums. Holds the next slot to check.
+    /// The copy is being verified against the slot checksums in the log. Holds the next slot to check.
     Comparing(u16),
     /// The copy is complete and verified, and is becoming the current store.
     Switching,
@@ -92,8 +92,8 @@ pub(super) struct Compaction {
     /// The store is not compacted again until it exceeds this size on disk. Set when a compaction finishes or
     /// is aborted.
     tolerated_bytes: u64,
-    /// The live size when `tolerated_bytes` was set. The tolerance shrinks with the live data; otherwise an
-    /// emptied store would never release its space.
+    /// The size of the live data when `tolerated_bytes` was set. The tolerance shrinks with the live data;
+    /// otherwise an emptied store would never release its space.
     tolerated_for_live: u64,
     /// Whether the node was refusing writes when the compaction began.
     began_on_full_disk: bool,
@@ -104,7 +104,7 @@ pub(super) struct Compaction {
 /// The next action of a compaction.
 pub(super) enum NextStep {
     Run(CompactionTask),
-    /// Verify these slots of the copy against the log's sums.
+    /// Verify this range of slots of the copy against the slot checksums in the log.
     Compare(Slot, Slot),
 }
 
@@ -137,8 +137,8 @@ impl Compaction {
             return;
         }
         self.began_on_full_disk = free < options.free_space_floor;
-        // The copy will be no larger than the original, and barely larger than the limit. If that estimate is
-        // wrong, the compaction aborts when space runs out.
+        // Estimate the size of the copy as the smaller of the original's size and `limit`. If that is too
+        // low, the compaction aborts when space runs out.
         if free < self.free_bytes_min(options).saturating_add(disk_bytes.min(limit)) {
             tracing::warn!(
                 taken = disk_bytes,
@@ -159,7 +159,7 @@ impl Compaction {
         self.phase = Phase::Requested;
     }
 
-    /// Whether the copy is being verified against the log's sums.
+    /// Whether the copy is being verified against the slot checksums in the log.
     pub(super) fn is_comparing(&self) -> bool {
         matches!(self.phase, Phase::Comparing(_))
     }
@@ -189,14 +189,14 @@ impl Compaction {
         let task = match self.phase {
             Phase::Idle | Phase::CreatingCopy => return None,
             Phase::Requested => {
-                // Records removed during the copy may already have been copied, so their space may have to be
-                // reclaimed by the next compaction.
+                // Take the live size now, not at the end: a record that is removed after it was copied still
+                // takes space in the copy, which only the next compaction reclaims.
                 self.tolerated_for_live = live;
                 self.phase = Phase::CreatingCopy;
                 CompactionTask::CreateCopy
             }
-            // Large flushes delay the chunks. A late chunk catches up on the bytes it missed, because a copy
-            // that is slower than incoming writes would never finish.
+            // Large flushes delay the chunks. A late chunk is made larger to catch up, because a copy that is
+            // slower than the incoming writes would never finish.
             Phase::Copying => {
                 let late_millis = now.duration_since(self.due).as_millis() as u64;
                 let late_bytes = late_millis.saturating_mul(options.compact_bytes_per_second) / 1_000;
@@ -272,8 +272,9 @@ impl Compaction {
         }
     }
 
-    /// The free space that a compaction must leave. It must not cause the node to refuse writes, but if the
-    /// node is already refusing them, compacting may be the only way to recover.
+    /// The free space that a compaction must leave. Normally this is the floor, so that the compaction does
+    /// not make the node refuse writes. If the node was already refusing them, the limit is lower, because
+    /// compacting may be the only way to recover.
     fn free_bytes_min(&self, options: &DiskOptions) -> u64 {
         if self.began_on_full_disk { options.free_space_reserve() } else { options.free_space_floor }
     }

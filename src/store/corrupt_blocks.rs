@@ -1,5 +1,5 @@
-//! Handles corrupt blocks. Only the slots that had records in such a block become suspect, and the node keeps
-//! running.
+//! Handles corrupt blocks. Only the slots that had records in such a block become suspect (they refuse reads
+//! and writes until their corrupt records are dropped), and the node keeps running.
 
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::op::DiskReply;
@@ -15,7 +15,7 @@ impl Disk {
     }
 
     fn try_handle_corrupt_blocks(&mut self) -> Result<(), StoreError> {
-        // Both steps may come across further corrupt blocks.
+        // Verifying slots and removing blocks may both find further corrupt blocks.
         while self.engine.store().has_lost_blocks() {
             let found = self.engine.store().report_lost_blocks();
             for slots in found.iter().flatten() {
@@ -27,7 +27,7 @@ impl Disk {
             }
             if !found.is_empty() {
                 tracing::error!(blocks = found.len(), "found corrupt blocks in the store");
-                // The copy would be missing their contents.
+                // A compaction's copy would be missing the contents of these blocks.
                 self.compaction.abort(std::time::Instant::now());
             } else if self.store_busy_since.is_some() {
                 break;
@@ -46,8 +46,8 @@ impl Disk {
         self.scrub.is_verified() && !self.engine.store().has_lost_blocks()
     }
 
-    /// Call after the engine has executed a request. If it hit a corrupt block, a page of keys in the reply
-    /// may be incomplete and is withdrawn. `listed` is the slot of a `List` request.
+    /// Call after the engine has executed a request. If the request hit a corrupt block, a page of keys in
+    /// the reply may be incomplete, so it is replaced by `None`. `listed` is the slot of a `List` request.
     pub(super) fn check_for_corrupt_blocks(
         &mut self,
         listed: Option<Slot>,

@@ -29,7 +29,7 @@ use super::stores::CORRUPT_PREFIX;
 /// The newest data directory format. A new directory starts at format 1 and is upgraded the first time the
 /// node writes something that the previous format cannot hold. Until then, an older binary can still open it.
 ///
-/// 0.1.0 reads only format 1. 0.2.0 added formats 2 to 8:
+/// Starling 0.1.0 reads only format 1. Version 0.2.0 added formats 2 to 8:
 ///
 /// | format | adds |
 /// | --- | --- |
@@ -231,7 +231,7 @@ impl Directory {
     }
 
     /// Leaves a failure marker for the next start. The write runs on its own thread because the disk may
-    /// hang. If it fails the marker is lost, but then the next start cannot write either.
+    /// hang. If the write fails there is no marker, but then the next start cannot write to the disk either.
     pub(super) fn record_failure(&self, failure: Failure) {
         let note = self.failure_file();
         thread::spawn(move || {
@@ -241,8 +241,8 @@ impl Directory {
         });
     }
 
-    /// The failure recorded by the last run. A reboot may lose the marker, but it also discards the unwritten
-    /// pages that the marker warns about.
+    /// The failure recorded by the last run. The marker warns that the page cache may hold data that never
+    /// reached the disk. It is not synced: a reboot may lose it, but a reboot also clears the page cache.
     pub(super) fn last_failure(&self) -> Option<Failure> {
         let as_str = fs::read_to_string(self.failure_file()).ok()?;
         Some(if as_str == Failure::Store.as_str() { Failure::Store } else { Failure::Disk })

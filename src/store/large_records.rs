@@ -1,5 +1,5 @@
-//! Stores each large record in its own file, leaving a *stub* in sled. sled reads, writes and caches whole
-//! pages of up to 16 records, however large they are.
+//! Stores each large record in its own file, leaving a *stub* in sled. This is because sled reads, writes and
+//! caches whole pages of up to 16 records, however large the records are.
 //!
 //! ```text
 //! DIR/large/SS/SLOT-HASH   the stored value; SS is the slot divided by 64, and all numbers are hexadecimal

@@ -15,9 +15,9 @@
 //! New records stay in the memtable until it fills up or a checkpoint is due. The store thread
 //! then flushes the latest record of each key to the store, in batches.
 //!
-//! The store thread also checks the store against the per-slot sums in the log. It first covers the slots
-//! that the warm-up at startup did not reach (*verification*), then cycles slowly through all of them
-//! (*scrub*).
+//! The store thread also checks the store against the slot checksums in the log (`Sums`: each slot's record
+//! count and the sum of its record hashes). It first covers the slots that the warm-up at startup did not
+//! reach (*verification*), then cycles slowly through all slots (*scrub*).
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
@@ -86,8 +86,9 @@ pub struct Poisoned(pub String);
 
 /// The disk of one node.
 ///
-/// Owned by the driver. No method waits for a sync, except [`wait`](Disk::wait) and [`close`](Disk::close). Dropping
-/// it without closing loses nothing that was reported durable, but the next start must replay the log.
+/// Owned by the driver. Only [`wait`](Disk::wait) and [`close`](Disk::close) wait for the log to be synced.
+/// Dropping a disk without closing it loses nothing that was reported durable, but the next start must replay
+/// the log.
 pub struct Disk {
     // Drop order matters: first the threads, then sled, then the directory lock.
     writer: Worker<WriterJob>,
@@ -96,7 +97,8 @@ pub struct Disk {
     events: Receiver<Event>,
     directory: Directory,
     options: DiskOptions,
-    /// When the thread got its current job; `None` while it is idle.
+    /// When the log thread got its current job; `None` while it is idle. The next field is the same for the
+    /// store thread.
     writer_busy_since: Option<Instant>,
     store_busy_since: Option<Instant>,
     /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
@@ -122,8 +124,8 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Executes a request immediately and pushes its reply. Call [`dispatch_jobs`](Disk::dispatch_jobs) after a batch
-    /// of requests.
+    /// Executes a request immediately and pushes its reply. Call [`dispatch_jobs`](Disk::dispatch_jobs) after
+    /// a batch of requests.
     pub fn submit(
         &mut self,
         ticket: Ticket,
@@ -220,7 +222,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes a record if it still has the certified hash; see [`Engine::remove`].
+    /// Removes a record for tombstone GC, if it still has the hash that the replicas agreed on (`certified`);
+    /// see [`Engine::remove`].
     pub fn remove(&mut self, slot: Slot, key: Bytes, certified: RecordHash) -> Result<Option<Lsn>, Poisoned> {
         self.check_poison()?;
         self.engine.remove(slot, key, certified).map_err(|StoreError(reason)| self.poison(reason))
@@ -251,7 +254,8 @@ impl Disk {
         self.engine.store().check().map_err(|StoreError(reason)| self.poison(reason))?;
         self.check_stall()?;
         if self.space.is_due() {
-            // Checked here as well, so that the log reports a full disk even if there are no writes.
+            // Also check here, not only in `submit`, so that a full disk is reported even if there are no
+            // writes.
             self.check_space();
         }
         self.handle_corrupt_blocks()?;
@@ -334,7 +338,8 @@ impl Disk {
         self.engine.flushed_through()
     }
 
-    /// Record count and content sum of each slot, including unsynced updates.
+    /// The checksum of each slot (its record count and the sum of its record hashes), including unsynced
+    /// updates.
     #[must_use]
     pub fn sums(&self) -> &Sums {
         self.engine.sums()
@@ -352,9 +357,9 @@ impl Disk {
         self.engine.unflushed_bytes() + self.engine.unsynced_bytes()
     }
 
-    /// Slots that do not match their sums in the log, or that contain a corrupt record. They are found by the
-    /// startup verification, by reads and by the scrub. The node must not count towards such a slot's read
-    /// quorums until its corrupt records are dropped and it is rebuilt from the other replicas.
+    /// Slots that do not match their checksums in the log, or that contain a corrupt record. They are found
+    /// by the startup verification, by reads and by the scrub. The node must not count towards such a slot's
+    /// read quorums until the corrupt records are dropped and the slot is rebuilt from the other replicas.
     #[must_use]
     pub fn untrusted_slots(&self) -> &BTreeSet<Slot> {
         self.suspect_slots.slots()
@@ -394,7 +399,6 @@ impl Disk {
         ]
     }
 
-    /// The data directory.
     #[must_use]
     pub fn path(&self) -> &PathBuf {
         &self.directory.path

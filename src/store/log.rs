@@ -12,9 +12,10 @@
 //! written in steps, so that neither the first write nor a new segment waits for a whole segment of them. A
 //! recycled file needs none.
 //!
-//! Each step in the current segment costs a journal commit too, and delays the groups queued behind it. A log
-//! without a spare therefore prepares one between groups, keeping it as long as the used part of the current
-//! segment. That file needs no sync until it becomes a segment.
+//! Each step of zeros in the current segment costs a journal commit too, and delays the groups queued behind
+//! it. A log that has no file to recycle (a *spare*) therefore prepares a new one between groups, and grows
+//! it to match the used length of the current segment. The new spare needs no sync until it becomes a
+//! segment.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -39,8 +40,8 @@ const NEW_SPARE: &str = "00000000000000000000.spare";
 /// How many files an idle log keeps for recycling.
 const IDLE_SPARES: usize = 1;
 
-/// How many closed segments are kept so that the next start can rebuild the change history. Every start
-/// closes one.
+/// How many closed segments are kept so that the next start can rebuild the change history for watches. Every
+/// start closes a segment.
 const HISTORY_SEGMENTS: usize = 2;
 
 /// The log of one data directory. Owned by the writer thread.
@@ -198,8 +199,8 @@ impl SegmentedLog {
         Ok(false)
     }
 
-    /// Writes one step of a new spare, if one is needed and is shorter than the used part of the current
-    /// segment. A log shorter than one step needs no spare.
+    /// Extends the new spare by one step, if a spare is needed and is still shorter than the used part of the
+    /// current segment. No spare is prepared until at least one step of the current segment is used.
     fn fill_new_spare(&mut self) -> io::Result<bool> {
         let wanted = self.current.file.len();
         if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() || !self.current.prepares_successor {
@@ -220,10 +221,12 @@ impl SegmentedLog {
         self.new_spare.take().map(|_| self.folder.join(NEW_SPARE))
     }
 
-    /// Frees the segments that have no entry after the low-water mark. Their files are kept for recycling,
-    /// because the same load will need as many again before the next checkpoint.
+    /// Frees the segments that have no entry after `low_water`, the LSN up to which the store is durable.
+    /// Their files are kept for recycling, because the same load will need as many again before the next
+    /// checkpoint.
     ///
-    /// Up to [`HISTORY_SEGMENTS`] are retained if they have entries after `history_floor`.
+    /// Up to [`HISTORY_SEGMENTS`] of these segments are not freed if they have entries after `history_floor`,
+    /// which watches may still need.
     pub(super) fn free(&mut self, low_water: Lsn, history_floor: Lsn) -> io::Result<()> {
         // Free segments oldest first and without gaps, so that a crash leaves no hole in the log.
         let below = |position| self.closed.iter().take_while(|closed| closed.last <= position).count();
@@ -301,8 +304,8 @@ fn is_out_of_space(error: &io::Error) -> bool {
 
 /// Overwrites a file with its own contents and syncs it.
 ///
-/// Linux marks pages as clean even if writing them failed. They can still be read, so all looks well, but no
-/// later sync will write them.
+/// This is needed after a failed write, because Linux marks pages as clean even if writing them failed. They
+/// can still be read from the page cache, but no later sync will write them unless they are dirtied again.
 pub(super) fn rewrite_file(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut buffer = vec![0; FILL_BYTES as usize];

@@ -190,8 +190,9 @@ fn check_free_space(folder: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes a salvaged store the current one. First verifies each slot against the log's sums and empties any
-/// that differ, because they may hold stale records that would look current. Returns the emptied slots.
+/// Makes a salvaged store the current one. First verifies each slot against its checksum in the log, and
+/// empties the slots that differ, because they may hold stale records that would look current. Returns the
+/// emptied slots.
 ///
 /// If any slot differs, the corrupt store is kept, because it may hold the only copy of some records.
 pub(super) fn replace_damaged(

@@ -40,8 +40,9 @@ pub struct DiskOptions {
     pub history_bytes: u64,
     /// Store records of at least this size in separate files. Default 32 KiB; zero disables this.
     pub large_record_bytes: u64,
-    /// Start packing records into blocks once the node has this many, or more than fit in memory. 0.1.0
-    /// cannot read blocks. Default 50,000; with zero, a store that does not use blocks yet never starts to.
+    /// Start packing records into blocks once the node has this many, or more than fit in memory. Starling
+    /// 0.1.0 cannot read blocks. Default 50,000. Zero means never start, but a store that already uses blocks
+    /// keeps using them.
     pub blocks_from_records: u64,
     /// Compact the store when its size on disk exceeds this percentage of the live data. Default 300; zero
     /// disables compaction.
@@ -66,7 +67,8 @@ impl DiskOptions {
         (self.cache_bytes / 20).max(1 << 20)
     }
 
-    /// Free bytes below which even deletes are refused. Deletes and compaction may use the rest of the floor.
+    /// Free bytes below which even deletes are refused. Deletes and compaction may use the space between this
+    /// reserve and `free_space_floor`.
     pub(super) fn free_space_reserve(&self) -> u64 {
         (self.free_space_floor / 4).min(FREE_SPACE_RESERVE_MAX)
     }

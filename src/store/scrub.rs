@@ -1,4 +1,4 @@
-//! The scrub: repeatedly verifies the store against the log's sums, slot by slot.
+//! The scrub: repeatedly verifies the store against the slot checksums in the log, slot by slot.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,8 @@ use starling_core::ring::slot::{SLOTS, Slot};
 /// The maximum number of slots verified per chunk. Flushing continues between chunks.
 const PIECE_SLOTS_MAX: u64 = 256;
 
-/// The approximate size of a chunk. It is normally small enough to go unnoticed. In the first pass after a
-/// start, it is as large as a flush can afford to wait for.
+/// The approximate size of a chunk, small enough not to delay flushes noticeably. The first pass after a
+/// start uses [`FIRST_PIECE_BYTES`] instead, the most that a flush can afford to wait for.
 const PIECE_BYTES: u64 = 256 << 10;
 const FIRST_PIECE_BYTES: u64 = 4 << 20;
 
@@ -68,7 +68,7 @@ impl Scrub {
     pub(super) fn next_piece(&self, bytes: u64) -> Option<(Slot, Slot)> {
         let wanted = if self.is_first_pass { FIRST_PIECE_BYTES } else { PIECE_BYTES };
         let per_slot = bytes / u64::from(SLOTS) + 1;
-        // At most `PIECE_SLOTS_MAX`, so it fits.
+        // The result is at most `PIECE_SLOTS_MAX`, so the cast cannot truncate.
         let slots = (wanted / per_slot).clamp(1, PIECE_SLOTS_MAX) as u16;
         let last = (self.next + (slots - 1)).min(SLOTS - 1);
         Some((Slot::new(self.next).ok()?, Slot::new(last).ok()?))

@@ -68,8 +68,8 @@ pub(super) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 const RECORD_BLOCK_BYTES: u16 = 4 << 10;
 
 /// A handle to a sled database with a single tree. Records are keyed by `slot (big-endian) ++ key`, so each
-/// slot is one range. The key index follows them, mapping `0xfffe ++ key` to a one-byte [`KeyState`]. Both
-/// are packed into [blocks], which are stored in the [block file](block_file).
+/// slot is one range. The key index follows them, mapping `0xfffe ++ key` to a one-byte [`KeyState`]. Records
+/// and index entries are both packed into [blocks], which are stored in the [block file](block_file).
 ///
 /// All handles share the database and its failure state. Only one thread may write.
 #[derive(Debug)]
@@ -203,8 +203,8 @@ impl SledStore {
         self.format.store(format, Ordering::Relaxed);
     }
 
-    /// Prevents all further calls to sled, including the flush on drop. For use when something else has failed and the
-    /// process is about to stop.
+    /// Prevents all further calls to sled, including the flush on drop. For use when something else has
+    /// failed and the process is about to stop.
     pub(super) fn abandon(&self, reason: &str) {
         self.record_failure(StoreError(reason.to_owned()), false);
     }

@@ -1,4 +1,5 @@
-//! Monitors the free space and the free inodes of the data directory's file system, and decides when writes are refused.
+//! Monitors the free space and the free inodes of the data directory's file system, and decides when writes
+//! are refused.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ const DEFERRED_BYTES_MIN: u64 = 16 << 20;
 /// snapshots and the files needed to restart.
 const INODE_FLOOR: u64 = 32;
 
-/// The result of the last query.
+/// The result of the last query of the file system's free space.
 pub(super) struct FreeSpace {
     /// `u64::MAX` before the first successful query.
     free_bytes: u64,

@@ -16,15 +16,15 @@ use super::{Disk, block_file};
 const FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
 
 /// Flushing a full memtable ends with a checkpoint if at least this many bytes were logged since the last
-/// one. This keeps the records that a restart must replay within memory.
+/// checkpoint. This ensures that the records to replay after a restart fit in memory.
 const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
 
 /// The checkpoint interval on a full disk, where deletes must free their space quickly.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
 impl Disk {
-    /// Picks a job for the idle store thread. Flushing alternates with maintenance, and a due checkpoint runs
-    /// as soon as the store has everything it must cover.
+    /// Picks a job for the idle store thread. Flushing alternates with maintenance. A due checkpoint runs as
+    /// soon as all the entries that it must cover have been flushed.
     pub(super) fn next_store_job(&mut self) -> Option<StoreJob> {
         if std::mem::take(&mut self.checkpoints.is_used) {
             self.checkpoints.used_at = Instant::now();
@@ -74,7 +74,7 @@ impl Disk {
                 || checkpoints.after_replay && self.engine.is_replayed())
     }
 
-    /// Whether a checkpoint would save the next start some work.
+    /// Whether anything has been logged or flushed since the last checkpoint, or still has to be flushed.
     pub(super) fn is_dirty(&self) -> bool {
         let checkpoints = &self.checkpoints;
         self.engine.last() > checkpoints.entry

@@ -33,7 +33,7 @@ pub(super) enum StoreJob {
     /// Sync the store, which has all entries up to `through`. If the disk is full, also return free space to
     /// the file system.
     Checkpoint { through: Lsn, is_disk_full: bool },
-    /// Verify these slots against the log's sums.
+    /// Verify these slots against `expected`, their checksums according to the log.
     Verify { which: WhichStore, first: Slot, last: Slot, expected: Sums },
     /// The warm-up found these slots intact, with the given sizes, so skip them in the first verification
     /// pass. Sent before the first flush; has no reply.
@@ -221,7 +221,7 @@ impl StoreThread {
                 let size =
                     |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| key.len() as u64 + record_length(bytes));
                 self.slot_sizes.change(*slot, size(old), size(new));
-                // A replay may write the same stub again.
+                // Log replay may write the same stub again, in which case its file must be kept.
                 replaced_stubs
                     .extend(old.and_then(Stub::parse).filter(|_| old != new).map(|stub| (*slot, stub)));
             },
@@ -231,8 +231,9 @@ impl StoreThread {
         }
         self.publish_live_size();
         if let Some(copy) = &mut self.copy {
-            // Keys that have not been copied yet will be copied with their new contents. Their key index
-            // entries may already be in the copy, so it gets every removal.
+            // Keys that have not been copied yet will be copied later with their new contents, so skip their
+            // updates. Removals are always applied to the copy, because it may already have the key's index
+            // entry.
             batch.retain(|new| new.value.is_none() || copy.includes(new));
             copy.store.index(&flush_batch.states)?;
             copy.store.replace(&batch, flush_batch.through)?;
@@ -241,8 +242,8 @@ impl StoreThread {
     }
 
     fn skip_in_verification(&mut self, sizes: &[(Slot, u64)]) {
-        // Skip nothing if there have been large records. A crash may leave files without a stub, which only
-        // verification removes, and stubs without a file, whose size the warm-up does not know.
+        // Skip no slots if the node has ever had large records. A crash may leave files without a stub, which
+        // only verification removes, and stubs without a file, whose size the warm-up does not know.
         if self.large_records.has_had_files() {
             return;
         }
@@ -286,7 +287,8 @@ impl StoreThread {
         differing.retain(|slot| compared.contains(*slot));
         if which == WhichStore::Current && has_files {
             records.sort_unstable();
-            // A skipped slot may have received the node's first large record since startup.
+            // Keep the files of skipped slots: such a slot may have received the node's first large record
+            // since startup.
             let is_needed = |slot, hash| {
                 !compared.contains(slot)
                     || differing.contains(&slot)
@@ -403,7 +405,7 @@ impl StoreCopy {
         Ok((bytes, is_all))
     }
 
-    /// Whether the copy has passed the key of `new`, and so needs this update too.
+    /// Whether copying has already passed the key of `new`, so that the copy needs this update too.
     fn includes(&self, new: &Replacement) -> bool {
         self.copied_through
             .as_ref()

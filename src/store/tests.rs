@@ -264,7 +264,7 @@ fn lost_records_are_detected_per_slot() {
     let mut disk = open(folder.path());
     wait_until(&mut disk, Disk::is_verified);
     assert!(disk.untrusted_slots().iter().eq([&slot]));
-    // A suspect slot refuses all reads and writes as lost.
+    // A suspect slot replies `Lost` to all reads and writes.
     let mut replies = Vec::new();
     disk.submit(Ticket(1), DiskRequest::Read { slot, key: key(7) }, &mut replies).unwrap();
     assert!(matches!(replies.pop(), Some(DiskReply::Read { stored: Stored::Lost, .. })));
@@ -290,8 +290,8 @@ fn corrupt_blocks_or_addresses_affect_only_their_slots() {
     check_store_damage(1, "store/db", 6, None);
 }
 
-/// Corrupts a file in many ways. Trusted slots must be intact. Unless the file was truncated, fewer than
-/// `slots_max` may be untrusted.
+/// Corrupts a file in many ways. The slots that the disk still trusts must be intact. Unless the file was
+/// truncated, fewer than `slots_max` slots may be untrusted.
 fn check_store_damage(blocks_from_records: u64, name: &str, rounds: usize, slots_max: Option<usize>) {
     let open = |path: &Path| {
         Disk::open(path, DiskOptions { blocks_from_records, ..small_options() }, || {}).unwrap()

@@ -1,8 +1,8 @@
 //! The warm-up: verifies slots before the node serves, which also fills the record cache and the key filter.
 //!
-//! Otherwise the first request for each slot would wait for its verification, as would every request queued
-//! behind it. A slow node holds up its clients and their quorums, whereas one that has not started yet does
-//! not.
+//! Otherwise the first request for each slot would wait for that slot's verification, as would every request
+//! queued behind it. It is better to start late: a slow node holds up its clients and their quorums, whereas
+//! a node that has not started yet does not.
 //!
 //! The store thread's verification skips these slots, unless the node has had large records. Reading them
 //! again would slow down the first requests.

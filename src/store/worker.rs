@@ -29,7 +29,7 @@ pub(super) enum WriterJob {
     Write(Group),
     /// Write and sync an end marker.
     WriteEndMarker(Group),
-    /// Free the segments below a low-water mark.
+    /// Free the segments whose entries are durable in the store; see [`SegmentedLog::free`].
     Free { low_water: Lsn, history_floor: Lsn },
 }
 

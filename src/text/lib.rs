@@ -61,8 +61,8 @@ fn decode_base64(text: &str) -> Result<Bytes, String> {
     })
 }
 
-/// Accepts either alphabet of RFC 4648, with or without padding, and white space anywhere, because `base64` and
-/// terminals wrap lines.
+/// Accepts either alphabet of RFC 4648, with or without padding, and white space anywhere, because `base64`
+/// and terminals wrap lines.
 fn decode(text: &str) -> Result<Vec<u8>, DecodeError> {
     const PADDING: DecodePaddingMode = DecodePaddingMode::Indifferent;
     const PLAIN: GeneralPurpose =

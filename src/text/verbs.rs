@@ -1,6 +1,7 @@
 //! The request verbs, with their arguments and options.
 
-/// Where a request was written. Both share one grammar, but each has options that only make sense there.
+/// Where a request was written. Prompts and scenarios share one grammar, but each has some options of its
+/// own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     /// `starling shell` or the lab's prompt.

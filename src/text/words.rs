@@ -55,7 +55,7 @@ fn first_command(text: &str) -> (String, usize) {
             command.push('\\');
         }
         command.push(c);
-        // A backslash and line feed continue the line, and neither starts or ends a word.
+        // A backslash followed by a line feed continues the line. The pair does not start or end a word.
         let continues_line = if is_escaped { c == '\n' } else { is_plain && text[at..].starts_with("\\\n") };
         if !continues_line {
             let is_blank = is_plain && matches!(c, ' ' | '\t');

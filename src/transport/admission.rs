@@ -1,4 +1,4 @@
-//! Connection limits that anonymous clients cannot use to lock others out.
+//! Connection limits that are designed so that anonymous clients cannot lock other clients out.
 //!
 //! Every client is anonymous during its handshake, and a client with a bearer token stays anonymous until its
 //! first request. A full listener therefore cannot simply refuse newcomers. Instead it evicts the oldest
@@ -33,7 +33,8 @@ pub struct Slot {
 }
 
 impl Admission {
-    /// Admits a connection as anonymous. Returns `None` if `max` authenticated connections are open.
+    /// Admits a connection as anonymous, evicting other anonymous connections to stay within `max` in total
+    /// and `anonymous_max` anonymous ones. Returns `None` if `max` authenticated connections are open.
     pub fn admit(&self, address: IpAddr, max: usize, anonymous_max: usize) -> Option<Arc<Slot>> {
         let mut state = self.lock();
         let room = max.saturating_sub(state.authenticated).min(anonymous_max);

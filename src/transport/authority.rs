@@ -224,7 +224,7 @@ impl Authority {
     }
 
     /// Creates a CA in `dir` after `load` found none. If another process has created one in the meantime,
-    /// loads that instead. If files are missing from it, `load` reports the error.
+    /// loads that instead. If the directory has only some of a CA's files, returns the error from `load`.
     fn create_or_load(dir: &Path) -> Result<Authority, AuthorityError> {
         if !is_absent_or_empty(dir) {
             return Authority::load(dir);

@@ -201,8 +201,8 @@ impl Credentials {
         Identity::of_certificate(leaf).ok().filter(|peer| !peer.is_node_of_other_cluster(&self.identity))
     }
 
-    /// Verifies the certificate the way a peer or client that dials this node would. Loading only verifies it as a TLS
-    /// client certificate.
+    /// Verifies the certificate as a TLS server certificate, as a peer or client that dials this node would.
+    /// Loading only verifies it as a TLS client certificate.
     pub fn verify_as_server(&self) -> Result<(), String> {
         let name = ServerName::try_from(NODE_SERVER_NAME).map_err(|error| error.to_string())?;
         self.authorities

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{ConnectionId, ConnectionIdGenerator};
 
-/// Length of a connection id in bytes. RFC 9000 asks for at least 8 random bytes where ids must be unguessable.
+/// Length of a connection id in bytes. RFC 9000 asks for at least 8 random bytes where ids must be
+/// unguessable.
 const CONNECTION_ID_BYTES: usize = 8;
 
 /// Length of a keyed hash in bytes.

@@ -1,4 +1,4 @@
-//! An endpoint is one UDP socket that dials and accepts links.
+//! An endpoint is one UDP socket that dials and accepts links (QUIC connections).
 //!
 //! ```text
 //! dialler                                            acceptor
@@ -107,8 +107,8 @@ pub struct EndpointOptions {
     pub idle_timeout: Duration,
     /// The maximum number of open incoming links. Further diallers are refused immediately.
     pub links_max: usize,
-    /// The maximum number of incoming handshakes in progress. One more evicts the oldest handshake from the
-    /// source address that has the most.
+    /// The maximum number of incoming handshakes in progress. At the limit, a new handshake evicts the oldest
+    /// one from the source address that has the most handshakes.
     pub handshakes_max: usize,
     /// While at least this many handshakes are in progress, a new dialler must first validate its address.
     pub handshakes_unproven_max: usize,
@@ -165,8 +165,8 @@ impl EndpointOptions {
         let unidirectional = if is_for_http3 { http3::UNIDIRECTIONAL_STREAMS } else { 0 };
         let keep_alive = match side {
             LinkSide::Dialler => self.keep_alive_interval,
-            // HTTP clients send no keep-alives while they wait, so we do. On links, the dialler's keep-alive
-            // fires first.
+            // HTTP clients send no keep-alives while they wait, so the acceptor does. On Starling's own
+            // links, the dialler's shorter interval fires first.
             LinkSide::Acceptor => is_for_http3.then_some(self.idle_timeout / 2),
         };
         transport
@@ -390,8 +390,8 @@ impl Endpoint {
         }))
     }
 
-    /// Waits for the next incoming link, already authenticated and greeted. Returns `None` if the endpoint is
-    /// closed or does not accept links.
+    /// Waits for the next incoming link that is authenticated and has exchanged greetings. Returns `None` if
+    /// the endpoint is closed or does not accept links.
     pub async fn accept(&self) -> Option<Link> {
         self.inner.accepted.recv().await.ok()
     }

@@ -11,8 +11,9 @@
 //! ```
 //!
 //! There is one QUIC connection (a *link*) per pair of nodes and per client, with one long-lived stream of
-//! length-prefixed frames; links between nodes have a second stream for bulk transfers. This costs a fifth of the CPU
-//! time of one stream per request. The transport works in programs on any async runtime.
+//! length-prefixed frames; links between nodes have a second stream for bulk transfers. A long-lived stream
+//! takes a fifth of the CPU time that one stream per request would. The transport works in programs on any
+//! async runtime.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 

@@ -1,5 +1,4 @@
-//! A link is one QUIC connection with a long-lived stream of frames in each direction (Single-Socket
-//! Channel).
+//! A link is one QUIC connection with a long-lived stream of frames in each direction.
 //!
 //! ```text
 //!  any thread ── push ──────▶ outbox ──▶ writer task ══ QUIC stream ══▶ next_batch ──▶ a single reader
@@ -12,8 +11,8 @@
 //!
 //! The dialler opens the main stream with a greeting, an empty frame, and the acceptor sends one back after
 //! checking the dialler's certificate. With TLS 1.3 alone, a dialler could start sending before it knew
-//! whether it had been accepted. After the greetings, frames flow independently in both directions, and the
-//! sender numbers them (Request Pipeline).
+//! whether it had been accepted. After the greetings, frames flow independently in both directions. Matching
+//! responses to requests is left to the layers above.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -107,8 +106,8 @@ pub struct Link {
     pub receiver: LinkReceiver,
 }
 
-/// The sending half of a link. When the last clone is dropped, all queued frames are still sent, and then the other
-/// side's reader gets [`LinkError::Finished`].
+/// The sending half of a link. When the last clone is dropped, all queued frames are still sent, and then the
+/// other side's reader gets [`LinkError::Finished`].
 #[derive(Clone)]
 pub struct LinkSender {
     shared: Arc<Shared>,
@@ -174,7 +173,8 @@ pub(super) struct LinkParts<P> {
     pub(super) side: LinkSide,
     /// See [`EndpointOptions::queued_bytes_max`](super::endpoint::EndpointOptions::queued_bytes_max).
     pub(super) queued_bytes_max: usize,
-    /// Counts the link against a limit. Dropped when the connection has ended, even if a half of the link still exists.
+    /// Counts the link against a limit. Dropped when the connection has ended, even if the link's sender or
+    /// receiver still exists.
     pub(super) permit: P,
 }
 
@@ -416,13 +416,13 @@ impl Drop for LinkReceiver {
 
 impl Shared {
     fn close(&self, code: CloseCode, reason: &str) {
-        // If the connection has already ended, all this would do is record the wrong reason.
+        // Skip this if the connection has already ended, because it would only record the wrong reason.
         if self.connection.close_reason().is_none() {
             let _ = self.closed_here.set((code, reason.to_owned()));
             self.connection.close(VarInt::from_u32(code.0), reason.as_bytes());
         }
-        // Do not leave this to the task that waits for the connection to end: a push right after `close` must
-        // fail.
+        // Close the outboxes here, not only in the task that waits for the connection to end: a push right
+        // after `close` must fail.
         self.outbox.close();
         self.bulk.close();
     }
@@ -440,7 +440,8 @@ impl Shared {
     }
 }
 
-/// Converts quinn's error. For a link that this side closed, [`Shared::to_link_error`] adds the code and reason.
+/// Converts quinn's error. For a link that this side closed, [`Shared::to_link_error`] adds the code and
+/// reason.
 pub(super) fn to_link_error(error: ConnectionError) -> LinkError {
     match error {
         ConnectionError::ApplicationClosed(close) => LinkError::ClosedThere {
@@ -448,8 +449,8 @@ pub(super) fn to_link_error(error: ConnectionError) -> LinkError {
             reason: String::from_utf8_lossy(&close.reason).into_owned(),
         },
         ConnectionError::TimedOut => LinkError::TimedOut,
-        // The other side restarted, or it received nothing during its idle timeout, for example while this process was
-        // paused.
+        // The other side restarted, or it received nothing during its idle timeout, for example while this
+        // process was paused.
         ConnectionError::Reset => LinkError::Forgotten,
         other => LinkError::Broken(other.to_string()),
     }
@@ -481,8 +482,8 @@ async fn write_batches(shared: Arc<Shared>, mut stream: SendStream) {
     }
 }
 
-/// The writer task of the bulk stream. Frames that were not written when the link is finished are lost; the other side
-/// can request their contents again.
+/// The writer task of the bulk stream. Frames that were not written when the link is finished are lost; the
+/// other side can request their contents again.
 async fn write_bulk(shared: Arc<Shared>) {
     let mut batch = Vec::new();
     let mut stream: Option<SendStream> = None;

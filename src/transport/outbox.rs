@@ -1,4 +1,4 @@
-//! A link's outbox: the frames waiting to be written, queued in one buffer (Request Batch).
+//! A link's outbox: the frames waiting to be written, queued in one buffer.
 //!
 //! Any thread can append without blocking. A single writer takes the whole buffer and writes it in one go,
 //! while the next batch accumulates. Batches therefore grow with the load, and an idle link adds no delay.
@@ -106,8 +106,7 @@ impl Outbox {
         state.waiting.len() + state.in_write_bytes
     }
 
-    /// Swaps the previous batch in `buffer`, which has been written, for the next one. Only the writer calls
-    /// this.
+    /// Replaces the batch in `buffer`, which has been written, with the next one. Only the writer calls this.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<WriterStep> {
         buffer.clear();
         if buffer.capacity() > BUFFER_KEPT_BYTES_MAX {

@@ -122,8 +122,8 @@ pub fn holds_private_key(text: &str) -> bool {
     text.contains("PRIVATE KEY-----")
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte-order mark as Windows writes it. Invalid bytes are replaced; they cannot
-/// belong to a block.
+/// Decodes UTF-8, or UTF-16 with a byte-order mark as Windows writes it. Invalid bytes are replaced; they
+/// cannot belong to a block.
 fn decode_text(bytes: &[u8]) -> String {
     let utf16 = |of: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].chunks_exact(2).map(|pair| of([pair[0], pair[1]])).collect();

@@ -39,8 +39,8 @@ impl Runtime for AsyncStd {
     }
 }
 
-/// A timer that is cheap to postpone. quinn moves its deadline with every packet, nearly always to a later time.
-/// Updating the reactor each time costs more than waking up too early once and sleeping again.
+/// A timer that is cheap to postpone. quinn moves its deadline with every packet, nearly always to a later
+/// time. Updating the reactor each time costs more than waking up too early once and sleeping again.
 #[derive(Debug)]
 struct LazyTimer {
     deadline: Instant,

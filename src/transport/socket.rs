@@ -99,7 +99,8 @@ pub(super) struct RawSocket {
 
 impl RawSocket {
     pub(super) fn new(socket: UdpSocket) -> io::Result<RawSocket> {
-        // `UdpSocketState::new` also enables GRO, ECN and "do not fragment", and makes the socket non-blocking.
+        // `UdpSocketState::new` also enables GRO, ECN and "do not fragment", and makes the socket
+        // non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
         Ok(RawSocket { io: Arc::new(Async::new_nonblocking(socket)?), state })
     }

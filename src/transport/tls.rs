@@ -124,8 +124,8 @@ fn accepting(credentials: &Credentials, requires_certificate: bool) -> Result<Se
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(TlsError::new)?;
     config.max_early_data_size = 0;
-    // Session resumption is disabled because it would skip the certificate checks; links are long-lived, so it would
-    // save little.
+    // Session resumption is disabled because it would skip the certificate checks; links are long-lived, so
+    // it would save little.
     config.send_tls13_tickets = 0;
     Ok(config)
 }
@@ -169,7 +169,8 @@ pub(super) fn alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// Explains why a certificate was rejected, and what to do about it. `usage` is the extended key usage that was required.
+/// Explains why a certificate was rejected, and what to do about it. `usage` is the extended key usage that
+/// was required.
 pub(super) fn explain_certificate_error(error: &rustls::Error, usage: &str) -> String {
     let rustls::Error::InvalidCertificate(problem) = error else { return error.to_string() };
     if let Some(explained) = validity::explain(FileRole::Certificate, problem) {

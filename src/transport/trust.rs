@@ -90,8 +90,8 @@ impl Authorities {
         let is_trusted = |time: i64| self.check_dialler(end_entity, intermediates, unix_time(time)).is_ok();
         let end = ends.into_iter().find(|end| !is_trusted(end.saturating_add(1))).unwrap_or(own.end);
 
-        // Unless a CA that expires later has also signed the certificate, the CA is the limit and reissuing
-        // the certificate would not help.
+        // Find out what expires at `end`. If the certificate also verifies against a CA that lasts longer,
+        // the certificate is the limit. Otherwise the CA is, and reissuing the certificate would not help.
         let outlasting = Authorities {
             roots: self.subset(|at| self.validities[at].end > end),
             validities: self.validities.iter().filter(|validity| validity.end > end).copied().collect(),

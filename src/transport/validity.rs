@@ -192,7 +192,7 @@ pub(super) fn seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Clamps times before 1970, which no clock reports.
+/// Converts Unix seconds. Times before 1970, which no clock reports, become zero.
 pub(super) fn unix_time(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }

@@ -74,8 +74,9 @@ async fn total(client: &Client, count: &str) -> u64 {
     total
 }
 
-/// Reads the cart at least a hundred times, until the nodes have counted some direct reads. A client sends
-/// none until it is connected to all replicas, or for a while after one has declined.
+/// Reads the cart at least a hundred times, until the nodes have counted some direct reads. A client sends no
+/// direct reads until it is connected to all replicas, and pauses them for a while after a replica has
+/// declined one.
 async fn read_until_direct(client: &Client, check: impl Fn(Reading)) {
     let before = total(client, "direct_reads").await;
     let reads = async {

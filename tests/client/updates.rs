@@ -26,7 +26,7 @@ fn update_merges_all_siblings_and_writes_with_their_context() {
     assert_eq!(block_on(client.get("fresh").into_future()).unwrap().values(), ["0 before"]);
     assert_eq!(cluster.writes()[1].1.mutation.context(), None);
 
-    // `Keep`, and deletions.
+    // An update may also keep the current values, or delete them.
     let kept = block_on(client.update("set", |_: &[Bytes]| starling::client::Edit::Keep)).unwrap();
     assert!(matches!(kept, Updated::Kept(reading) if reading.values() == ["a b c"]));
     assert_eq!(cluster.writes().len(), 2);

@@ -76,7 +76,7 @@ fn equal_nodes_from_200_to_1000() {
 }
 
 /// The cap is a whole number of slots, so it moves in steps. Test a range of sizes that is wide enough to
-/// contain one.
+/// contain such a step.
 #[test]
 fn a_thousand_equal_nodes() {
     let all = equal(1_024, 1);

@@ -207,7 +207,7 @@ fn checker_agrees_with_oracle_on_histories_with_siblings() {
     }
 }
 
-/// Single-key histories from small simulations with faults, as far as the oracle can handle them.
+/// Single-key histories from small simulations with faults, truncated to what the oracle can handle.
 fn simulated_histories(worlds: usize) -> Vec<History> {
     let mut found = Vec::new();
     for seed in 0..worlds as u64 {

@@ -95,7 +95,7 @@ impl TestLab {
         processes_with(&format!("--data {}/{node}/data ", dir.display())).first().copied()
     }
 
-    /// All of the lab's processes: the lab itself, its guardian and its nodes.
+    /// All of the lab's processes: the lab itself, its supervisor and its nodes.
     pub(crate) fn processes(&self) -> Vec<u64> {
         let dir = self.dir().canonicalize().unwrap();
         let mut all = processes_with(&format!("--data {}/", dir.display()));

@@ -22,7 +22,8 @@ impl Place {
         Place { dir: tempfile::tempdir().unwrap() }
     }
 
-    /// A place whose parent directories anyone can enter, unlike the default temporary directory on macOS.
+    /// A temporary directory whose parent directories anyone can enter, unlike the default temporary
+    /// directory on macOS.
     pub(crate) fn public() -> Place {
         Place { dir: tempfile::tempdir_in("/tmp").unwrap() }
     }

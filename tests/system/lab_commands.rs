@@ -233,7 +233,8 @@ fn taken_port_is_replaced() {
 fn lab_restarts_nodes_after_its_binary_was_replaced() {
     let place = Place::new();
     let (program, dir) = (place.path("starling"), place.text("lab"));
-    // A file that this process has open for writing is inherited by the children of other tests, and cannot be run meanwhile.
+    // Copy with `cp`. If this process opened the file for writing, children of other tests could inherit the
+    // descriptor, and the file could not be executed while they held it.
     let copied = std::process::Command::new("cp").arg(env!("CARGO_BIN_EXE_starling")).arg(&program).status();
     assert!(copied.unwrap().success());
     let started = std::process::Command::new(&program)
@@ -246,7 +247,7 @@ fn lab_restarts_nodes_after_its_binary_was_replaced() {
     lab.command("put k v w=all").ok();
     let restarted = lab.command("restart n1").ok().json();
     assert_eq!(restarted["said"].as_array().unwrap().len(), 1, "{restarted}");
-    // Replaces the file of the program, as a build does.
+    // Replace the binary on disk, as a build does.
     let built = place.write("built", b"#!/bin/sh\nexit 1\n");
     std::fs::rename(built, &program).unwrap();
     lab.command("kill n2").ok();
@@ -329,7 +330,7 @@ fn members_of_a_lab_are_replaced_leave_and_come_back() {
     lab.command("restart n2").failed(1, "`add n2` starts a new node with this name");
     assert_eq!(lab.get("k", &["--r", "all", "--via", "n4"]).ok().json()["values"], serde_json::json!(["v"]));
 
-    // The next start of the lab knows who is there.
+    // The lab remembers its members across a restart.
     lab.command("stop").ok();
     place.run(&["lab", "--dir", &lab.dir, "--detach"]).ok();
     eventually("n2 exits again", || processes()[1] == "n2: left");
@@ -342,11 +343,12 @@ fn members_of_a_lab_are_replaced_leave_and_come_back() {
 
 #[test]
 fn lab_starts_although_another_process_takes_a_port() {
-    // On a busy machine the node may be faster than the test.
+    // Try several times, because on a busy machine the node may bind its port before the test does.
     assert!((0..5).any(|_| takes_a_port_of_a_starting_lab()));
 }
 
-/// Takes the port of a node between its choice and its start. Returns false if the node has it already.
+/// Binds a node's port after the lab has chosen it, but before the node starts. Returns false if the node has
+/// already bound it.
 fn takes_a_port_of_a_starting_lab() -> bool {
     let place = Place::new();
     let dir = place.text("lab");

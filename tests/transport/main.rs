@@ -361,7 +361,7 @@ fn stalled_handshakes_at_the_limit_make_room_for_a_new_dialler() {
         let options = EndpointOptions { handshakes_max: 2, handshake_timeout, ..EndpointOptions::default() };
         let server = node_with("n1", options);
         let raw = raw::RawEndpoint::client(b"starling-client/1");
-        // Neither sends a greeting.
+        // Neither connection starts the transport handshake.
         let oldest = raw.connection(server.local_address()).await.unwrap();
         let newer = raw.connection(server.local_address()).await.unwrap();
         assert_serves(&server).await;

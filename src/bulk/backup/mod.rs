@@ -91,8 +91,8 @@ impl BackupOptions {
     fn base(&self, directory: &Directory, cluster: &str) -> Result<Option<Chain>, Error> {
         let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
         let chain = directory.chain(newest)?;
-        // Without this check, a scheduled backup of a new, empty cluster would become the default for
-        // restores.
+        // Without this check, a scheduled backup of a new, empty cluster would become the newest backup,
+        // which a restore uses by default.
         if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
             let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
             return Err(Error::Failed(format!(

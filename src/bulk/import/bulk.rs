@@ -38,7 +38,8 @@ impl Backoff {
         self.records_to_skip.fetch_max(records * SKIPS_PER_RECORD, Ordering::Relaxed);
     }
 
-    /// Whether to skip this batch. A batch that is larger than the remaining skip count is attempted.
+    /// Whether this batch bypasses the bulk path. If so, its size is deducted from `records_to_skip`. A batch
+    /// that is larger than the remaining count is not skipped.
     fn skips_batch(&self, records: usize) -> bool {
         let take = |left: usize| left.checked_sub(records);
         self.records_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()

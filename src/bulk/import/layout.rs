@@ -33,7 +33,7 @@ impl Format {
     }
 }
 
-/// What the user said about the input. Anything that is `None` is detected.
+/// The user's description of the input. Fields that are `None` are detected from the input.
 #[derive(Clone, Debug, Default)]
 pub struct LayoutOptions {
     pub format: Option<Format>,

@@ -18,7 +18,8 @@ const BYTES_MAX: u64 = 32 << 20;
 /// The queue is also full when it holds this many times the in-flight limit.
 const JOBS_PER_IN_FLIGHT: usize = 4;
 
-/// How long the reader waits for the queue to drain to half before it settles for less room.
+/// How long the reader waits for a full queue to become half empty. After that, it continues as soon as there
+/// is any room.
 pub(super) const REFILL_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// Records that have been read but have not finished loading.

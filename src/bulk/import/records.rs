@@ -9,7 +9,7 @@ use super::source::Encoding;
 use super::warnings::Warnings;
 use super::window::{RECORD_BYTES_MAX, TextPosition, Window};
 
-/// A record, or the error found in its place.
+/// A parsed record, or the error from parsing it.
 pub(super) struct Item {
     /// The line on which it starts, counting from 1.
     pub(super) line: u64,

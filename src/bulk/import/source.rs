@@ -195,7 +195,7 @@ struct InterruptibleFile {
 impl Read for InterruptibleFile {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         let file: BorrowedFd<'_> = self.file.as_fd();
-        // At the end of a file there is nothing to interrupt.
+        // Once the whole file has been read, ignore an interrupt and report EOF as usual.
         let is_read = self.length > 0 && self.read.get() >= self.length;
         while is_read || !self.interrupted.load(Ordering::Relaxed) {
             let ready = wait_for_input(file);

@@ -189,7 +189,7 @@ fn heading(names: &[String], columns: Option<&Columns>) -> Result<Option<(usize,
     }
 }
 
-/// Advice for the case that the first row, which was imported as a record, is really a header.
+/// Advice in case the first row, which was imported as a record, is really a header.
 fn heading_advice(names: &[String], key: usize, value: usize) -> String {
     let name = |index: usize| names.get(index).map_or("", String::as_str);
     let columns = format!("{},{}", name(key), name(value));
@@ -223,7 +223,8 @@ pub(super) fn find_columns(
     });
     let plain = delimiter == b'\t' && !quoted && columns.is_none();
     let Some((names, width, end)) = first else {
-        // Without a row to check them against, only positions can be honoured.
+        // There is no row in which to look up column names, so `--columns` is used only if it gives
+        // positions.
         let (key, value) = match columns {
             Some(Columns::Positions(key, value)) => (*key, *value),
             _ => (0, 1),

@@ -11,7 +11,7 @@ use starling_core::wire::client::Outcome;
 
 use super::Counter;
 
-/// The number of operations on a shared key, not counting the final read.
+/// The maximum number of operations on a shared key, not counting the final read.
 pub const SHARED_OPERATIONS_MAX: usize = 26;
 
 /// A shared key and the operations of all clients on it, in the order in which they started.

@@ -13,10 +13,10 @@
 //! majority too. Rule 2 applies only to values that every client saw under the same dot, as in
 //! [`regular_reads`](super::regular_reads).
 //!
-//! The check is linear in the number of reads and the number of values that are live at the same time. A read
-//! no longer has to account for a value once a committed write has superseded it, because
-//! [`regular_reads`](super::regular_reads) then requires that write, or once a later atomic read has returned
-//! its successor.
+//! The check is linear in the number of reads and the number of values that are live at the same time. A
+//! value is *settled*, so that reads no longer have to account for it, in two cases: once a committed write
+//! has superseded it, because [`regular_reads`](super::regular_reads) then requires that write, and once a
+//! later atomic read has returned its successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +76,7 @@ struct StaleRead<'a> {
 enum Kind {
     /// A value that the atomic read returned is missing (rule 1).
     Missing,
-    /// A value that the atomic read no longer returned has reappeared (rule 2a).
+    /// A value that the atomic read omitted, although it had been on a majority, has reappeared (rule 2a).
     Reappeared,
     /// A superseded value is still returned (rule 2b).
     Superseded,
@@ -94,7 +94,8 @@ struct Sweep<'a> {
     ended: usize,
     /// The committed writes whose quorum overlaps every majority, latest end time first.
     pending_writes: Vec<(Moment, WriteId)>,
-    /// The values that a read must account for, each with the first atomic read that returned it.
+    /// The values that a read must account for, by returning them or a successor, each with the first atomic
+    /// read that returned it.
     required: BTreeMap<WriteId, &'a Operation>,
     /// The values that reads no longer have to account for.
     settled: BTreeSet<WriteId>,
@@ -209,7 +210,7 @@ impl<'a> Sweep<'a> {
 
     /// Finds a value that an atomic read returned and that `late` does not account for.
     fn missing(&self, late: &'a Operation, visible: &BTreeSet<WriteId>) -> Option<StaleRead<'a>> {
-        // A value that is shown proves that the reader met no record that supersedes it.
+        // If the read returned a value, it cannot have seen a record that supersedes that value.
         let standing: BTreeSet<WriteId> =
             visible.iter().filter(|id| self.writes.has_one_dot(**id)).copied().collect();
         let may_know = |id| {

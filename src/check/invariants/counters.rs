@@ -45,7 +45,7 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
         let is_due = is_committed(addition) && addition.ended < sum.invoked && !may_be_deleted;
-        // An increment that races with a delete is rejected, but may be visible until then.
+        // An increment that races with a delete is reported as not applied, but may be visible until it ends.
         let was_refused = addition.outcome == Outcome::NotApplied
             && (counter.deletions.is_empty() || addition.ended < sum.invoked);
         let may_count = !was_refused && addition.started < sum.ended;
@@ -106,7 +106,8 @@ mod tests {
                 Counter { key: "k".into(), additions: vec![addition.clone(); 3], sums, ..Counter::default() };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
-        // The correct sum 1 + 4 - 16, then the decrement lost, added, and subtracted twice.
+        // The sums are: correct (1 + 4 - 16); the decrement lost; the decrement added; the decrement
+        // subtracted twice.
         assert_eq!(["-11", "5", "21", "-27"].map(is_wrong), [false, true, true, true]);
     }
 

@@ -1,17 +1,18 @@
 //! Invariant 2: the siblings of a key are exactly the writes that no other write has superseded.
 //!
 //! * [`check`] compares the final records with that set of writes, which it derives from the values each
-//!   writer had been *shown*. An extra value is a false sibling, and a missing one is a false overwrite.
+//!   writer had been *shown*. An extra value is a *false sibling*, and a missing one is a *false overwrite*.
 //! * `sim::invariants::read_replies` checks every read in the simulator. It merges the replicas' replies with
 //!   a separate, simpler implementation, and compares the result with the values and context that the client
 //!   got.
 //!
 //! A record may hold several attempts of one operation as siblings, if coordinators that could not reach each
-//! other issued a dot each. They share an operation ID and are read as one value. A retry must never create
-//! two siblings of one write with different operation IDs.
+//! other issued a dot each. These siblings share an operation ID and are read as one value. A retry must
+//! never create two siblings of one write with different operation IDs.
 //!
-//! False siblings are not reported if node clocks differ by more than the deduplication window, or if the key
-//! has had more operations since than a record remembers; see [`no_resurrection`](super::no_resurrection).
+//! False siblings are not reported if node clocks differ by more than the deduplication window, or if so many
+//! operations on the key followed the write that the record has forgotten it; see
+//! [`no_resurrection`](super::no_resurrection).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,8 +34,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         let held =
             || final_reads.owners.iter().filter_map(|(node, record)| Some((node, record.as_ref()?.as_ref())));
         let writes = Writes::of(history, &operations);
-        // The writes known to have taken effect: they were committed, or were read and cannot have been lost
-        // with a disk since, or are still on a replica.
+        // The writes known to have taken effect: those that were committed, those that were read (unless a
+        // later disk loss may have destroyed them), and those that are still on a replica.
         let committed: BTreeSet<WriteId> = writes.iter().filter(|w| w.is_committed()).map(|w| w.id).collect();
         let mut happened = committed.clone();
         for read in operations.iter().map(|&index| &history.operations[index]) {

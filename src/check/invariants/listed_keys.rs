@@ -164,7 +164,8 @@ fn register_problem(history: &History, register: &Register) -> Option<Violation>
     Some(Violation::of_key(Invariant::ListedKeys, &register.key, (listing.invoked, listing.ended), evidence))
 }
 
-/// A listing is a regular read, not a linearizable one: it reflects the last completed write or a concurrent one.
+/// Whether some write explains that the listing includes the register (`exists`) or omits it. A listing is a
+/// regular read, not a linearizable one: it reflects the last completed write or a concurrent one.
 fn is_possible(register: &Register, listing: &Listing, exists: bool) -> bool {
     let completed = register.operations.iter().filter(|operation| {
         matches!(operation.result, RegisterResult::Done(_)) && operation.ended < listing.invoked

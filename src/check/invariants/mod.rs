@@ -71,7 +71,7 @@ pub mod watches;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// 0: no node panics, refuses to start from its own disk, or requests wake-ups in an endless loop.
+    /// 0: no node panics, refuses to start from its data directory, or requests wake-ups in an endless loop.
     NoMalfunction,
     /// 1: no acknowledged write is lost.
     NoLostWrite,
@@ -79,7 +79,8 @@ pub enum Invariant {
     ExactSiblings,
     /// 3: a dot identifies one value.
     OneDotOneValue,
-    /// 4: a context covers only writes that were merged or seen superseded, and never shrinks.
+    /// 4: a replica's context includes only writes that the replica holds or has seen superseded, and shrinks
+    /// only through tombstone GC.
     HonestContexts,
     /// 5: equal records have identical encodings.
     Canonical,
@@ -91,15 +92,15 @@ pub enum Invariant {
     RegularReads,
     /// Also 8: no read that follows an atomic read returns older data.
     AtomicReads,
-    /// 9: *unknown* does not mean failed, and a write reported as *not applied* never appears.
+    /// 9: a write reported as *not applied* never appears; one reported as *unknown* may.
     Outcomes,
     /// 10: hints drain, and none is dropped early.
     HintsDrain,
-    /// 11: repair only adds information.
+    /// 11: repair only merges existing records: it issues no dots and invents no data.
     RepairOnlyAdds,
     /// 12: membership views and rings agree.
     ViewsAgree,
-    /// 14: a node durably raises its incarnation before its first dot or message.
+    /// 14: on startup, a node increments and syncs its incarnation before it issues a dot or sends a message.
     Incarnations,
     /// 15: a value that has been read is durable.
     DurableReads,
@@ -119,7 +120,7 @@ pub enum Invariant {
     HonestAnswers,
     /// 23: a key's replicas are spread across zones.
     ZonesSpread,
-    /// 24: no single clock determines node time.
+    /// 24: node time is the median of the clocks, so one wrong clock cannot shift it.
     CommonTime,
     /// 25: a process exits when its node has been recovered elsewhere.
     OneProcess,
@@ -135,7 +136,7 @@ pub enum Invariant {
     Watches,
     /// 31: a bulk insert writes only new keys.
     Inserts,
-    /// 32: features that share a key keep their guarantees.
+    /// 32: puts, TTLs, counters, CAS and bulk inserts keep their guarantees when they are mixed on one key.
     SharedKeys,
 }
 

@@ -1,11 +1,12 @@
 //! Invariant 7, and the client-visible half of invariant 2: deleted and overwritten values never come back.
 //!
-//! Once a write is committed whose client had read a value and sent the context that came with it, no read
-//! from all replicas returns that value again. A value that reappears is either a resurrected delete or a
-//! false sibling.
+//! Suppose that a client reads a value and then commits a write with the context of that read. From then on,
+//! no read from all replicas returns the value again. A value that reappears is either a resurrected delete
+//! or a false sibling.
 //!
-//! Reads from fewer replicas are not checked. A late attempt of the value's own write is recognised by the
-//! operation ID of the superseded attempt, and that ID may so far be on only one replica.
+//! Reads from fewer replicas are not checked, because a late retry of the write that stored the value can
+//! bring it back on some replicas. A replica recognises such a retry only if it has the operation ID of the
+//! earlier attempt, and that ID may so far be on only one replica.
 //!
 //! Deduplication has two documented limits, and the checker allows for both:
 //!

@@ -1,4 +1,4 @@
-//! Invariant 9: *unknown* does not mean failed, but a write reported as *not applied* never appears anywhere.
+//! Invariant 9: a write reported as *not applied* never appears anywhere. One reported as *unknown* may.
 //!
 //! A write with a corrupt context or another key's context must be rejected. It is never committed, and no
 //! replica has it, even if its client never received the rejection.

@@ -6,8 +6,9 @@
 //! 2. The read returns no value that the write superseded, and none that is superseded by another value it
 //!    returns.
 //!
-//! Rule 2 applies only to values that every client saw under the same dot. If a write took two attempts, a
-//! client may read and supersede one dot while a replica that has only the other dot still returns the value.
+//! Rule 2 applies only to values that every client saw under the same dot. A write that took two attempts may
+//! have two dots. A client may then read and supersede one dot, while a replica that has only the other dot
+//! still returns the value.
 //!
 //! The check is linear in the number of writes that no committed write has superseded. Once a committed write
 //! has superseded a value, directly or indirectly, later reads no longer have to account for that value:
@@ -108,7 +109,7 @@ fn first_wrong_read(
             }
         }
         let visible = seen.ids();
-        // If the read returned a value, it cannot have seen a record that supersedes it.
+        // If the read returned a value, it cannot have seen a record that supersedes that value.
         let standing: BTreeSet<WriteId> =
             visible.iter().filter(|id| writes.has_one_dot(**id)).copied().collect();
         let may_know =

@@ -1,4 +1,4 @@
-//! Invariant 32: features that share a key keep their guarantees.
+//! Invariant 32: puts, TTLs, counters, CAS and bulk inserts keep their guarantees when mixed on one key.
 //!
 //! Every put and increment is visible from its commit until it expires or another write replaces it, and no
 //! longer. The rules for which write may replace which are the same for plain keys, counters and registers,
@@ -7,9 +7,12 @@
 //! | write | may replace a put | may replace an increment |
 //! | --- | --- | --- |
 //! | put without a context, increment, bulk insert, CAS on absence | no | no |
-//! | put or delete with a context | if its client had read the put | if its client had read a counter, unless the increment started after the write ended |
-//! | delete without a context | unless the put started after the delete ended | likewise, or if the delete overlapped another increment |
+//! | put or delete with a context | if its client had read the put | see (1) |
+//! | delete without a context | unless the put started after the delete ended | see (2) |
 //! | CAS on a value or version | if its client had read the put | if its client had read the increment |
+//!
+//! 1. If its client had read the key as a counter, and the increment started before the put or delete ended.
+//! 2. If the increment started before the delete ended, or if any increment was concurrent with the delete.
 //!
 //! The rules are checked against every *observation*: a read, a successful CAS (which saw the state that its
 //! condition names), a bulk insert (which saw no value), and a listing.
@@ -48,8 +51,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         .collect()
 }
 
-/// Whether a replica may have acknowledged a plain write after losing the register with its disk. The
-/// protocol makes no guarantee about such a write.
+/// Whether a replica may have acknowledged a plain write because it had lost its disk and no longer knew that
+/// the key was a register. The protocol makes no guarantee about such a write.
 fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
     let is_conditional = |operation: &&SharedOperation| {
         matches!(replaces(operation), Replaces::IfAbsent | Replaces::IfUnchanged(_))
@@ -165,7 +168,8 @@ impl<'a> Checker<'a> {
 
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
         let operation = &self.operations[write];
-        // An atomic read writes back what it returns. A rejected increment is withdrawn even if it has been
+        // A write must be visible once it is committed, or once an atomic read has returned it, because that
+        // read writes it back. The exception is a rejected increment, which is withdrawn even if it has been
         // read.
         let proves_it = |(index, by): (usize, &SharedOperation)| {
             let is_atomic = by.action == SharedAction::Read { atomic: true };
@@ -196,9 +200,10 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// Each attempt of a delete without a context reads the key again. An attempt that did not commit may
-    /// have found a partial sum that the committed attempt missed. When it spreads, it deletes that partial
-    /// sum with all its later increments.
+    /// Whether any increment was concurrent with this delete. Each attempt of a delete without a context
+    /// reads the key again. An attempt that did not commit may have found a partial sum that the committed
+    /// attempt missed. When that attempt's record reaches the other replicas, it deletes the partial sum with
+    /// all its later increments.
     fn overlaps_an_increment(&self, delete: &SharedOperation) -> bool {
         let mut increments =
             self.operations.iter().filter(|operation| operation.action == SharedAction::Increment);
@@ -212,7 +217,8 @@ impl<'a> Checker<'a> {
             return Some("had not started".into());
         }
         if operation.outcome == Outcome::NotApplied {
-            // An increment that races with a delete is rejected, but may be visible until then.
+            // An increment that races with a delete is reported as not applied, but may be visible until it
+            // ends.
             let is_withdrawn = self.is_increment(write) && observation.started <= operation.ended;
             return (!is_withdrawn).then(|| "was not applied".into());
         }
@@ -248,7 +254,7 @@ fn decode(read: &SharedOperation, operations: &[SharedOperation]) -> Result<BTre
         match put.map(action) {
             None if !increments.is_empty() => {}
             Some(Some(SharedAction::Put { expires, .. })) => {
-                // A sum outlives the expiring number that it was added to.
+                // Incrementing a number that has a TTL produces a counter that does not expire.
                 if *is_expiring != expires.is_some() && (*is_expiring || increments.is_empty()) {
                     return Err(format!("returned {value:?} with the wrong expiry"));
                 }

@@ -131,12 +131,12 @@ impl<'a> Writes<'a> {
         false
     }
 
-    /// Whether every record that a reader saw before `until` must still deduplicate a retry of this write.
+    /// Whether the key's records are guaranteed to deduplicate a retry of this write until `until`.
     ///
     /// A record remembers the latest [`OPERATIONS_MAX`] operations on its key, and none that started more
     /// than an operation lifetime before the latest. Beyond that documented limit, a late attempt counts as a
-    /// new write and its value reappears. So does an attempt that a second coordinator executed and whose
-    /// record is merged late.
+    /// new write and its value reappears. The same happens if a second coordinator executed an attempt and
+    /// its record is merged only after that limit.
     pub(super) fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
         let Some(write) = self.get(id) else { return true };
         let invoked = write.operation.invoked;
@@ -152,9 +152,9 @@ impl<'a> Writes<'a> {
         let possible = |delete: &&IndexedWrite<'a>| delete.is_possible() && delete.operation.invoked < until;
         // Try the latest first: it is the most likely to have ended after the write started.
         self.blind_deletes.iter().rev().filter(possible).any(|delete| {
-            // A delete without a response may still be in flight. So may a retry of a completed delete, if it
-            // arrives after records have forgotten the first attempt. Neither outlasts the operation
-            // lifetime, unless clocks are skewed.
+            // A delete without a response may still be in flight. A retry of a completed delete can also take
+            // effect again, if it arrives after the records have forgotten the first attempt. Neither can
+            // happen later than one operation lifetime after the delete ended, unless clocks are skewed.
             let is_over = delete.operation.attempts < 2 || self.is_remembered(delete.id, until);
             let ended = match delete.operation.ended {
                 _ if !self.retries_are_exact => Moment::NEVER,

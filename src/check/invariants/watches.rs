@@ -36,12 +36,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     });
     let outdated = watch.keys.iter().filter_map(|(key, WatchedKey { last, read, .. })| {
         let read = read.as_ref()?;
-        // A value may expire after the read. A resumed watch also misses a sibling's expiry until the next
-        // sibling expires.
+        // Values with a TTL may differ: one may expire after the read, and a resumed watch misses a sibling's
+        // expiry until the next sibling expires.
         let is_subset =
             |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
         let is_expiring = read.expires && (is_subset(last, read) || is_subset(read, last));
-        // Like a read, a watch may report a write that was on only one disk.
+        // Like a read, a watch may report a write that was on only one disk, which was then lost.
         let may_be_lost = !history.lost_disks.is_empty()
             && last.context != read.context
             && last.context.dominates(&read.context);
@@ -83,7 +83,7 @@ fn out_of_order(history: &History, watch: &Watched) -> Vec<Violation> {
     violations.into_values().collect()
 }
 
-/// The earlier report that `report` must not follow, and why.
+/// If `report` is out of order, returns the earlier report that it must not follow, and the reason.
 fn order_problem<'a>(
     history: &History,
     earlier: &[&'a Report],
@@ -93,10 +93,12 @@ fn order_problem<'a>(
     if history.registers.iter().any(|register| register.key == report.key) {
         return register_problem(history, earlier, report);
     }
-    // Other keys may become registers, which can shrink their contexts.
+    // Compare contexts only for plain keys and counters. Other keys may become registers, which can shrink
+    // their contexts.
     let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
         || history.counters.iter().any(|counter| counter.key == report.key);
-    // Compaction shrinks a context without changing the values, which may then expire.
+    // Tombstone GC can shrink a context without changing the values, and those values may then expire. So an
+    // older context is wrong only if the values changed and none had a TTL.
     let (old, new) = (&last.state, &report.state);
     let is_older =
         !new.context.is_empty() && old.context != new.context && old.context.dominates(&new.context);
@@ -148,7 +150,8 @@ fn register_problem<'a>(
     (new == old && last.state.values.is_empty()).then_some((last, "a deleted or expired value came back"))
 }
 
-/// A watch reports only decided states of a register: a proposal that a minority accepted may still be discarded.
+/// Checks that the watch reported only register states that Paxos had chosen: a proposal that only a minority
+/// accepted may still be discarded.
 fn undecided_states(history: &History, watch: &Watched) -> Vec<Violation> {
     if !history.retries_are_exact {
         return Vec::new();

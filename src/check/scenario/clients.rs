@@ -96,7 +96,8 @@ impl Clients {
             owners: scenario.owners(),
             owners_change: scenario.changes_members(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
-            // The times of the losses are not known until the scenario runs.
+            // The times of the losses are not known until the scenario runs. `Moment::NEVER` counts as later
+            // than every operation.
             lost_disks: (0..wiped.len()).map(|machine| (Moment::NEVER, machine)).collect(),
             ..History::default()
         };

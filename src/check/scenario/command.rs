@@ -123,8 +123,8 @@ pub const VERBS: &[(&str, &str, &str)] = &[
 /// The default timeout of `wait`.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(60);
 
-/// `wait` reads a bare number as milliseconds from this value up, and as seconds below it. Earlier versions
-/// always read milliseconds.
+/// `wait` reads a number without a unit as seconds if it is below this value, and as milliseconds otherwise.
+/// Earlier versions always read milliseconds.
 const WAIT_MILLIS_FROM: f64 = 1_000.0;
 
 const DELAY_MAX: Duration = Duration::from_secs(3_600);

@@ -239,8 +239,8 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
     Ok(())
 }
 
-/// Names the node that `add` or `replace` starts. It gets the next number, or reuses the name of a node that
-/// has left.
+/// Chooses the name of the node that `add` or `replace` starts. The node gets the next number, unless the
+/// command reuses the name of a node that has left.
 fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command, String> {
     let (name, is_replaced) = match &command {
         Command::Add(name) => (name.clone(), None),

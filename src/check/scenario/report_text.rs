@@ -21,7 +21,7 @@ use super::target::ReplicaContent;
 /// Faster responses are shown without a duration. Longer durations are rounded to half a second.
 const PROMPT_ANSWER_MAX: Duration = Duration::from_millis(900);
 
-/// A step that starts less than this much late is shown with its scheduled time.
+/// A step that starts within this time of its scheduled start is shown with the scheduled time.
 const START_TOLERANCE: Duration = Duration::from_millis(500);
 
 /// Reports mention the size of a context that has more actors than this.

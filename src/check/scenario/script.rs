@@ -84,8 +84,8 @@ pub enum SimFault {
     Rot(Vec<String>, String),
     /// Silently drops this key's record from these nodes' stores when they are next opened.
     Lose(Vec<String>, String),
-    /// Until the next `heal`, redelivers every message that carries records from the first nodes to the
-    /// second, after this delay.
+    /// Until the next `heal`, every message that carries records from a node in the first list to a node in
+    /// the second is delivered again after this delay.
     Echo(Duration, Vec<String>, Vec<String>),
 }
 
@@ -97,8 +97,8 @@ pub enum DiskState {
     Lagging,
     /// Normal speed, and the store has caught up with the log.
     Well,
-    /// A bit flips in the log while the node is down. It is not at the very end, where it could pass for a
-    /// torn write.
+    /// A bit flips in the log while the node is down. The bit is not at the very end of the log, where the
+    /// corruption could pass for a torn write.
     Damaged,
 }
 
@@ -147,7 +147,7 @@ pub enum ClientOperation {
         key: String,
         /// The amount to add.
         number: i64,
-        /// Hints count towards it, unless it is `all`.
+        /// Hints count towards `w`, unless it is `all`.
         w: Level,
     },
     Get {

@@ -1,5 +1,5 @@
-//! A snapshot of the ring. The replicas of all slots take 48 KiB, so snapshots refer to a placement by
-//! number.
+//! A snapshot of the ring. A [`Placement`], which lists the replicas of all slots, takes 48 KiB, so snapshots
+//! refer to it by number.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct RingSnapshot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Placement {
     members: Vec<String>,
-    /// One character per replica, slot by slot: `0` plus the replica's index in `members`.
+    /// One character per replica, slot by slot: the character `'0'` plus the replica's index in `members`.
     owners: String,
 }
 

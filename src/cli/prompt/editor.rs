@@ -33,8 +33,8 @@ type Printer = Box<dyn ExternalPrinter + Send>;
 /// Reads lines from a terminal.
 pub(crate) struct Prompt {
     editor: LineEditor,
-    /// Having a printer makes the editor wait for signals too. Without one, it notices a window resize only
-    /// if the signal is delivered to its own thread.
+    /// With an external printer, the editor waits for signals as well as for keys. Without one, it notices a
+    /// window resize only if the signal is delivered to its own thread.
     printer: Option<Printer>,
     terminal: Terminal,
     text: PromptText,

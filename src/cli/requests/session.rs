@@ -213,7 +213,8 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
     match &operation.action {
         Action::Get => {
             // Always go through a coordinator instead of switching to direct reads: someone who partitions
-            // the network wants to see what the nodes can do, on the fiftieth get as on the first.
+            // the network wants to see how the nodes behave, and the fiftieth get should take the same path
+            // as the first.
             let mut get =
                 client.get(&operation.key).coordinated().r(options.r).wait_for_owners(wait_for_owners);
             if options.atomic {

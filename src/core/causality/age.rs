@@ -16,8 +16,8 @@ pub struct RecordAge {
 }
 
 impl RecordAge {
-    /// Whether the record was read before a GC round that `stored` has already been through. Merging such a
-    /// record could resurrect a deleted value.
+    /// Whether the received record was read before the GC epoch of the `stored` record or, if the key is
+    /// absent, before the last committed GC round. Merging such a record could resurrect a deleted value.
     #[must_use]
     pub fn predates_reap(&self, stored: Option<&Record>) -> bool {
         planted!(LateAccepted => return false);

@@ -10,8 +10,9 @@ use crate::time::Timestamp;
 /// Identifies one write by the actor that coordinated it and that actor's hybrid timestamp. A dot is never
 /// reused; the simulator asserts this on every issue and every merge.
 ///
-/// If a node reused a dot, or covered one of its earlier dots after losing that write, acknowledged writes
-/// would be silently destroyed. That is why a node takes a new [`Actor`] whenever it restarts.
+/// Acknowledged writes would be silently destroyed if a node reused a dot, or if it lost one of its writes
+/// and then wrote the key again as the same actor, because the new dot would cover the lost one. That is why
+/// a node takes a new [`Actor`] whenever it restarts.
 ///
 /// A dot is encoded as one `u128` with the timestamp in the upper half. That is faster than two integers, and
 /// records contain many dots.

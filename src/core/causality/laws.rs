@@ -252,8 +252,8 @@ fn merge_order_can_decide_whether_a_retry_survives_beyond_the_window() {
     assert!(buried.is_dead(dot), "the attempts were merged before they left the window");
     assert!(!surfaced.is_dead(dot), "the attempts left the window before they were merged");
     assert_ne!(buried, surfaced);
-    // When the two records meet, the dot ends up dead on both sides, even though their contexts and marks are
-    // equal.
+    // The two records have equal contexts and marks, but only one has superseded the dot. Merging them
+    // supersedes it on both sides.
     assert!(buried.includes(&surfaced) && !surfaced.includes(&buried));
     assert_eq!(buried.merged(&surfaced), buried);
     assert_eq!(surfaced.merged(&buried), buried);

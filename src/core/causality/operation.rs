@@ -23,8 +23,8 @@ pub const OPERATIONS_MAX: usize = 64;
 /// Identifies a client's operation across all its attempts.
 ///
 /// The start time is in node time, which clients learn during the handshake, so a client's own clock does not
-/// matter. Nodes refuse an id that starts too far in the future, because it would evict all other operations
-/// from the key's window.
+/// matter. Nodes refuse an id whose start time is too far in the future, because that operation would evict
+/// all other operations from the key's window.
 ///
 /// Encoded as one `u128`, like a [`Dot`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -70,8 +70,8 @@ pub struct OperationMark {
 /// encoding, and decoding rejects marks outside it.
 ///
 /// Sets merge by union and are then pruned to the window. Pruning depends only on the set itself, so the
-/// resulting marks are the same for any merge order. The effect that a mark had before it was pruned can
-/// depend on the order; see [`Record`](super::Record).
+/// resulting marks are the same for any merge order. However, the order can determine whether a mark
+/// supersedes a sibling before it is pruned; see [`Record`](super::Record).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Marks")]
 pub struct Operations(Marks);

@@ -62,7 +62,7 @@ pub struct Sibling {
 ///
 /// # Limits
 /// Associativity holds only within the window of [`Operations`]. If a key sees more operations than the
-/// window holds, old marks are dropped, and the merge order can determine whether a retry of a dropped
+/// window holds, old marks are dropped, and the merge order can determine whether a retry of such an
 /// operation is recognised as superseded. Even then:
 ///
 /// * merging is commutative, idempotent and absorbing (`b ⊔ (a ⊔ b) = a ⊔ b`);
@@ -71,10 +71,10 @@ pub struct Sibling {
 /// * replicas converge if they keep exchanging records until nothing changes.
 ///
 /// A client's context carries no marks. Suppose a replica applies a put whose context covers writes that it
-/// has not yet merged. It then knows that one attempt is dead, but not that another dot is an attempt of the
-/// same operation. Until the marks reach it, a read could return the overwritten value next to the new one.
-/// To prevent this, such a put is refused as [`Behind`](Refusal::Behind) until its coordinator has read from
-/// a majority.
+/// has not yet merged. The replica learns that those writes are superseded, but not which operations they
+/// belong to, so it cannot supersede a retry of one of them that has a different dot. Until the marks reach
+/// it, a read could return the overwritten value next to the new one. To prevent this, such a put is refused
+/// as [`Behind`](Refusal::Behind) until its coordinator has read from a majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "DecodedParts")]
 pub struct Record {
@@ -109,7 +109,7 @@ pub enum Change {
         /// The receiving node's actor. If `record` covers more of this actor's writes than the node has, the
         /// node has lost data.
         own: Actor,
-        /// The record's GC epochs.
+        /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
     },
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since.
@@ -131,7 +131,7 @@ pub struct Put {
     /// The result of a majority read. It is merged first, before checking for an earlier attempt. If `None`,
     /// a context that covers writes this replica has not merged is refused as [`Behind`](Refusal::Behind).
     pub base: Option<Record>,
-    /// The GC epochs of `base`.
+    /// The GC epochs that determine whether `base` is too old to merge.
     pub age: RecordAge,
     /// The limits that the resulting record must respect.
     pub limits: Limits,
@@ -280,8 +280,8 @@ impl Record {
                 let current = current();
                 let amnesia = current.has_lost_writes_of(*own, record);
                 let mut merged = match stored {
-                    // Stamp a new register with the current GC epoch, so that records from before that round
-                    // are not merged with its promise.
+                    // Stamp a new register with the current GC epoch, so that records read before that GC
+                    // round cannot be merged into it later.
                     None if record.has_ballots() => Record::empty_since(age.committed),
                     _ => current,
                 };
@@ -322,8 +322,9 @@ impl Record {
         if let Some(dot) = record.operations().find(put.operation) {
             return Applied::Adopted { record, dot, changed, amnesia };
         }
-        // The client's context is no proof of amnesia, because it may cover writes that tombstone GC has
-        // removed here. It can never legitimately cover the dot that was just issued, though.
+        // A client's context that covers more than the record does not prove data loss ("amnesia"), because
+        // it may cover writes that tombstone GC has removed here. But it can never legitimately cover the dot
+        // that was just issued.
         let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
         planted!(EqualDotsDropped => let (amnesia, is_used) = (false, false));
         if amnesia || is_used {
@@ -355,7 +356,7 @@ impl Record {
     }
 
     /// Whether `witness` covers writes by `actor` that this record is missing. Only this node writes as
-    /// `actor`, so that proves it has lost data.
+    /// `actor`, so a missing write proves that the node has lost data.
     fn has_lost_writes_of(&self, actor: Actor, witness: &Record) -> bool {
         let is_state = |record: &Record| record.accepted().is_some();
         !is_state(self) && !is_state(witness) && witness.context().get(actor) > self.context().get(actor)

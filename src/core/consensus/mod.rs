@@ -77,8 +77,8 @@ impl BallotIssuer {
     /// Issues a ballot higher than `seen`, with a round of at least `least_round`.
     ///
     /// If an earlier ballot pushed the round more than `ahead_max` beyond `least_round`, the issuer switches
-    /// to a new actor and resets its round. One register with a far-ahead ballot therefore does not drag all
-    /// the others along.
+    /// to a new actor and resets its round. Otherwise one register with a very high ballot would inflate the
+    /// ballots of all other registers.
     pub fn issue_from(&mut self, least_round: u64, ahead_max: u64, seen: Option<Ballot>) -> Ballot {
         if self.last_round > least_round.saturating_add(ahead_max) {
             // Adding an odd constant cycles through all 64-bit values before repeating.
@@ -135,8 +135,6 @@ pub enum Response<V> {
 /// A value proposed at a ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal<V> {
-    /// The ballot.
     pub ballot: Ballot,
-    /// The value.
     pub value: V,
 }

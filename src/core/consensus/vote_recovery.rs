@@ -10,8 +10,8 @@ use crate::id::NodeId;
 ///
 /// Every majority that this node voted in also contained other voters, and any majority of the others
 /// includes at least one of them. That voter reports what was accepted, and promises to reject lower ballots.
-/// After that, no majority can be completed with a reply that this node has forgotten. The node then makes
-/// the same promise itself.
+/// After that, a reply that this node sent before it lost its disk can no longer complete a majority. The
+/// node then makes the same promise itself.
 ///
 /// If a value was accepted, it may already be chosen. In that case the node proposes it, and runs recovery
 /// again for the next decision.

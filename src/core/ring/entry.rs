@@ -98,7 +98,7 @@ impl Phase {
 pub struct Entry {
     /// The member's node id.
     pub id: NodeId,
-    /// The value that placement hashes to choose the member's slots.
+    /// The id that rendezvous hashing uses to choose the member's slots.
     pub place: Place,
     /// The member's name.
     pub name: Name,
@@ -112,8 +112,9 @@ pub struct Entry {
     pub incarnation: Incarnation,
     /// Counts updates within an incarnation. The member raises it to refute a false suspicion, for example.
     pub version: u32,
-    /// The amnesia generation, which increases whenever the member loses data. It is part of the slot digest,
-    /// which fences off any old process that is still running under the same identity.
+    /// The amnesia generation, which increases whenever the member loses data. It is hashed into the slot
+    /// digests that requests carry, so peers refuse requests from any old process that is still running under
+    /// the same identity.
     pub amnesia: u32,
     /// Where the member is in its life cycle.
     pub phase: Phase,

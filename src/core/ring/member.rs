@@ -14,8 +14,8 @@ use crate::id::{NodeId, Place};
 pub struct RingMember {
     /// The node that currently occupies the place and stores its slots.
     pub node: NodeId,
-    /// The value that placement hashes. A replacement node inherits the place of the node it replaces, and so
-    /// gets exactly the same slots.
+    /// The id that rendezvous hashing uses for this member. A replacement node inherits the place of the node
+    /// it replaces, and so gets exactly the same slots.
     pub place: Place,
     /// The failure domain. A slot's replicas are in distinct zones as long as there are enough zones.
     pub zone: Zone,

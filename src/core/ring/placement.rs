@@ -2,12 +2,12 @@
 //!
 //! Placement uses weighted rendezvous hashing (Thaler and Ravishankar, 1998). Think of it as an auction:
 //! every member makes a pseudo-random *bid* for every slot, and the N cheapest bids win. A join or a removal
-//! barely affects the bids of the other members, so little moves beyond the slots that a joining node must
+//! barely affects the bids of the other members, so few slots move other than those that a joining node must
 //! gain or a leaving node must shed.
 //!
 //! The drawback is that loads vary randomly. A cap on each member's load (bounded loads: Mirrokni, Thorup and
-//! Zadimoghaddam, 2016) cuts off the high end, at the price of moving some slots between members that are not
-//! involved in the change.
+//! Zadimoghaddam, 2016) prevents the highest loads, at the price of moving some slots between members that
+//! are not involved in the change.
 //!
 //! ```text
 //! members ─▶ share      each member's fair share: its weight, as far as zones and ring size permit
@@ -47,8 +47,8 @@ use crate::id::NodeId;
 ///
 /// Each node's load is capped at its [fair share](Ring::fair_share) times a factor, rounded to whole slots.
 /// The factor is 1.05 up to 100 members and rises linearly to a maximum of 1.25 at 1,000. It starts at 1.10
-/// instead when zones compete for slots, as they usually do if there are several but not exactly N. A node
-/// exceeds its cap only if every node that could complete a slot's replica set is already full.
+/// instead when zones compete for slots, which is usually the case if there are several zones but not exactly
+/// N. A node exceeds its cap only if every node that could complete a slot's replica set is already full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     replicas: Replicas,
@@ -193,11 +193,12 @@ fn in_order(members: &[RingMember]) -> Vec<RingMember> {
 /// Random variation grows with the square root of the load, so it matters more when each node has few slots.
 /// At 1,000 nodes, a cap of 1.05 would displace every third slot, and a join would move 1.7 times the
 /// minimum. The cap therefore widens as the ring grows. It starts wider when zones compete for slots, because
-/// they displace each other too.
+/// zone quotas displace slots too.
 ///
-/// A member's place decides whether its cap is rounded up or down. If all caps were rounded up, a join that
-/// lowers the cap from 56 slots to 55 would push a slot out of every full node at once. Measured at around
-/// 1,000 nodes, the worst join then moves 2.1 times the minimum instead of 1.35 times.
+/// Each cap is rounded up or down pseudo-randomly, based on the member's place. If all caps were rounded up,
+/// a join that lowers the cap from 56 slots to 55 would push a slot out of every full node at once. Measured
+/// at around 1,000 nodes, the worst join would then move 2.1 times the minimum number of slots instead of
+/// 1.35 times.
 fn caps(targets: &PlacementTargets, seeds: &[u64]) -> Vec<u32> {
     const SMALL: u64 = 100;
     const LARGE: u64 = 1_000;

@@ -15,8 +15,8 @@ pub struct Preference {
 
 impl Ring {
     /// All members, in the order in which a coordinator should try them for this slot: the replicas as in
-    /// [`Ring::owners`], then the others, cheapest bid first. Load caps aside, the first of the others would
-    /// become a replica if one left.
+    /// [`Ring::owners`], then the others, cheapest bid first. If a replica left the ring, the first of the
+    /// others would take its place, load caps permitting.
     ///
     /// This ranks every member, which takes tens of microseconds with 1,000 members, so call it only when a
     /// replica is unavailable.

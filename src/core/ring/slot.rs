@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of slots. It is part of placement version 1 and never changes.
 ///
-/// More slots balance better; fewer make digests and hash trees cheaper. With three replicas, each node
+/// More slots balance better; fewer make slot digests and hash trees cheaper. With three replicas, each node
 /// stores 491 slots in a cluster of 100, and 49 in a cluster of 1,000.
 pub const SLOTS: u16 = 16_384;
 

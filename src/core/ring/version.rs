@@ -257,7 +257,7 @@ impl VersionedRing {
         self.retired.iter().copied()
     }
 
-    /// Whether the node is a former member whose data is no longer needed ("released").
+    /// Whether the node is a former member whose data the cluster no longer needs ("released").
     #[must_use]
     pub fn is_released(&self, node: NodeId) -> bool {
         self.is_retired(node) && self.handing_over.binary_search(&node).is_err()
@@ -275,9 +275,9 @@ impl VersionedRing {
         &self.given_up
     }
 
-    /// The members that vote on the next version, and the quorum size, normally a majority. If fewer than a
-    /// majority remain without `given_up`, all remaining members must agree, so that no two of them can
-    /// choose different versions.
+    /// The members that vote on the next version, and the quorum size, normally a majority. If excluding the
+    /// members in `given_up` leaves less than a majority, all remaining members must agree, so that no two of
+    /// them can choose different versions.
     #[must_use]
     pub fn voters(&self, given_up: &[NodeId]) -> (Vec<NodeId>, usize) {
         let all: Vec<NodeId> = self.members.ids().collect();
@@ -380,7 +380,7 @@ impl VersionedRing {
     }
 
     /// Records that these former members have handed off their data, or are lost. Returns `None` during a
-    /// change, or unless all of them were still handing off.
+    /// change, if `nodes` is empty, or if any of them is not currently handing off.
     #[must_use]
     pub fn release(&self, nodes: &[NodeId], are_lost: bool) -> Option<VersionedRing> {
         let has_left = nodes.iter().all(|node| self.handing_over.contains(node));

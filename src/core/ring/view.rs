@@ -20,12 +20,13 @@ use super::slot_set::SlotSet;
 use super::version::{RingStage, RingVersion, VersionedRing};
 use crate::id::{ClusterId, NodeId};
 
-/// A fingerprint of a slot's configuration. Requests between nodes carry it, and a node whose own digest
-/// differs refuses the request.
+/// A hash of a slot's configuration (not of its data). Requests between nodes carry it, and a node whose own
+/// digest differs refuses the request.
 ///
 /// The replica list alone is not enough, because a replica may have lost its data since it acknowledged a
 /// write. The hash therefore covers the cluster id, the replica sets, and each replica's amnesia generation.
-/// It also covers the replicas' phases in ring version 1, and the version number in later ones.
+/// In ring version 1 it also covers the replicas' phases; in later versions it covers the version number
+/// instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotDigest(pub u64);
 
@@ -115,7 +116,7 @@ pub struct SlotView<'a> {
     pub digest: SlotDigest,
     /// All replicas, in preference order.
     owners: &'a [NodeId],
-    /// The replica sets in each of which a request needs a quorum. The second exists only in the joint stage.
+    /// The replica sets that must each provide a quorum. The second exists only in the joint stage.
     quorum_sets: (&'a [NodeId], Option<&'a [NodeId]>),
 }
 
@@ -128,8 +129,8 @@ impl<'a> SlotView<'a> {
         self.owners
     }
 
-    /// The replica sets in each of which a request needs a quorum: normally one, but two in the joint stage
-    /// if the change affects this slot.
+    /// The replica sets that must each provide a quorum for a request: normally one, but two in the joint
+    /// stage if the change affects this slot.
     pub fn quorum_sets(&self) -> impl Iterator<Item = &'a [NodeId]> + use<'a> {
         let (present, next) = self.quorum_sets;
         std::iter::once(present).chain(next)
@@ -318,7 +319,7 @@ impl RingView {
         self.0.cluster
     }
 
-    /// The distinct replica sets in each of which a request that spans all slots needs a quorum.
+    /// The distinct replica sets. A request that spans all slots needs a quorum in each of them.
     #[must_use]
     pub fn owner_sets(&self) -> Arc<OwnerSets> {
         let of_all = || OwnerSets::of(Slot::all().flat_map(|slot| self.slot(slot).quorum_sets()));

@@ -1,8 +1,10 @@
 //! Keeps the changes of each key in causal order, and drops duplicates.
 //!
-//! States reach the client from logs, which may lag, and from reads, which run ahead of the logs. Contexts alone cannot
-//! order them, because contexts also shrink: a register forgets old writers, and tombstone GC compacts plain keys. So a
-//! state from a log is delivered only if it provably follows the last delivered one. If in doubt, the key is read.
+//! A key's states reach the client from two sources: the replicas' logs, which may lag, and majority reads,
+//! which may be ahead of the logs. Contexts alone cannot order them, because contexts also shrink: a register
+//! forgets old writers, and tombstone GC compacts plain keys. So a state from a log is delivered only if it
+//! provably follows the last delivered one. Otherwise the client reads the key, unless the state is known to
+//! be a duplicate or older.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -103,8 +105,8 @@ impl Summary {
             },
             (_, Some(Lineage::Register(version))) if *version > self.newest() => Order::Newer,
             (Some(Lineage::Plain(_)), Some(Lineage::Register(_))) if self.values_hash != new.values_hash => {
-                // The first state of a register discards plain writes that no majority had, so even a read with a smaller
-                // context must be delivered.
+                // The first state of a register discards plain writes that no majority had, so the next read
+                // must be delivered even if its context is smaller.
                 self.context = VersionVector::new();
                 Order::Unknown
             }

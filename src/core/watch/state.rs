@@ -22,10 +22,10 @@ pub struct WatchState {
     cursor: Option<WatchCursor>,
     is_behind: bool,
     filter: OrderFilter,
-    /// Keys whose current state the logs did not settle.
+    /// Keys whose current state could not be determined from the logs, and which must be read.
     undecided: BTreeSet<Bytes>,
     expiries: Expiries,
-    /// Keys whose expiry timer has fired, with its time.
+    /// Keys whose expiry timer has fired, each with the time that the timer was set for.
     expired: BTreeMap<Bytes, WallTime>,
     scan: Option<Scan>,
 }
@@ -107,7 +107,7 @@ impl WatchState {
         }
         self.undecided.extend(page.undecided);
         // The scan after a resume cannot find a key that was garbage-collected, and checkpoints do not store
-        // timers.
+        // timers. So read each collected key whose expiry may not have been reported yet.
         let is_resuming = self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Resume);
         let is_owed =
             |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
@@ -142,8 +142,9 @@ impl WatchState {
         scan.rest = rest.map(|(rest, last)| KeyRange { from: [&last, &b"\0"[..]].concat().into(), ..rest });
     }
 
-    /// The keys to read from a majority now, most urgent first. A read skips the states between the cursor and the present,
-    /// so reads wait until the watch has caught up, unless they would hold up a checkpoint.
+    /// The keys to read from a majority now, most urgent first. A read skips the states between the cursor
+    /// and the present, so reads wait until the watch has caught up, unless the undecided keys no longer fit
+    /// in a checkpoint.
     pub fn unread(&self) -> impl Iterator<Item = &Bytes> {
         let undecided = (!self.is_behind || !self.undecided_keys_fit()).then_some(&self.undecided);
         let others = self.expired.keys().chain(self.scan.iter().flat_map(|scan| &scan.unread));
@@ -156,7 +157,7 @@ impl WatchState {
             (self.undecided.remove(key), self.expired.remove(key), first_expiry(state));
         let scanned = self.scan.as_mut().and_then(|scan| scan.unread.remove(key).then_some(scan.purpose));
         let may_be_news = is_undecided
-            // The node's clock may not have reached the timer's time yet.
+            // If the read still shows the same expiry time, the node's clock has not reached it yet.
             || due.is_some_and(|due| expiry != Some(due))
             || (scanned == Some(Purpose::Resume) && expiry.is_none())
             || (scanned == Some(Purpose::Reset) && !state.values.is_empty());

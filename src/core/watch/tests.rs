@@ -13,7 +13,7 @@ use crate::wire::client::{ListedKeys, ReadAnswer};
 
 const KEY: Bytes = Bytes::from_static(b"k");
 
-/// Write 203 is by actor 3 at time 203.
+/// Builds a dot from a number: the number is the timestamp, and its last digit is the actor.
 fn dot(write: u64) -> Dot {
     Dot { actor: Actor(write % 10), at: Timestamp(write) }
 }

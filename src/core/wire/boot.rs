@@ -9,14 +9,14 @@
 //! ```
 //!
 //! A restored backup, or a second process running on a copy of a directory, gets a new incarnation and a new
-//! actor like any other start, so it never reuses a dot. But it is missing the writes acknowledged since the
-//! copy was made, and it cannot detect that by itself. The other members can: each keeps the latest
-//! [`BootRecord`] of every peer that has counted towards quorums, and updates it from [`LogProgress`]. On
-//! startup, a node sends them its [`BootClaim`] before it serves its slots.
+//! actor like any other start, so it never reuses a dot. But such a process is missing the writes
+//! acknowledged since the copy was made, and cannot detect that by itself. The other members can: each keeps
+//! the latest [`BootRecord`] of every peer that has counted towards quorums, and updates it from
+//! [`LogProgress`]. On startup, a node sends them its [`BootClaim`] before it serves its slots.
 //!
 //! A run that never counted towards a quorum (never had a "vote") acknowledged nothing, so it is not
 //! recorded. A copy started while the original is still running is therefore rejected by the members that
-//! know a later record, and leaves no trace on the rest.
+//! know a later boot record, and the remaining members do not record it.
 //!
 //! Within one data directory, log positions and incarnations only increase. A node that returns without its
 //! disk creates a new directory, numbered higher than all previous ones.
@@ -79,8 +79,9 @@ pub struct BootClaim {
 }
 
 impl BootClaim {
-    /// Whether this process has everything that was durable in the run that a peer `remembers`. If not, it is
-    /// running on an older copy of the directory, or alongside another process with the same identity.
+    /// Whether this process has all the data that was durable according to `remembers`, a peer's boot record
+    /// for this node. If not, the process is running on an older copy of the directory, or alongside another
+    /// process with the same identity.
     #[must_use]
     pub fn comes_after(&self, remembers: &BootRecord) -> bool {
         let BootClaim { now, last, .. } = self;

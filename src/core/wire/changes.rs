@@ -35,7 +35,8 @@ pub struct PollChanges {
 pub struct ChangePage {
     /// Changes to the same key are in causal order.
     pub changes: Vec<KeyChange>,
-    /// Keys that may have further changes. The client reads them before it continues.
+    /// Keys that may have changed in ways that this page does not show. The client reads them before it
+    /// continues.
     pub undecided: Vec<Bytes>,
     /// Keys that were garbage-collected and may have had an expired value.
     #[serde(default)]
@@ -82,9 +83,10 @@ impl KeyChange {
 /// Lets a client order the states of a key even if their contexts have shrunk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lineage {
-    /// The context entries of the actors that have a sibling. Every later state covers them, until they are superseded.
+    /// The context entries of the actors that have a sibling. Every later state of the key covers these
+    /// entries, until those siblings are superseded.
     Plain(VersionVector),
-    /// The version of a register's value or deletion. Versions rise.
+    /// The version of a register's value or deletion. Later states have higher versions.
     Register(Timestamp),
 }
 
@@ -109,7 +111,7 @@ pub struct WatchCursor {
     pub cluster: ClusterId,
     /// The ring version whose members are listed in `logs`.
     pub ring: RingVersion,
-    /// The last time the watch had seen every committed write, in node time.
+    /// The latest node time at which the watch was known to have seen every committed write.
     pub caught_up_at: WallTime,
     pub logs: BTreeMap<NodeId, LogCursor>,
 }
@@ -121,8 +123,8 @@ pub struct LogCursor {
     pub directory: Option<Incarnation>,
     /// The last entry read; `None` if the node has not replied since the watch started.
     pub position: Option<Lsn>,
-    /// When the watch skipped entries of this log. Cleared once the other replicas' logs have covered the
-    /// gap.
+    /// The time at which the watch skipped entries of this log, if it did. Cleared once the other replicas'
+    /// logs have covered the gap.
     pub gap_at: Option<WallTime>,
 }
 

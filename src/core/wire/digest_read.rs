@@ -21,7 +21,7 @@ use crate::ring::view::SlotDigest;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchUnlessEqual {
     pub request: RequestId,
-    /// The sender's digest of the slot.
+    /// The sender's hash of the slot's configuration.
     pub digest: SlotDigest,
     pub key: Bytes,
     /// The hash of the sender's record.

@@ -1,5 +1,5 @@
-//! Messages for [direct reads](starling_protocol::replication::direct_read). A busy client sends them for most
-//! reads, so their bodies use bincode and cannot gain fields.
+//! Messages for direct reads, in which the client asks the replicas itself instead of using a coordinator. A
+//! busy client sends these messages for most reads, so their bodies use bincode and cannot gain fields.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,9 @@ pub struct DirectRead {
 pub struct DirectReply {
     /// The replica's id. A name would not distinguish it from a member it replaced.
     pub node: NodeId,
-    /// The replica's digest of the key's slot.
+    /// The replica's hash of the configuration of the key's slot.
     pub digest: SlotDigest,
-    /// The size of a majority under that digest.
+    /// The size of a majority in that configuration.
     pub majority: u8,
     /// The hash of the replica's record; [`RecordHash::ABSENT`] if it has none.
     pub hash: RecordHash,
@@ -48,8 +48,8 @@ pub struct Shown {
     pub others_expire: Vec<Option<WallTime>>,
 }
 
-/// The client's side: returns the result if the replies come from a majority and agree on both the record
-/// hash and the slot digest.
+/// Combines the replies on the client. Returns the result if the replies come from a majority and agree on
+/// both the record hash and the slot digest.
 #[must_use]
 pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
     let (mut first, mut values, mut replies) = (None, None, Vec::new());

@@ -65,8 +65,8 @@ pub enum Exchange {
     /// Asks whether both replicas have the same contents in these ranges.
     Compare {
         id: QuestionId,
-        /// The initiator's digest of the slots the two replicas share. The responder refuses if its own
-        /// differs.
+        /// The initiator's hash of the configuration of the slots that the two replicas share. The responder
+        /// refuses if its own differs.
         digest: PairDigest,
         /// The salt of every hash in this request.
         salt: Salt,
@@ -95,7 +95,7 @@ pub enum Exchange {
     },
     /// Records to merge. They are not acknowledged; the next comparison shows whether they arrived.
     Records {
-        /// The sender's digest of the slots the two replicas share.
+        /// The sender's hash of the configuration of the slots that the two replicas share.
         digest: PairDigest,
         items: Vec<Item>,
     },
@@ -126,9 +126,9 @@ pub enum Exchange {
     SlotsCompared {
         id: QuestionId,
         differing: Vec<Slot>,
-        /// Slots that are not readable on the responder either, so its copy may be incomplete.
+        /// Slots that the responder cannot serve reads for either, because its own copy may be incomplete.
         voteless: Vec<Slot>,
-        /// Slots the responder cannot report on.
+        /// Slots that the responder cannot compare, for example because its own copy is corrupt.
         closed: Vec<Slot>,
         /// The tombstone GC state of every slot that has had a GC round. The requester must drop the
         /// tombstones that the other replicas have garbage-collected.
@@ -144,7 +144,7 @@ pub enum Exchange {
         slot: Slot,
         /// Return only keys after this one.
         after: Option<Bytes>,
-        /// Hashes of the records the requester already has there.
+        /// Hashes of the records the requester already has in this part of the slot.
         held: Vec<ContentHash>,
     },
     /// All records after the requested key up to `next`, except those the requester already has.

@@ -85,7 +85,8 @@ pub enum Body {
     /// the sender.
     Confirm {
         ballot: u64,
-        /// Another proposer that also asked for the sender. The higher of the two yields.
+        /// Another proposer that has also asked the sender to confirm. Of the two proposers, the one with the
+        /// higher id withdraws.
         rival: Option<NodeId>,
     },
     /// The sender is durably bound to another proposer.
@@ -125,8 +126,8 @@ pub enum Body {
     /// receiver can reach it.
     IndirectAck { target: NodeId },
     /// The sender's boot claim. It is sent on startup, and the sender does not count towards quorums until
-    /// enough members have replied. It is sent again once the sender has durably recorded that it counts;
-    /// only then do the receivers remember it.
+    /// enough members have replied. The claim is sent again once the sender has durably recorded that it
+    /// counts towards quorums; only then do the receivers remember it.
     BootClaim(BootClaim),
     /// Reply to `BootClaim`.
     Known {
@@ -182,6 +183,7 @@ pub enum Body {
 pub struct MemberUpdate {
     /// The information the member publishes about itself.
     pub entry: Entry,
-    /// Its health according to other nodes, *as of this version of the entry*. A newer entry refutes it.
+    /// The member's health according to other nodes, *as of this version of the entry*. A newer entry refutes
+    /// any suspicion.
     pub health: Health,
 }

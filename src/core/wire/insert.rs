@@ -26,8 +26,8 @@ use crate::time::Timestamp;
 pub const INSERT_ENTRIES_MAX: usize = 1_024;
 
 /// Writes the keys that do not exist yet. The request is not retried: the client writes any remaining keys
-/// with ordinary puts. After an unknown outcome, that put is another attempt of the same operation, so a copy
-/// that turns up later does not become a sibling.
+/// with ordinary puts. If a key's outcome was unknown, the put reuses the insert's operation id, so that the
+/// inserted value does not become a sibling if it turns up later.
 ///
 /// For each key this is equivalent to a majority read followed by a blind put. It is not a test-and-set: a
 /// concurrent write to the key becomes a sibling.
@@ -66,7 +66,7 @@ pub enum InsertMessage {
     /// Asks which of these keys the replica has no record of.
     Probe {
         request: RequestId,
-        /// Each key with the sender's digest of its slot.
+        /// Each key with the sender's hash of its slot's configuration.
         keys: Vec<(SlotDigest, Bytes)>,
     },
     /// A batch of [`Replicate`](super::peer::PeerMessage::Replicate) messages with a single reply.
@@ -88,7 +88,7 @@ pub enum InsertMessage {
 /// An inserted record in transit to another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InsertedRecord {
-    /// The sender's digest of the slot.
+    /// The sender's hash of the slot's configuration.
     pub digest: SlotDigest,
     /// The GC epoch at which the sender read the record from storage.
     pub epoch: ReapEpoch,
@@ -99,7 +99,7 @@ pub struct InsertedRecord {
 /// A replica's result for each key, in request order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InsertReply {
-    /// Whether the key's slot is readable on the replica and the key has no record there, not even a
+    /// For each key, whether the replica can serve reads for its slot and has no record of it, not even a
     /// tombstone.
     Absent(Vec<bool>),
     /// Like `entry` in [`Stored`](super::peer::PeerMessage::Stored); zero if the replica refused the record.

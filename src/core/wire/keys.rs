@@ -46,7 +46,7 @@ pub enum KeysMessage {
     /// Requests the keys in a range from the slots that the receiver owns.
     Ask {
         request: RequestId,
-        /// The sender's digest of the whole ring. The receiver refuses if its own differs.
+        /// The sender's hash of the configuration of the whole ring. The receiver refuses if its own differs.
         digest: SlotDigest,
         range: KeyRange,
         keys_max: u32,

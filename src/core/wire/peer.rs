@@ -24,8 +24,8 @@
 //!
 //! Any message may be lost, duplicated, delayed or reordered. Each copy of a request gets a reply.
 //!
-//! Every message that lets a coordinator report success or a ring change advance carries the sender's
-//! [`LogProgress`], so that members that rely on a node's disk can detect when it has lost data.
+//! Every message that lets a coordinator report success, or lets a ring change advance, carries the sender's
+//! [`LogProgress`]. The members that rely on a node's disk can then detect when that node has lost data.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ pub enum PeerMessage {
     /// Asks a replica to merge a record and reply once it is durable.
     Replicate {
         request: RequestId,
-        /// The sender's digest of the slot. The replica refuses if its own differs.
+        /// The sender's hash of the slot's configuration. The replica refuses if its own differs.
         digest: SlotDigest,
         /// The GC epoch at which the record was read from storage.
         epoch: ReapEpoch,
@@ -73,13 +73,13 @@ pub enum PeerMessage {
     /// The record is merged and durable.
     Stored {
         request: RequestId,
-        /// The replica's context entry for the actor in the `Replicate`. For an increment of a counter that
-        /// this replica has seen deleted or replaced, it is the timestamp of the partial sum's first
-        /// increment instead.
+        /// The replica's context entry for the actor in the `Replicate`. Exception: if the write is an
+        /// increment and this replica has already seen the counter deleted or replaced, this is the timestamp
+        /// of the first increment in the actor's partial sum.
         ///
-        /// A value below the write's timestamp means that the write was not merged. The acknowledgement does
-        /// not count either if the actor is the coordinator's and the value exceeds every timestamp the
-        /// coordinator has issued.
+        /// A value below the write's timestamp means that the write was not merged. The coordinator also does
+        /// not count the acknowledgement if the actor is its own and the value exceeds every timestamp that
+        /// it has issued.
         entry: Timestamp,
         /// The replica's log position, which covers this record.
         progress: LogProgress,
@@ -171,7 +171,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// The sender's log position, if the receiver relies on this message being backed by the sender's disk.
+    /// The sender's log position, if the receiver relies on the sender having this message's data on disk.
     #[must_use]
     pub fn progress(&self) -> Option<LogProgress> {
         match self {

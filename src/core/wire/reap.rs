@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! driver ──Propose──▶ every replica   raise the slot's GC epoch; do you hold exactly these tombstones?
-//! driver ◀──Agreed─── replica         raised durably; these are the ones I held
+//! driver ◀──Agreed─── replica         epoch raised durably; these are the ones I held
 //! driver ◀──Declined─ replica         nothing was changed
 //! driver ──Commit───▶ every replica   we all held these: remove them
 //! driver ◀──Done───── replica         removed durably
@@ -10,9 +10,9 @@
 //! driver ──Told─────▶ that node
 //! ```
 //!
-//! Any message may be lost, duplicated, delayed or reordered. An epoch is never used twice: the driver
-//! durably raises its own before proposing to the others, and a round that does not finish is replaced by one
-//! with a higher epoch.
+//! Any message may be lost, duplicated, delayed or reordered. An epoch is never used twice: the driver (the
+//! replica that runs the round) durably raises its own epoch before proposing to the others, and a round that
+//! does not finish is replaced by one with a higher epoch.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub enum Reap {
     /// Asks the receiver to agree to a round.
     Propose {
         slot: Slot,
-        /// The driver's digest of the slot. The receiver declines if its own differs.
+        /// The driver's hash of the slot's configuration. The receiver declines if its own differs.
         digest: SlotDigest,
         epoch: ReapEpoch,
         /// A random id, so that replies to an earlier proposal that the driver forgot in a crash are not

@@ -40,7 +40,7 @@ pub enum RingMessage {
         /// The version being decided.
         version: RingVersion,
         response: Response<VersionedRing>,
-        /// The voter's log position, which covers this response.
+        /// The voter's log position, which covers the vote in this response.
         #[serde(default)]
         progress: LogProgress,
     },
@@ -92,7 +92,7 @@ pub enum RingMessage {
 /// A record left over on a former replica of its slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferedRecord {
-    /// The sender's digest of the slot.
+    /// The sender's hash of the slot's configuration.
     pub digest: SlotDigest,
     pub key: Bytes,
     pub hash: RecordHash,

@@ -25,7 +25,7 @@ pub struct RingRequest {
     /// The ring version when the edits were first requested. They are not applied if a change has been
     /// cancelled since.
     pub since: RingVersion,
-    /// Cancels the change in progress if it has this version.
+    /// Cancels the change in progress, provided that the ring is still at this version.
     #[serde(default)]
     pub cancel: Option<RingVersion>,
 }

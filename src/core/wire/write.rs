@@ -16,8 +16,8 @@ pub struct Write {
     pub mutation: Mutation,
     /// Identifies the operation across retries.
     pub operation: OperationId,
-    /// The attempt number, starting at 1. An increment stays at 1 as long as every earlier attempt was *not
-    /// applied*. Any other retry of an increment must go to the same node, which deduplicates it.
+    /// The attempt number, starting at 1. For an increment, it stays at 1 as long as every earlier attempt
+    /// was *not applied*. Any other retry of an increment must go to the same node, which deduplicates it.
     pub attempt: u32,
     /// How many replicas must store the write durably.
     pub w: Level,

@@ -70,7 +70,7 @@ impl KeyRequest<'_> {
                 ))
             }
             Err(DeletePrefixError { deleted: 0, unknown: 0, problem, .. }) => Err(problem.into()),
-            // Every other error status promises that nothing was changed.
+            // Use 504, because every other error status promises that nothing was changed.
             Err(stopped) => {
                 let message = format!("{stopped}. Repeat the request to delete the rest");
                 let error = HttpError::new(StatusCode::GATEWAY_TIMEOUT, "incomplete", message);

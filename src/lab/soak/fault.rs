@@ -79,7 +79,6 @@ impl FromStr for FaultKind {
 pub struct ScheduledFault {
     /// The time since the start of the previous fault.
     pub wait: Duration,
-    /// The fault.
     pub fault: Fault,
     /// How long it lasts; for a stopped node, how long it stays down.
     pub span: Duration,

@@ -48,8 +48,8 @@ use workload::{Connections, RunningWorkload};
 /// Replicas per key, if there are enough nodes.
 const REPLICAS: u8 = 3;
 
-/// How long the clients keep running after healing, so that new writes meet whatever state the faults left
-/// behind.
+/// How long the clients keep running after healing, so that new writes are tested against whatever state the
+/// faults left behind.
 const LOAD_AFTER_HEALING: Duration = Duration::from_secs(1);
 
 /// A running cluster with its clients.
@@ -65,7 +65,7 @@ impl Soak {
     /// receives progress messages.
     pub fn start(options: SoakOptions, dir: &Path, say: &mut dyn FnMut(&str)) -> Result<Soak, LabError> {
         if LabRecord::exists(dir) {
-            // Its keys would hold values that no client in this run wrote.
+            // An existing lab's keys would hold values that no client in this run wrote.
             let text = format!("{} already contains a lab; choose a new directory", dir.display());
             return Err(LabError::Mismatch(text));
         }

@@ -26,7 +26,8 @@ const ACTIVE_FAULTS_MAX: usize = 4;
 /// How long a healed cluster may take to reconnect and recover.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// The same limit during a membership change. A change that was rolled back is retried after up to a minute.
+/// Like [`RECOVERY_MAX`], during a membership change. A change that was rolled back is retried after up to a
+/// minute.
 const RING_CHANGE_MAX: Duration = Duration::from_secs(180);
 
 /// How often a pending membership change is resent and checked.
@@ -329,7 +330,7 @@ impl Nemesis {
             }
         }
         std::thread::sleep(delay);
-        // Report any nodes that exited on their own before the kill hides it.
+        // First report any nodes that exited on their own, because the kill would hide those exits.
         self.restart_failed_nodes();
         self.lab.kill(nodes);
         self.report.faults.killed_while_starting += nodes.len() as u64;

@@ -19,7 +19,6 @@ const LINES_MAX: usize = 120;
 /// A violation with its timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViolationTimeline {
-    /// The violation.
     pub violation: Violation,
     /// The lines, in order.
     pub lines: Vec<Line>,

@@ -16,9 +16,9 @@ use super::history_recorder::{HistoryRecorder, ReadRequest, WriteRequest};
 /// The maximum number of contexts that a client keeps for later writes.
 const HELD_MAX: usize = 32;
 
-/// Only one in this many shared keys is ever deleted without a context. Such a delete can account for the
-/// disappearance of any earlier value, and of later ones too if its outcome is unknown, so the checkers can
-/// detect little on these keys.
+/// Only one in this many shared keys is ever deleted without a context. Such a delete may legitimately remove
+/// any earlier value, and later ones too if its outcome is unknown, so the checkers can rarely detect a lost
+/// write on these keys.
 const BLIND_DELETE_EVERY: u64 = 10;
 
 /// The number of shared keys that are used much more often.

@@ -46,7 +46,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; base-uri 'none'; form
 /// The status and message for a rejected request.
 type Refusal = (StatusCode, String);
 
-/// The command line, as far as the page needs it.
+/// The functions of the `cli` crate that the page needs.
 pub trait Commands: Send + Sync {
     /// Runs a lab command and waits for its reply. Returns `None` if the lab has stopped.
     fn run(&self, line: String) -> Option<ControlReply>;

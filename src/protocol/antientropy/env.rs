@@ -30,17 +30,11 @@ pub struct Token(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message to another replica.
-    Send {
-        /// The receiver.
-        to: NodeId,
-        /// The message.
-        message: Exchange,
-    },
+    Send { to: NodeId, message: Exchange },
     /// Send a request to the local disk.
     Disk {
         /// Returned with the reply.
         token: Token,
-        /// The request.
         request: DiskRequest,
     },
     /// Merge another replica's record into the local store.
@@ -51,13 +45,13 @@ pub enum Effect {
         key: Bytes,
         /// The record as received.
         record: Record,
-        /// The GC epoch under which the other replica read it.
+        /// The GC epoch at which the other replica read the record.
         epoch: ReapEpoch,
     },
     /// The rebuild made progress.
     Rebuilt {
-        /// Slots for which enough other replicas have confirmed the new amnesia generation and sent their GC
-        /// epochs.
+        /// Slots that may accept writes again: enough other replicas have confirmed this node's new amnesia
+        /// generation and sent their GC epochs.
         fenced: Vec<Slot>,
         /// Slots that have been copied from enough other replicas.
         rebuilt: Vec<Slot>,

@@ -43,8 +43,8 @@ const ATTEMPTS_MAX: u32 = 4;
 /// Hash ranges per comparison message.
 const RANGES_PER_MESSAGE: usize = 64;
 
-/// A comparison takes slots until they total this many keys, which bounds what the peer lists for one reply.
-/// It always takes at least one.
+/// Slots are added to a comparison until they hold this many keys in total, which bounds how many keys the
+/// peer must list for one reply. A comparison always has at least one slot.
 const KEYS_PER_COMPARISON: u64 = 1_024;
 
 /// Approximate number of keys per offer.
@@ -121,7 +121,7 @@ enum Step {
     Idle,
     /// Waiting for the repair budget to allow the next step.
     Throttled { until: Moment },
-    /// Waiting for the local sums of these ranges.
+    /// Waiting for the local slot checksums of these ranges.
     ReadingSums { token: Token, ranges: Vec<HashRange> },
     /// Waiting for the peer's reply.
     AwaitingReply { question: Question, sums: SlotSums },
@@ -282,7 +282,7 @@ impl Initiator {
         None
     }
 
-    /// Requests the local slot sums (record count and sum of record hashes) for the next comparison.
+    /// Requests the local slot checksums (record count and sum of record hashes) for the next comparison.
     fn request_sums(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
         let ranges: Vec<HashRange> = if self.queue.is_empty() {
             let at = self.frontier.len().saturating_sub(RANGES_PER_MESSAGE);
@@ -298,7 +298,7 @@ impl Initiator {
         None
     }
 
-    /// Handles the local sums by sending their hashes to the peer.
+    /// Handles the local slot checksums by sending their hashes to the peer.
     pub(super) fn on_sums(
         &mut self,
         token: Token,
@@ -316,7 +316,7 @@ impl Initiator {
                 continue;
             }
             let slot = range.slots().0;
-            // A slot that the local disk does not trust is rebuilt rather than compared.
+            // A slot that is marked as corrupt has no checksum. It is rebuilt rather than compared.
             let Some(sum) = sums.get(slot) else { continue };
             if keys < KEYS_PER_COMPARISON || asked.is_empty() {
                 keys += sum.count;
@@ -451,8 +451,8 @@ impl Initiator {
         }
     }
 
-    /// Queues an offer, splitting it to fit in a message. The peer sized the buckets, and this node may have
-    /// far more keys in one.
+    /// Queues an offer, splitting it to fit in a message. The peer chose the number of buckets from its own
+    /// key count, and this node may have far more keys in a bucket.
     fn split_offer(&mut self, range: HashRange, hashes: Vec<(ShortHash, Bytes)>) {
         if hashes.len() <= KEYS_PER_OFFER || range.parts(1).len() < 2 {
             self.offers.push_back((range, hashes));
@@ -495,8 +495,8 @@ impl Initiator {
         }
     }
 
-    /// Handles the result of merging a peer's record. If the merged record differs from the peer's, it is
-    /// sent back.
+    /// Handles the result of merging a peer's record. If the merged record differs from the peer's, the
+    /// merged record is sent back.
     pub(super) fn on_merged(
         &mut self,
         token: Token,
@@ -531,7 +531,8 @@ impl Initiator {
         }
         let has_moved = !self.received.is_empty() || !lacking.is_empty();
         for hash in lacking {
-            // If the peer sent its own version of the record, the merge decides whether to send this one.
+            // If the peer sent its own version of the record, `on_merged` decides whether to send the local
+            // version.
             if let Some(key) = self.offered.remove(&hash)
                 && !self.received.contains(&key)
             {

@@ -25,7 +25,7 @@ pub(super) enum ListingProgress {
     Foreign,
     /// There are more pages: call [`Listing::ask`].
     More,
-    /// The listing is complete; `None` if the disk does not trust the slot's contents.
+    /// The listing is complete; `None` if the slot is marked as corrupt.
     All(Option<Vec<(Bytes, RecordHash)>>),
 }
 

@@ -81,8 +81,8 @@ pub struct AntiEntropy {
     counts: Counts,
     initiator: Option<Initiator>,
     responder: Option<Responder>,
-    /// Comparisons of multi-slot ranges that are waiting for the local sums. They transfer no records, so
-    /// this node accepts them even during another session.
+    /// Comparisons of multi-slot ranges that are waiting for the local slot checksums. They transfer no
+    /// records, so this node accepts them even during another session.
     range_comparisons: BTreeMap<Token, RangeComparison>,
     rebuild: Rebuild,
     rebuild_senders: RebuildSenders,
@@ -155,7 +155,7 @@ impl AntiEntropy {
         self.rebuild.unsynchronised()
     }
 
-    /// The number of slots still to be copied, and the number of records received for that since startup.
+    /// The number of slots still to be copied, and the number of records copied since startup.
     #[must_use]
     pub fn rebuilding(&self) -> (usize, u64) {
         (self.rebuild.slots_left(), self.rebuild.records)
@@ -387,8 +387,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Returns the shared slots if both nodes have the same digest. Otherwise refuses the request, attaching
-    /// this node's membership entries for both nodes.
+    /// Returns the shared slots if both nodes agree on their configuration (have the same digest). Otherwise
+    /// refuses the request, attaching this node's membership entries for both nodes.
     fn shared_slots_agreed(
         &mut self,
         now: Moment,
@@ -572,8 +572,8 @@ impl AntiEntropy {
     }
 
     /// The slots that may differ between this node and another replica, because a write could not be
-    /// delivered or because they differed at the last comparison. Only the initiator of a pair knows the
-    /// latter, so the figure for the cluster is the union over all nodes.
+    /// delivered or because they differed at the last comparison. Only the initiator of a session knows which
+    /// slots differed, so the figure for the cluster is the union over all nodes.
     #[must_use]
     pub fn dirty(&self) -> BTreeSet<Slot> {
         self.schedule.dirty().chain(self.initiator.iter().flat_map(Initiator::dirty)).collect()

@@ -1,9 +1,9 @@
 //! Rebuilds lost slots from the other replicas, and copies the slots that a ring change affects.
 //!
-//! Unlike a regular session, this has to know when it is finished, because only then may the slot count
-//! towards read quorums. The rule is to copy from enough replicas to intersect every quorum that may have
-//! acknowledged a write: both others out of three replicas, or any three of the four others out of five. In
-//! the joint stage of a ring change, this must hold for both the old and the new replica set.
+//! Unlike an anti-entropy session, a rebuild has to know when it is finished, because only then may the slot
+//! count towards read quorums. The rule is to copy from enough replicas to intersect every quorum that may
+//! have acknowledged a write: with three replicas, both of the others; with five, any three of the other
+//! four. In the joint stage of a ring change, this must hold for both the old and the new replica set.
 //!
 //! ```text
 //!   for each other replica, in parallel:                    for each slot:
@@ -13,25 +13,27 @@
 //!                      copied from enough other replicas ──▶ the slot is readable, or synchronised
 //! ```
 //!
-//! A replica that slots are copied from is a *source*. Each source is *fenced* first: it replies under a
-//! digest that covers the ring version and this node's new amnesia generation, which the source has stored
-//! durably. After that, its acknowledgements can never form a quorum with one that this node gave before the
-//! loss. Anything it acknowledged earlier is in its store, and gets copied.
+//! A replica that slots are copied from is a *source*. Each source is *fenced* first: it confirms that it has
+//! durably stored the ring version and this node's new amnesia generation, by accepting a request whose
+//! digest (a hash of the slots' configuration) covers both. From then on, the source's acknowledgements can
+//! never form a quorum with an acknowledgement that this node gave before the loss. Anything that the source
+//! acknowledged earlier is in its store, and gets copied.
 //!
 //! A source's reply to a comparison also carries the GC epochs of the compared slots. After a lost disk, a
 //! slot is reported as fenced, and so starts to accept writes, only once its epochs have arrived. Otherwise
-//! its records would be sent with too low an epoch, and the replicas would discard them as garbage-collected.
+//! this node would send the slot's records with too low an epoch, and the other replicas would discard them
+//! as garbage-collected.
 //!
 //! A slot is *copied* from a source once this node has merged everything that the source held at some moment
 //! after the fence. Later writes arrive through normal replication.
 //!
-//! A source on which the slot is not readable does not count, since it may have lost acknowledged writes too.
-//! But once *all* other replicas have been copied, there is nothing more to recover, and the slot is
-//! complete.
+//! A source that cannot serve reads for the slot (it is not *readable* there) does not count, since it may
+//! have lost acknowledged writes too. But once the slot has been copied from *all* other replicas, there is
+//! nothing more to recover, and the slot is complete.
 //!
 //! A slot is *synchronised* under a ring version once this node holds everything that a majority of the old
-//! replicas may have acknowledged. This node counts as one of them if it is an old replica and its copy is
-//! readable.
+//! replicas may have acknowledged. If this node is itself an old replica and its copy is readable, that copy
+//! counts as one of the sources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +58,7 @@ use crate::storage::op::Page;
 /// The slots that are being copied from other replicas, and their progress.
 #[derive(Debug, Default)]
 pub(super) struct Rebuild {
-    /// All slots that are not readable, including those that cannot be rebuilt yet.
+    /// All slots that this node cannot serve reads for, including those that cannot be rebuilt yet.
     unreadable: SlotSet,
     /// The subset to rebuild.
     rebuildable: SlotSet,
@@ -99,8 +101,8 @@ impl Rebuild {
         self.sources.values().any(|source| matches!(source.step, Step::Pulling(_)))
     }
 
-    /// Sets the unreadable slots, and the subset to rebuild. A slot that loses data again during its rebuild
-    /// starts over.
+    /// Sets the slots that this node cannot serve reads for, and the subset to rebuild. A slot that loses
+    /// data again during its rebuild starts over.
     pub(super) fn set_slots(&mut self, now: Moment, unreadable: SlotSet, rebuildable: SlotSet) {
         self.unreadable = unreadable;
         self.rebuildable = rebuildable;
@@ -300,7 +302,7 @@ impl Rebuild {
         self.sources.get(&node).is_some_and(|source| source.copied.contains(slot))
     }
 
-    /// Handles the local sums for a comparison with a source.
+    /// Handles the local slot checksums for a comparison with a source.
     pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, salt: Salt, env: &mut ExchangeEnv<'_>) {
         let awaits = |source: &RebuildSource| matches!(&source.step, Step::ReadingSums { token: t, .. } if *t == token);
         if let Some(node) = self.source_where(awaits) {

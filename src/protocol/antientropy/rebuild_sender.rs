@@ -45,7 +45,7 @@ impl RebuildSenders {
         self.0.clear();
     }
 
-    /// Whether the disk reply with this token belongs to one of them.
+    /// Whether the disk reply with this token belongs to a reply in progress.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.0.contains_key(&token)
     }

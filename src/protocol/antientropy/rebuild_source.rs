@@ -44,19 +44,21 @@ pub(super) struct RebuildSource {
     pub(super) shared: Arc<SharedSlots>,
     /// The shared slots that the source already stored before the current ring change.
     present: SlotSet,
-    /// Whether the source has replied under the current digest.
+    /// Whether the source has replied under the current digest, which confirms this node's amnesia generation
+    /// and ring version.
     pub(super) is_fenced: bool,
     /// Slots that the source has compared under the current digest. Its replies carried their GC epochs.
     compared: SlotSet,
-    /// Slots compared since the last check for slots that can accept writes.
+    /// Slots that have been compared but not yet checked for whether they may accept writes again.
     pub(super) newly_compared: Vec<Slot>,
-    /// Slots copied from the source while they were readable there.
+    /// Slots that were copied while the source could serve reads for them.
     pub(super) copied: SlotSet,
-    /// Slots copied from the source while they were not readable there.
+    /// Slots that were copied while the source could not serve reads for them, so its copy may have been
+    /// incomplete.
     pub(super) copied_while_unreadable: SlotSet,
     /// Slots added to either set since the last completeness check.
     pub(super) newly_copied: Vec<Slot>,
-    /// Slots that are not readable on the source, according to its last reply.
+    /// Slots that the source cannot serve reads for, according to its last reply.
     pub(super) unreadable: SlotSet,
     /// Slots that are still to be compared in this round.
     pub(super) to_compare: VecDeque<Slot>,
@@ -71,7 +73,7 @@ pub(super) enum Step {
     Idle { until: Moment },
     /// Waiting for the repair budget to allow the next step.
     Throttled { until: Moment },
-    /// Waiting for the local sums.
+    /// Waiting for the local slot checksums.
     ReadingSums { token: Token, slots: Vec<Slot> },
     /// Waiting for the source's comparison.
     ComparingSlots { question: Question, slots: Vec<Slot> },
@@ -86,7 +88,7 @@ pub(super) struct Pulling {
     slot: Slot,
     salt: Salt,
     held: Vec<(Bytes, ContentHash)>,
-    /// The request for the next page; `None` while its records are being merged.
+    /// The request for the next page; `None` while the records of the last page are being merged.
     question: Option<Question>,
     pub(super) merges: BTreeSet<Token>,
     /// Where the next page begins.
@@ -249,7 +251,8 @@ impl RebuildSource {
         let is_open = |slot: &Slot| context.wanted.contains(*slot) && !self.copied.contains(*slot);
         self.differing.retain(is_open);
         self.to_compare.retain(is_open);
-        // After a lost disk, a slot refuses writes until it has been compared, so that comes before any pull.
+        // After a lost disk, a slot refuses writes until it has been compared, so comparisons take priority
+        // over pulls.
         let is_urgent = |slot: &Slot| context.rebuildable.contains(*slot) && !self.compared.contains(*slot);
         if !self.differing.is_empty() && !self.to_compare.iter().any(is_urgent) {
             let free = self.differing.iter().position(|slot| !context.taken.contains(slot));
@@ -292,7 +295,7 @@ impl RebuildSource {
     ) {
         let Step::ReadingSums { slots, .. } = &mut self.step else { return };
         let mut slots = std::mem::take(slots);
-        // A slot that the local disk does not trust yet cannot be compared.
+        // A slot that is still marked as corrupt has no checksum, and cannot be compared.
         slots.retain(|slot| sums.get(*slot).is_some());
         if slots.is_empty() {
             self.step = Step::Idle { until: env.now + ROUND_PAUSE };

@@ -31,7 +31,7 @@ const KEYS_LISTED_MAX: usize = 4_096;
 /// The limit on record bytes sent for one offer. The remaining slots are reported as unfinished.
 const BYTES_PER_OFFER_MAX: u64 = 8 << 20;
 
-/// A comparison of ranges of whole slots. It needs only the slots' sums, no listing.
+/// A comparison of ranges of whole slots. It needs only the slot checksums, and no key listing.
 #[derive(Debug)]
 pub(super) struct RangeComparison {
     pub(super) initiator_node: NodeId,
@@ -42,7 +42,7 @@ pub(super) struct RangeComparison {
 }
 
 impl RangeComparison {
-    /// Requests the slots' sums from the local disk.
+    /// Requests the slot checksums from the local disk.
     pub(super) fn ask(&self, env: &mut ExchangeEnv<'_>) -> Option<Token> {
         let (first, last) = slots_touched(self.ranges.iter().map(|(range, _)| *range))?;
         Some(env.ask(DiskRequest::Sums { first, last }))
@@ -76,7 +76,7 @@ pub(super) struct Responder {
 enum Work {
     /// The last request has been answered.
     Done,
-    /// Waiting for the local sums, to find the slots that differ.
+    /// Waiting for the local slot checksums, to find the slots that differ.
     ReadingSums { token: Token, ranges: Vec<(HashRange, ContentHash)> },
     /// Listing the slots that differ, to hash their buckets.
     Marking { todo: VecDeque<Slot>, listing: Option<Listing>, differing: Vec<Parts>, listed: usize },
@@ -259,7 +259,7 @@ impl Responder {
         }
     }
 
-    /// Handles the local sums of the compared slots.
+    /// Handles the local checksums of the compared slots.
     pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, env: &mut ExchangeEnv<'_>) {
         let Work::ReadingSums { token: awaited, ranges } = &self.work else { return };
         if *awaited != token {
@@ -267,7 +267,7 @@ impl Responder {
         }
         let differs = |(range, theirs): &&(HashRange, ContentHash)| {
             let slot = range.slots().0;
-            // Skip a slot that the local disk does not trust, rather than treat it as empty.
+            // Skip a slot that is marked as corrupt, rather than treat it as empty.
             self.shared.has(slot)
                 && sums.get(slot).is_some()
                 && sums.hash(*range, &self.shared, self.salt) != *theirs

@@ -46,8 +46,8 @@ struct PeerState {
     is_initiator: bool,
     due: Moment,
     retry: Duration,
-    /// Whether the peer has come back or sent a nudge since the last session started, which may therefore
-    /// have compared too early.
+    /// Whether the peer has come back or sent a nudge since the last session started. If so, that session may
+    /// have run too early to see the missed writes.
     is_requested: bool,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
@@ -169,8 +169,8 @@ impl ExchangeSchedule {
         }
     }
 
-    /// Takes the slots with undelivered writes for each reachable peer that is the initiator of its pair, and
-    /// so has to be nudged.
+    /// Takes the slots with undelivered writes for each reachable peer that initiates the sessions with this
+    /// node. This node cannot start a session with such a peer, so it sends a `Nudge` instead.
     pub(super) fn take_nudges(&mut self) -> Vec<(NodeId, Vec<Slot>)> {
         let mut take_nudges = Vec::new();
         for (node, peer) in &mut self.peers {

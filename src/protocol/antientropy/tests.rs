@@ -277,7 +277,7 @@ impl World {
                     let host = &mut self.hosts[from];
                     host.fenced.extend(fenced);
                     if !rebuilt.is_empty() {
-                        // As on a real node, rebuilt slots become readable.
+                        // As on a real node, rebuilt slots can serve reads again.
                         host.lost.subtract(&rebuilt.iter().copied().collect());
                         host.exchanges.rebuild(self.now, host.lost.clone(), host.lost.clone());
                     }

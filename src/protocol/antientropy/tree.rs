@@ -3,13 +3,13 @@
 //!
 //! ```text
 //! circle ── 16 parts ── 32 ── 32 = slots ── about √keys buckets ── records
-//! └───────── computed from the slot sums ────────────┘└── from a listing of one slot ──┘
+//! └──────── computed from the slot checksums ────────┘└── from a listing of one slot ──┘
 //! ```
 //!
-//! The tree itself is not stored. Each slot has only a 24-byte *sum*, its record count and the sum of its
-//! record hashes, which is updated together with the log. All other levels are computed on demand, so they
-//! cannot disagree with the data. Listing a slot is cheap because slots are small: with 1,000,000 keys a slot
-//! holds 61, in one contiguous range of the store that takes about 50 µs to read.
+//! The tree itself is not stored. Each slot has only a 24-byte checksum, or *sum* (its record count and the
+//! sum of its record hashes), which is updated on every write. All other levels are computed on demand, so
+//! they cannot disagree with the data. Listing a slot is cheap because slots are small: with 1,000,000 keys a
+//! slot holds 61, in one contiguous range of the store that takes about 50 µs to read.
 
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
@@ -34,12 +34,12 @@ pub(super) fn slots_touched(ranges: impl IntoIterator<Item = HashRange>) -> Opti
     slots.reduce(|(first, last), (begin, end)| (first.min(begin), last.max(end)))
 }
 
-/// The sums of consecutive slots, as the disk returned them.
+/// The checksums of consecutive slots, as the disk returned them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotSums {
     /// The first and the last slot that were requested.
     slots_touched: Option<(Slot, Slot)>,
-    /// The sums of the non-empty slots, in ascending order.
+    /// The checksums of the non-empty slots, in ascending order.
     sums: Vec<(Slot, Option<SlotSum>)>,
 }
 
@@ -48,7 +48,7 @@ impl SlotSums {
         SlotSums { slots_touched: Some((first, last)), sums }
     }
 
-    /// The sum of a slot; `None` if the disk does not trust the slot's contents, or if it was not requested.
+    /// The checksum of a slot; `None` if the slot is marked as corrupt, or was not requested.
     pub(super) fn get(&self, slot: Slot) -> Option<SlotSum> {
         let (first, last) = self.slots_touched?;
         if slot < first || slot > last {
@@ -60,8 +60,8 @@ impl SlotSums {
         }
     }
 
-    /// The hash of a range of whole slots. A slot that the disk does not trust contributes an impossible
-    /// value, so that it matches neither an empty slot nor the peer's contents.
+    /// The hash of a range of whole slots. A slot that is marked as corrupt contributes an impossible value,
+    /// so that it matches neither an empty slot nor the peer's contents.
     pub(super) fn hash(&self, range: HashRange, shared: &SharedSlots, salt: Salt) -> ContentHash {
         let (first, last) = range.slots();
         let begin = self.sums.partition_point(|(slot, _)| *slot < first);

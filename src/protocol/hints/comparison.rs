@@ -64,8 +64,8 @@ struct Offer {
 struct Candidate {
     key: HintKey,
     hash: RecordHash,
-    /// The slot digest at the time of the offer. If it changes, a replica may have lost its disk since
-    /// replying.
+    /// The slot digest at the time of the offer. If the digest has changed since, a replica may have lost its
+    /// disk after it replied.
     digest: SlotDigest,
     held_by: usize,
     is_lacking: bool,

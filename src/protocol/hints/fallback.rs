@@ -52,7 +52,6 @@ enum State {
 pub struct HintedWrite<'a> {
     /// The write's request id.
     pub request: RequestId,
-    /// The key.
     pub key: &'a Bytes,
     /// The record after the write.
     pub record: &'a Record,
@@ -67,14 +66,14 @@ impl HintedWrite<'_> {
     /// write to anti-entropy or rereads the record from the local store.
     pub fn prepare(&self, node: &mut LocalNode<'_>) -> bool {
         if node.slots.status_of(self.key) != SlotStatus::Readable {
-            // While its slot is unreadable, this node may not know the latest GC epochs. Replicas would
-            // refuse the hint as garbage-collected, even though they never had the record.
+            // While this node cannot serve reads for the slot, it may not know the latest GC epochs. Replicas
+            // would refuse the hint as garbage-collected, even though they never had the record.
             self.unreachable.iter().for_each(|owner| node.report_missed_write(*owner, self.key));
             return false;
         }
         if self.epoch < node.slots.read_epoch(Slot::of_key(self.key)) {
-            // This node has joined a GC round since it read the record, so replicas would refuse the hint as
-            // garbage-collected. Reread the record to get the new epoch.
+            // This node has agreed to a GC round since it read the record, so replicas would refuse the hint
+            // as garbage-collected. Reread the record to get the new epoch.
             node.read_for_operation(self.request, self.key);
             return false;
         }
@@ -149,7 +148,8 @@ impl FallbackNodes {
                 assignment.state = State::Asked;
                 send(assignment, write, node);
             } else {
-                // Its entry is not yet durable, or was removed and is being written again.
+                // The fallback node's entry in the hint-holder list is not yet durable, or was removed and is
+                // being written again.
                 assignment.state = State::Registering;
             }
         }

@@ -54,7 +54,8 @@ struct Holder {
     is_durable: bool,
     /// When a write last chose this node for a hint, or received its acknowledgement.
     used_at: Moment,
-    /// The latest poll at that time. The holder may have replied to it before receiving the hint.
+    /// The id of the latest poll as of `used_at`. The holder may have replied to that poll before receiving
+    /// the hint.
     last_question: RequestId,
 }
 
@@ -112,8 +113,8 @@ impl HintHolders {
     /// the current ring change. Call this when the list was lost with the disk, or when the slots get
     /// different replicas.
     ///
-    /// Returns the entry that the disk must write *before* any of the slots becomes readable. The log
-    /// preserves request order.
+    /// Returns the entry that the disk must write *before* this node serves reads for any of the slots. The
+    /// log preserves request order.
     #[must_use]
     pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> (MetaKey, Option<Bytes>) {
         for member in view.members() {
@@ -160,8 +161,8 @@ impl HintHolders {
         if self.is_empty() { Moment::NEVER } else { self.next_question_at }
     }
 
-    /// Lists `holder` on behalf of the operation `request`. Returns whether the entry is already durable. If
-    /// not, the operation is notified when it is, and may send the hint then.
+    /// Adds `holder` to the slot's list on behalf of the operation `request`. Returns whether the entry is
+    /// already durable. If not, the operation is notified when it is, and may send the hint then.
     pub(super) fn register(
         &mut self,
         slot: Slot,
@@ -183,7 +184,7 @@ impl HintHolders {
     }
 
     /// Handles a node's acknowledgement of a hint. Returns whether the node is still listed. If it is not,
-    /// tombstone GC would not know about the hint, so the hint must not count.
+    /// tombstone GC would not know about the hint, so the hint must not count towards the write quorum.
     pub fn on_hinted(&mut self, slot: Slot, holder: NodeId, now: Moment) -> bool {
         let last_question = self.last_question;
         // Replies to earlier polls may predate the hint.

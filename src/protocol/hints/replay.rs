@@ -21,8 +21,8 @@ const RESEND_AFTER: Duration = Duration::from_secs(1);
 /// The number of doublings, which caps the delay at 32 s.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// How many hints a tick may examine for each one that it may replay. The others' replicas may still be
-/// unreachable.
+/// How many hints a tick may examine for each one that it may replay. It examines more than it replays,
+/// because the replicas of many hints may still be unreachable.
 const CHECKS_PER_REPLAY: usize = 8;
 
 /// Replays hints whose replicas are reachable, up to `replay_batch` per tick and within the repair budget.
@@ -71,14 +71,15 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     let now = env.node.now.monotonic;
     let slot = env.node.slots.view.slot(hint_key.0);
     if env.node.is_holder(hint_key.0) {
-        // After a ring change the record belongs to this node, so anti-entropy will spread it.
+        // A ring change has given the slot to this node, so the record is no longer a hint. Anti-entropy will
+        // spread it.
         env.store.remove(hint_key);
         return false;
     }
     let Some(hint) = env.store.hints.get_mut(hint_key) else { return false };
     if hint.digest != Some(slot.digest) {
-        // A replica that acknowledged the hint under the old digest may have lost it since. Acknowledgements
-        // in flight belong to the old digest too.
+        // The slot's configuration has changed. A replica that acknowledged the hint before the change may
+        // have lost it since, and the same goes for acknowledgements still in flight.
         hint.digest = Some(slot.digest);
         hint.acked_by.clear();
         if let Delivery::Sent { request, .. } = hint.delivery {

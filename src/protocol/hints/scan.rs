@@ -15,7 +15,7 @@ use crate::disk_tracker::DiskPurpose;
 use crate::storage::op::{DiskReply, DiskRequest, Page, Stored};
 use crate::storage::sums::SlotSum;
 
-/// The number of slots whose sums are read per disk request.
+/// The number of slots whose checksums are read per disk request.
 const SLOTS_PER_REQUEST: u16 = 1_024;
 
 /// The number of keys listed per disk request.
@@ -28,11 +28,11 @@ const BYTES_PER_REQUEST: u64 = 256 << 10;
 /// requests at once.
 const REQUESTS_MAX: usize = 16;
 
-/// The scan pauses while known hints exceed this multiple of the limit for new hints. After a ring change, a
-/// node may have far more leftover records than that.
+/// The scan pauses while the size of the known hints exceeds this multiple of `bytes_max`, the limit for new
+/// hints. After a ring change, a node may have far more leftover records than that.
 const SCANNED_PER_LIMIT: u64 = 2;
 
-/// The delay before retrying a slot that the disk has not verified yet.
+/// The delay before retrying a slot that the disk could not list or read, because of corruption.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A background scan that issues a few disk requests at a time, within the repair budget.
@@ -46,7 +46,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// have already copied them. A record then becomes a hint only if a replica is missing it; see
 /// [`comparison`].
 ///
-/// Until the scan is complete, the node refuses new hints and never reports that it has none.
+/// Until the scan is complete, the node refuses new hints and never reports that it holds no hints.
 #[derive(Debug, Default)]
 pub struct HintScan {
     /// The remaining steps, in order.
@@ -58,7 +58,7 @@ pub struct HintScan {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// Read the sums of [`SLOTS_PER_REQUEST`] slots, starting at this one, to find the non-empty slots.
+    /// Read the checksums of [`SLOTS_PER_REQUEST`] slots, starting at this one, to find the non-empty slots.
     Sum(Slot),
     /// List a slot's keys, starting after the given key.
     List(Slot, Option<Bytes>),
@@ -137,7 +137,7 @@ pub fn on_reply(reply: DiskReply, env: &mut HintsEnv<'_>) {
         (Step::Sum(_), DiskReply::Sums { sums, .. }) => on_sums(sums, env),
         (Step::List(slot, _), DiskReply::Listed { page: Some(page), .. }) => on_page(slot, page, env),
         (Step::Read(slot, keys), DiskReply::ReadMany { found, .. }) => on_records(slot, keys, found, env),
-        // The disk is still verifying the slot.
+        // The slot is marked as corrupt. Retry once the disk has dropped its corrupt records.
         (step, _) => {
             scan.steps.push_back(step);
             scan.next_step_at = env.node.now.monotonic + RETRY_AFTER;

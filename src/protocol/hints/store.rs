@@ -22,7 +22,7 @@ use crate::storage::op::{DiskRequest, MetaKey};
 /// The approximate memory overhead of one hint, in addition to its key and record.
 const MEMORY_OVERHEAD_BYTES: u64 = 400;
 
-/// Set in this store's request ids, and clear in the coordinator's.
+/// Set in the request ids of hint replays, and clear in those of operations that this node coordinates.
 const REQUEST_BIT: u64 = 1 << 63;
 
 /// Whether a request id belongs to a hint replay.
@@ -56,7 +56,8 @@ pub struct HintStore {
     /// The last hint examined by the previous replay tick, or `None` to start from the beginning.
     pub(super) replay_cursor: Option<HintKey>,
     pub(super) next_replay_at: Moment,
-    /// Whether the node's timer was set with `next_replay_at` in mind, so that its lateness is meaningful.
+    /// Whether the node's timer was set for `next_replay_at`. Only then does a late tick show that the node
+    /// is busy.
     pub(super) is_replay_scheduled: bool,
     /// The latest request id, without `REQUEST_BIT`.
     last_request: u64,
@@ -84,8 +85,8 @@ pub(super) struct Hint {
     targets: BTreeSet<NodeId>,
     /// The replicas that have acknowledged the current record.
     pub(super) acked_by: BTreeSet<NodeId>,
-    /// The slot digest under which they acknowledged it. If it changes, a replica may have lost its disk
-    /// since.
+    /// The slot digest at the time of those acknowledgements. If the digest has changed, a replica may have
+    /// lost its disk after it acknowledged.
     pub(super) digest: Option<SlotDigest>,
     pub(super) delivery: Delivery,
     /// When the hint may be sent again.
@@ -340,11 +341,10 @@ impl HintStore {
 
 /// A record that a coordinator asks this node to hold as a hint.
 pub struct IncomingHint {
-    /// The coordinator's digest for the slot.
+    /// The coordinator's hash of the slot's configuration.
     pub digest: SlotDigest,
     /// The replica that the coordinator cannot reach.
     pub target: NodeId,
-    /// The key.
     pub key: Bytes,
     /// The record, with the GC epoch at which the coordinator read it.
     pub record: RecordAtEpoch,

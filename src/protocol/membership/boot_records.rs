@@ -1,8 +1,8 @@
 //! Boot records, which let members detect a node that restarts from a stale copy of its data directory.
 //!
 //! Each node remembers the latest *run* (one start of the process) of every other member, and how far that
-//! run's log had advanced. At startup a node sends a *boot claim* that describes its own log. A claim that is
-//! behind what a member remembers comes from a stale copy.
+//! run's log had advanced. At startup a node sends a *boot claim* that describes its own log. If the claim is
+//! older than the boot record that a member remembers, the node is running from a stale copy.
 //!
 //! Only *confirmed* runs (identifiers say that they have a "vote") may acknowledge requests, so only those
 //! are remembered.
@@ -73,8 +73,8 @@ impl OwnBootRecord {
 #[derive(Debug)]
 pub(super) struct BootRecords {
     own: OwnBootRecord,
-    /// The position of the last local log entry, durable or not, that is more than bookkeeping about other
-    /// members.
+    /// The position of the last local log entry, durable or not. Entries that only record facts about other
+    /// members are ignored.
     last_own_write: Lsn,
     others: BTreeMap<NodeId, BootRecord>,
     unsaved: BTreeSet<NodeId>,
@@ -111,7 +111,7 @@ impl BootRecords {
         OwnBootRecord(BootClaim { votes: true, ..self.own.0.clone() }).entry()
     }
 
-    /// Marks this run as confirmed. Call it once that entry is durable.
+    /// Marks this run as confirmed. Call it once the entry from `entry_with_vote` is durable.
     pub(super) fn grant_vote(&mut self) {
         self.own.0.votes = true;
     }
@@ -130,7 +130,7 @@ impl BootRecords {
     /// Checks a member's boot claim. If the claim is stale, returns the remembered record that proves it.
     ///
     /// A claim is remembered only once its run is confirmed. Until then, another member may still expose the
-    /// process as a copy, and it must not make the running original look stale.
+    /// process as a copy, and a copy's claim must not make the original, which is still running, look stale.
     pub(super) fn on_claim(&mut self, from: NodeId, claim: &BootClaim) -> Option<BootRecord> {
         self.rejected.remove(&from);
         match self.others.get(&from) {

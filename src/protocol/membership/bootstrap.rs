@@ -91,8 +91,8 @@ impl Bootstrap {
         let Some(check) = &mut self.name_check else { return Vec::new() };
         let cluster = check.cluster().clone();
         match check.status(own, now, self.period) {
-            // Address the message to their cluster but send no entry, so that the members do not learn of
-            // this node.
+            // Set the cluster id as a member would, but do not send this node's entry, so that the members do
+            // not learn of this node.
             NameStatus::Ask(bodies) => out.extend(bodies.map(|body| Effect::Send {
                 to: Destination::Node { id: from, address: None },
                 message: Gossip { cluster: Some(cluster.id), body },

@@ -16,13 +16,13 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Clock offsets, measured from heartbeat replies.
 ///
 /// A node whose clock differs from the median of all clocks (including its own) by more than the allowed skew
-/// leaves puts to other coordinators where possible. Using the median means that one clock that is years off
-/// has no effect.
+/// forwards puts to other coordinators where possible. Using the median means that one clock that is years
+/// off has no effect.
 ///
 /// A peer reads its clock at some point between the ping and its reply, so a sample only bounds that clock to
 /// an interval as wide as the round trip. The midpoint is a poor estimate, because a ping that waits for a
-/// handshake or a busy peer is delayed in one direction only. This uses the point closest to the local clock
-/// instead, so that delay never looks like skew.
+/// handshake or a busy peer is delayed in one direction only. The estimate is the point in the interval that
+/// is closest to the local clock, so that delay never looks like skew.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockOffsets {
     /// Bounds on each peer's wall clock minus the local monotonic clock, in milliseconds, and when they were

@@ -33,8 +33,8 @@ pub(super) const FULL_MESH_MAX: usize = 8;
 /// bounds the load on an isolated node with a large member table.
 const DOWN_WATCHED_MAX: usize = 32;
 
-/// A member that sends messages but acks no pings is considered slow for this many ack timeouts, and unable
-/// to receive after that.
+/// A member that sends messages but acks no pings is assumed to be merely slow for this many ack timeouts.
+/// After that, it is assumed to be unable to receive.
 const DEAF_AFTER_TIMEOUTS: u32 = 3;
 
 /// Upper bound of `local_health`: timeouts are stretched to four times their length at most.

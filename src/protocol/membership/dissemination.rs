@@ -16,7 +16,7 @@ use super::member_table::{MemberTable, bucket_range};
 use super::packing;
 
 /// How many members each node pushes a change to. With four, rumours reach about 98 % of the members within a
-/// few round trips, and the periodic digests reach the rest.
+/// few round trips, and the periodic table comparisons reach the rest.
 const FANOUT: usize = 4;
 
 /// A table with up to this many members fits in one listing, so its buckets are not compared first.
@@ -72,7 +72,7 @@ pub(super) fn digest(table: &MemberTable) -> Body {
     Body::Digest { hash: table.hash() }
 }
 
-/// Replies to a peer's table digest.
+/// Replies to the hash of a peer's member table.
 pub(super) fn on_digest(table: &MemberTable, hash: u64, rng: &mut Rng) -> Vec<Body> {
     if hash == table.hash() {
         Vec::new()

@@ -107,7 +107,8 @@ pub(super) struct Founding {
     /// The candidates that have confirmed this node's proposal.
     pub(super) confirmed: BTreeSet<NodeId>,
     proposed_at: Moment,
-    /// A proposer with a lower id than the one that this node is bound to.
+    /// Another proposer that asked this node to confirm, and has a lower id than the proposer that this node
+    /// is bound to.
     rival: Option<NodeId>,
     yielded_to: Option<(NodeId, Moment)>,
     /// A cluster that was bootstrapped without this node. If set, the node does not bootstrap a second
@@ -202,7 +203,7 @@ impl Founding {
         }
     }
 
-    /// Tells a node that mistakes this one for a member that it is still a candidate.
+    /// Tells a peer that this node is still a candidate, after the peer has mistaken it for a member.
     pub(super) fn introduction(&self, to: NodeId, now: Moment, rng: &mut Rng) -> FoundingAction {
         FoundingAction::Send(to, self.candidate_message(now, rng))
     }
@@ -272,7 +273,7 @@ impl Founding {
         }
         if let Some(size) = self.found.filter(|_| found.is_some()) {
             let (mine, theirs) = ((Some(size), self.replicas), (found, replicas));
-            // The sender is missing if the table was full.
+            // The sender is not in `candidates` if that table was full.
             if let Some(other) = self.candidates.get(&from).filter(|_| mine != theirs) {
                 let other = &other.entry.name;
                 actions.push(FoundingAction::Warn(messages::different_terms(

@@ -22,8 +22,8 @@ const REPORTED_PAIRS_MAX: usize = 3;
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeardCandidates {
     ids: BTreeSet<NodeId>,
-    /// The unused space in the message. If a missing candidate would have fitted, the sender has not heard
-    /// from it.
+    /// The unused space in the message. If a candidate is absent from the message although its entry would
+    /// have fitted, the sender has not heard from it.
     free_bytes: usize,
 }
 

@@ -124,7 +124,8 @@ impl MemberTable {
         self.set(MemberUpdate { entry, health: Health::Stopped });
     }
 
-    /// Records the initial members once they are known, and pins the fields that bootstrap fixed.
+    /// Records the initial members once they are known, and resets their place, zone and weight to the values
+    /// agreed at bootstrap.
     pub(super) fn pin_founders(&mut self, founders: Founders) {
         self.founders = Some(founders);
         let lines: Vec<MemberUpdate> = self.members.values().map(|member| member.update.clone()).collect();

@@ -87,11 +87,11 @@ const STOP_RECIPIENTS_MAX: usize = 64;
 /// How many members are asked to ping an unresponsive one.
 const INDIRECT_HELPERS: usize = 3;
 
-/// The chance, per mille, that a round also sends a digest to a down or stopped member. This reunites two
-/// sides of a partition that have declared each other down.
+/// The chance, per mille, that a round also sends the member table's hash to a down or stopped member. This
+/// reunites two sides of a partition that have declared each other down.
 const GONE_DIGEST_PER_MILLE: u32 = 200;
 
-/// The chance, per mille, that a round also sends a digest to a seed.
+/// The chance, per mille, that a round also sends the member table's hash to a seed.
 const SEED_DIGEST_PER_MILLE: u32 = 100;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
@@ -120,8 +120,8 @@ pub enum Effect {
     /// The entries that decide the ring changed, and the change is durable: recompute the ring view.
     /// Only emitted after `Founded`.
     Changed,
-    /// Another process is running under this identity with a higher amnesia generation (given here). This
-    /// process must exit.
+    /// Another process is running under this identity with a higher amnesia generation (the variant's value).
+    /// This process must exit.
     Fenced(u32),
     /// A member remembers a boot record that proves this run stale: the process was started from an old copy
     /// of its data directory, or alongside another process with the same identity. It must exit.
@@ -307,8 +307,8 @@ impl Membership {
         }
     }
 
-    /// Reports a log entry that is more than bookkeeping about other members. Only such entries advance this
-    /// node's [`LogProgress`].
+    /// Reports a log entry other than one that only records facts about other members. Only such entries
+    /// advance this node's [`LogProgress`].
     pub fn on_own_write(&mut self, position: Lsn) {
         self.boot_records.on_own_write(position);
     }
@@ -330,8 +330,8 @@ impl Membership {
         self.boot_records.claim().now.progress()
     }
 
-    /// Records the log position attached to a member's acknowledgement. Like one from a heartbeat, it is
-    /// saved with the next background write of the member table.
+    /// Records the log position attached to a member's acknowledgement. Like a position from a heartbeat, it
+    /// is saved with the next background write of the member table.
     pub fn on_progress(&mut self, now: Now, by: NodeId, progress: LogProgress, out: &mut Vec<Effect>) {
         if !self.advance_to(now) || self.cluster.is_none() {
             return;
@@ -601,8 +601,8 @@ impl Membership {
     }
 
     /// The durable entries of the initial members, with their phases as of bootstrap. The current phases
-    /// would not do, because nodes may have joined or left before this node learns of the matching ring
-    /// version. Empty before [`Effect::Founded`].
+    /// would not do, because gossip may report that a node has joined or left before this node learns of the
+    /// matching ring version. Empty before [`Effect::Founded`].
     #[must_use]
     pub fn founders(&self) -> Vec<Entry> {
         self.cluster.as_ref().map_or_else(Vec::new, |cluster| self.ring_entries.initial(&cluster.founders))
@@ -634,8 +634,9 @@ impl Membership {
         self.ring_entries.get(id).map_or(0, |entry| entry.amnesia)
     }
 
-    /// Builds a message that makes a superseded process of a member exit. It contains the member's current
-    /// entry, and is returned only if the member was recovered onto another disk after `incarnation` started.
+    /// Builds a message that tells a member's old process to exit, because the member has been recovered onto
+    /// another disk. The message contains the member's current entry. Returns `None` unless the recovery came
+    /// after the start of `incarnation`.
     ///
     /// The caller must send it on the old process's connection, since all other messages go to the recovered
     /// process.
@@ -686,8 +687,8 @@ impl Membership {
                 self.warn(messages::other_cluster(&who, theirs, mine.id), out);
             }
             (Some(_), Some(_)) => self.receive_from_member(from, message.body, out),
-            // The sender has no cluster, so tell it about this one. If it meant to bootstrap another, it
-            // warns its operator.
+            // The sender has no cluster, so tell it about this one. If the sender meant to bootstrap another
+            // cluster, it will warn its operator.
             (Some(cluster), None) => self.send(from, Body::Founded(cluster.clone()), out),
             (None, _) => {
                 let Some(bootstrap) = &mut self.bootstrap else { return };
@@ -703,7 +704,7 @@ impl Membership {
         if self.table.get(from).is_some() {
             self.prober.links.on_message(now, from);
         } else if !matches!(body, Body::Items { .. } | Body::Correction { .. } | Body::Digest { .. }) {
-            // The sender is not in the table yet. A digest prompts it to send its entry.
+            // The sender is not in the table yet. Sending it the table's hash prompts it to send its entry.
             self.send(from, dissemination::digest(&self.table), out);
         }
         let answers = match body {
@@ -793,8 +794,9 @@ impl Membership {
             Some(remembers) if !claim.comes_after(&remembers) => {
                 out.push(Effect::Denied { by: from, remembers });
             }
-            // Ignore a confirmation from a stale copy, which has forgotten what it knew about this node. The
-            // claim is repeated until the original replies.
+            // Ignore a confirmation from a member that is itself running from a stale copy, since it may have
+            // forgotten this node's boot record. The claim is repeated until that member's original process
+            // replies.
             Some(_) | None if self.boot_records.is_rejected(from) => {}
             Some(_) | None => out.push(Effect::ClaimConfirmed(from)),
         }
@@ -872,8 +874,8 @@ impl Membership {
         }
     }
 
-    /// Merges an update about this node. Only this node may write its entry, so it supersedes a newer entry
-    /// from elsewhere, and refutes a wrong health.
+    /// Merges an update about this node. Only this node may write its own entry, so if the update is newer,
+    /// this node supersedes it with a higher version. It also refutes a report that it is not alive.
     fn merge_own_update(&mut self, update: MemberUpdate, out: &mut Vec<Effect>) -> bool {
         let own = self.table.own().clone();
         let mut theirs = update.entry;
@@ -899,13 +901,13 @@ impl Membership {
         } else if theirs.age() == own.age() && update.health != Health::Alive {
             self.refute();
         }
-        // Do not reply while a higher incarnation is being written, or both sides would repeat themselves at
-        // network speed.
+        // Do not reply while a higher incarnation is being written, or the two nodes would exchange the same
+        // entries at network speed.
         self.table.own().age() > theirs.age()
     }
 
-    /// Refutes a suspicion by raising this node's entry version. A new version is alive, whatever was said
-    /// about the old one.
+    /// Refutes a suspicion by raising this node's entry version. A new version of an entry starts as *alive*,
+    /// whatever health the old version had.
     fn refute(&mut self) {
         let mut own = self.table.own().clone();
         own.version = own.version.saturating_add(1);
@@ -1001,7 +1003,8 @@ impl Membership {
             + Duration::from_micros(self.rng.between(micros - micros / 10, micros + micros / 10))
     }
 
-    /// Runs one gossip round: updates the local health, sends digests, and pings one unwatched member.
+    /// Runs one gossip round: updates the local health, sends the member table's hash, and pings one
+    /// unwatched member.
     fn gossip_round(&mut self, out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
         self.clocks.expire(now);

@@ -36,7 +36,7 @@ struct Link {
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     links: BTreeMap<NodeId, Link>,
-    /// Members whose reachability is uncertain: never reached, in doubt, or with a ping outstanding.
+    /// Members whose reachability is uncertain: never reached, due for a probe, or with a ping outstanding.
     unconfirmed: BTreeSet<NodeId>,
     next_number: u64,
     period: Duration,
@@ -144,8 +144,8 @@ impl Links {
         Some(AckedPing { sent })
     }
 
-    /// Records a message that came directly from the member. It proves one direction only, so an unreachable member
-    /// is pinged soon.
+    /// Records a message that came directly from the member. That only proves that the member can reach this
+    /// node, so a member that is marked unreachable is pinged soon.
     pub(super) fn on_message(&mut self, now: Moment, id: NodeId) {
         let retry = self.period / 4;
         let link = self.links.entry(id).or_default();

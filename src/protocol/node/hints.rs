@@ -13,7 +13,7 @@ use crate::output::Output;
 use crate::replication::coordinator::Event;
 
 impl Node {
-    /// When to call [`tick_hints`](Node::tick_hints); never while the node may not hold hints.
+    /// When to call [`tick_hints`](Node::tick_hints); `NEVER` while the node is not allowed to hold hints.
     pub(super) fn hints_deadline(&self) -> Moment {
         if !self.is_serving() || !self.may_keep_hints() {
             return Moment::NEVER;

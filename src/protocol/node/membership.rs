@@ -67,7 +67,7 @@ impl Node {
         // If no view can be built, keep the current one: operations in flight need it to finish.
         let Some(view) = self.ring.build_view(&self.membership) else { return };
         if self.view.as_ref() == Some(&view) {
-            // Most entry changes, such as new addresses, affect neither placement nor digests.
+            // Most entry changes, such as new addresses, affect neither placement nor the slot digests.
             return self.tell_recovery(now, Event::MembersChanged, out);
         }
         let was_serving = self.is_serving();

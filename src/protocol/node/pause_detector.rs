@@ -16,7 +16,7 @@ const BACKLOG: Duration = Duration::from_secs(1);
 /// A request carries its client's timeout *as of when it was sent*. After a pause, the requests in the node's
 /// queues would look new, although their clients may have given up long ago and retried through another node.
 /// Tombstone GC may since have removed the key, and with it the marks that would identify the duplicate. So a
-/// request that is found just after a pause is assumed to have waited through all of it.
+/// request that arrives just after a pause is assumed to have been queued for the whole pause.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PauseDetector {
     /// When the next input was due, as of the previous input.

@@ -72,8 +72,8 @@ impl Node {
         self.with_reaper(now, out, |reaper, env| reaper.on_disk(token, reply, env));
     }
 
-    /// Adopts another replica's GC epochs for the slots that this node is rebuilding or acquiring, since
-    /// their records come from the other replicas too.
+    /// Adopts another replica's GC epochs for the slots that this node is rebuilding or acquiring, because
+    /// the records of those slots come from the other replicas too.
     pub(super) fn adopt_reap_states(
         &mut self,
         now: Now,

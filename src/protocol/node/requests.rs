@@ -67,8 +67,8 @@ impl Node {
                 if self.run_state != RunState::Running
                     && self.coordinator.was_forwarded_before(from, request, &operation)
                 {
-                    // This is a duplicate, and the first copy has started the operation. A refusal would
-                    // wrongly tell the sender that nothing was applied.
+                    // This `Forward` is a duplicate, and its first copy has already started the operation. A
+                    // refusal would wrongly tell the sender that nothing was applied.
                     return;
                 }
                 match self.replication_if_running(now, out) {
@@ -83,8 +83,8 @@ impl Node {
                     None => self.refuse(from, request, out),
                 }
             }
-            // On that replica the key has become a register, which no longer accepts plain values. The hint
-            // counts as delivered.
+            // A replica answers a replayed hint with `Fetched` if the key has become a register there, which
+            // no longer accepts plain values. The hint counts as delivered.
             PeerMessage::Fetched { request, .. } if is_replay(request) => {
                 self.on_replay_stored(now, from, request, out);
             }

@@ -69,9 +69,9 @@ impl Node {
             self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
         }
         self.antientropy.synchronise(now.monotonic, to_synchronise);
-        // This node may have written to a gained slot when it last stored it, and has since dropped those
-        // records. Under the same actor, its next write would supersede those writes and erase them on the
-        // other replicas.
+        // If this node was a replica of a gained slot before, it may have written to that slot and since
+        // dropped the records. Under the same actor, its next write would supersede those earlier writes and
+        // erase them on the other replicas.
         let is_copying =
             before.is_some_and(|before| before.is_changing() && before.version().next() == view.version());
         if view.is_changing()
@@ -195,8 +195,8 @@ impl Node {
         }
     }
 
-    /// Sends this node's ring version to a peer whose request was refused for a digest mismatch, since either
-    /// node may have missed versions.
+    /// Sends this node's ring version to a peer whose request was refused because the slot digests differed,
+    /// since either node may have missed versions.
     pub(super) fn tell_ring_version(&self, to: NodeId, answers_from: usize, out: &mut Vec<Output>) {
         let is_other_ring = |output: &Output| {
             let Output::Send { message: PeerMessage::Refused { reason, .. }, .. } = output else {

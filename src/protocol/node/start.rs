@@ -30,7 +30,7 @@ use crate::slots::table::SlotTable;
 use crate::storage::op::{DiskRequest, MetaKey};
 
 /// Recovery from a lost disk raises the incarnation by at least this much above the one that the members
-/// know. No node is expected to restart this often without any of them noticing.
+/// know. No node is expected to restart this often without any member noticing.
 const UNHEARD_STARTS_MAX: u64 = 1_000;
 
 /// Recovery from a lost disk raises the amnesia generation by a random step from 1 up to this.
@@ -91,9 +91,10 @@ impl Node {
     /// Starts a node from the durable state `meta` (empty on the first start) and a log that ends at `end`.
     ///
     /// Outputs are appended to `out`. Until the new incarnation and actor are durable, they consist only of
-    /// one disk request and notices. Both change at *every* start, so that no crash, restored backup or
-    /// cloned directory can cause a dot to be issued twice. After a restart, all slots stay closed until the
-    /// other members confirm that the directory is not a stale copy.
+    /// one disk request and notices. The incarnation and actor change at *every* start, so that no crash,
+    /// restored backup or cloned directory can cause a dot to be issued twice. After a restart, the node
+    /// refuses requests for all its slots until the other members confirm that the directory is not a stale
+    /// copy.
     pub fn start(
         config: NodeConfig,
         meta: &BTreeMap<MetaKey, Bytes>,
@@ -160,9 +161,9 @@ impl Node {
     /// have for it.
     ///
     /// The new incarnation and amnesia generation exceed the known ones, so the other nodes will reject
-    /// requests and acknowledgements from any older process with this identity. No slot is readable until it
-    /// has been rebuilt from the other replicas; see [`SlotTable`]. All of this is durable before the node
-    /// sends anything.
+    /// requests and acknowledgements from any older process with this identity. The node serves no reads for
+    /// a slot until the slot has been rebuilt from the other replicas; see [`SlotTable`]. All of this is
+    /// durable before the node sends anything.
     ///
     /// The caller must ensure that the disk is empty and that no process is running under this identity.
     pub fn recover(
@@ -179,8 +180,8 @@ impl Node {
         // The node already belongs to a cluster, and learns about it from the first member it hears from.
         config.found = None;
         let identity = Identity { node: known.id, name: known.name.clone() };
-        // There may have been starts, even recoveries, that no member heard of. The wall clock exceeds their
-        // incarnations too.
+        // There may have been starts, even recoveries, that no member heard of. Using the wall clock in
+        // milliseconds as a lower bound puts the new incarnation above theirs too.
         let least = known.incarnation.0.saturating_add(UNHEARD_STARTS_MAX).max(now.wall.0);
         // The random offset distinguishes two recoveries if the clock was set back between them.
         let incarnation = Incarnation(least.saturating_add(rng.below(UNHEARD_STARTS_MAX)));

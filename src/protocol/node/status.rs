@@ -78,7 +78,8 @@ impl Node {
                  replicas"
             ));
         }
-        // An orchestrator replaces the next machine once this one is ready.
+        // Stay unready until the Paxos state is recovered too: an orchestrator replaces the next machine as
+        // soon as this one is ready.
         self.has_forgotten_votes().then(|| RING_VOTE_LOST.to_owned())
     }
 

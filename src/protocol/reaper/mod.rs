@@ -7,9 +7,9 @@
 //!    them it holds, byte for byte, and then durably raises its GC epoch.
 //! 2. The driver commits the round, and every replica removes the tombstones that all of them held.
 //!
-//! Records travel with the epoch under which they were read. If one from before the round arrives and finds
-//! its key absent, it is rejected, so late repairs, hints and retransmissions cannot resurrect the value (see
-//! [`RecordAge`](starling_core::causality::RecordAge)).
+//! Every record in a message carries the GC epoch at which it was read. A replica that has no record of the
+//! key rejects a record read before the round, so late repairs, hints and retransmissions cannot resurrect
+//! the value (see [`RecordAge`](starling_core::causality::RecordAge)).
 //!
 //! ```text
 //! writes, sweep ─▶ candidates ─▶ Round (on the driver)
@@ -106,17 +106,11 @@ pub struct ReaperEnv<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message.
-    Send {
-        /// The receiver.
-        to: NodeId,
-        /// The message.
-        message: Reap,
-    },
+    Send { to: NodeId, message: Reap },
     /// Send a request to the local disk.
     Disk {
         /// Returned with the reply.
         token: u64,
-        /// The request.
         request: DiskRequest,
     },
 }
@@ -444,11 +438,12 @@ impl Reaper {
                 if epoch <= env.epochs.durable(slot).committed {
                     return self.answer(from, Reap::Done { slot, epoch }, env);
                 }
-                // A replica that did not agree may have held different records from the others.
+                // Ignore a commit that was already applied, or for a round that this replica never agreed to:
+                // it may have held different records from the others.
                 if epoch <= state.committed || epoch > state.raised {
                     return;
                 }
-                // Write the epoch first. Otherwise a removed key would accept stale messages.
+                // Write the epoch first. Otherwise a stale message could recreate a removed key.
                 let forgotten = state.forgotten.max(marks_before);
                 self.set_state(slot, ReapState { committed: epoch, forgotten, ..state }, env);
                 for (key, hash) in removed {

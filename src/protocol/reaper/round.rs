@@ -178,7 +178,7 @@ impl Round {
         let spared = SPARE_ENTRIES + self.owners.len();
         let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, node_time));
         let kind = if wait == Some(Duration::ZERO) && record.is_register() {
-            // The next round removes it.
+            // This round only closes the register. The next round removes the record.
             self.next_ready_in = Some(Duration::ZERO);
             Kind::DeletedRegister
         } else if wait == Some(Duration::ZERO) {
@@ -354,8 +354,8 @@ pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_tim
     let gone_from = record.gone_from().unwrap_or_default();
     planted!(ReapedBeforeExpiry => let gone_from = WallTime::default());
     let newest = record.operations().newest().unwrap_or_default().max(gone_from);
-    // Later ballots must exceed the last one even after it has been forgotten, so wait until the clocks are
-    // past it.
+    // A later ballot must exceed the last promised one even after the record is gone. Ballots are based on
+    // the time, so wait until the clocks have passed this one.
     let promised = record.promised().map(|ballot| Timestamp(ballot.round).millis()).unwrap_or_default();
     let newest = newest.max(promised);
     let ready_at = if newest == WallTime::default() { 0 } else { newest.plus(min_age).0.saturating_add(1) };

@@ -11,9 +11,9 @@
 //!  restart ────▶ all slots closed until the members confirm the data directory (restart_check) ─────────────▲
 //! ```
 //!
-//! [`slots::table`](crate::slots::table) defines the slot states. The [`Recovery`] state machine
-//! decides when they change: it consumes [events](Event) and emits [effects](Effect), which the node executes
-//! in order.
+//! [`slots::table`](crate::slots::table) defines the slot states. A *closed* slot refuses both reads and
+//! writes, and a *readable* one serves both. The [`Recovery`] state machine decides when they change: it
+//! consumes [events](Event) and emits [effects](Effect), which the node executes in order.
 
 mod rebuild_progress;
 mod restart_check;
@@ -36,10 +36,10 @@ use crate::output::Notice;
 use crate::slots::table::{SlotEvent, SlotTable};
 use crate::storage::op::DamageKind;
 
-/// The minimum interval between increases of the amnesia generation. Each increase changes the digests of all
-/// this node's slots, so every node recomputes digests and restarts its operations and anti-entropy sessions
-/// on those slots. Slots found corrupt in the meantime are closed immediately and covered by the next
-/// generation.
+/// The minimum interval between increases of the amnesia generation. Each increase changes the slot digest
+/// (configuration hash) of every slot that this node stores, so every node recomputes those digests and
+/// restarts its operations and anti-entropy sessions on those slots. Slots found corrupt in the meantime stop
+/// serving requests immediately, and wait for the next increase.
 const RAISE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The node state that recovery reads.
@@ -51,11 +51,13 @@ pub struct RecoveryEnv<'a> {
     /// The current placement, once the node has a ring.
     pub view: Option<&'a RingView>,
     /// Whether the node is sure that it never stored slots under a ring version later than `view`. After
-    /// losing its disk, it finds that out by restoring its ring vote.
+    /// losing its disk, it becomes sure only once it has recovered its *ring vote*, its Paxos acceptor state
+    /// for ring changes.
     pub is_ring_known: bool,
     /// Members that an operator has force-removed (`--data-lost`). Their replies are not waited for.
     pub given_up: Vec<NodeId>,
-    /// Whether the node is serving. Until it is, recovery neither raises a generation nor contacts members.
+    /// Whether the node is serving. Until it is, recovery neither raises the amnesia generation nor contacts
+    /// members.
     pub is_serving: bool,
     /// Records received for rebuilds since startup.
     pub records_rebuilt: u64,
@@ -89,11 +91,12 @@ pub enum Event {
     MembersChanged,
     /// Durable member entries changed, and so did placement or slot digests.
     RingChanged,
-    /// The ring vote that was lost with the disk is durably restored.
+    /// The Paxos state for ring changes ("ring vote"), which was lost with the disk, is durably restored.
     RingVoteRestored,
     /// The rebuild made progress.
     Rebuilt {
-        /// Slots for which enough other replicas have seen the new generation and sent their GC epochs.
+        /// Slots for which enough other replicas have seen the new amnesia generation and sent their GC
+        /// epochs.
         fenced: Vec<Slot>,
         /// Slots that have been completely rebuilt.
         rebuilt: Vec<Slot>,
@@ -123,7 +126,7 @@ pub enum Effect {
     SuspectHintHolders(SlotSet),
     /// Rebuild slots from the other replicas.
     Rebuild {
-        /// The slots that are not readable on this node.
+        /// The slots that this node cannot serve reads for.
         unreadable: SlotSet,
         /// The subset that can be rebuilt now.
         rebuildable: SlotSet,
@@ -147,14 +150,14 @@ pub struct Counts {
     pub slots_rebuilt: u64,
 }
 
-/// The states of this node's slots, and the work in progress to make them all readable again.
+/// The states of this node's slots, and the work in progress to bring them all back into read quorums.
 #[derive(Debug)]
 pub struct Recovery {
     slots: SlotTable,
     /// Whether a write of the slot table is in flight. There is at most one.
     is_saving: bool,
     raise: Option<GenerationRaise>,
-    /// No generation is raised before this time.
+    /// The amnesia generation is not raised before this time.
     next_raise_at: Moment,
     /// Whether [`Effect::SuspectHintHolders`] has been emitted since startup.
     are_holders_suspected: bool,
@@ -163,12 +166,12 @@ pub struct Recovery {
     counts: Counts,
 }
 
-/// A raised amnesia generation that is not durable yet.
+/// A new amnesia generation that is not durable yet.
 #[derive(Debug)]
 struct GenerationRaise {
     /// The new generation; `None` until the node reports it.
     generation: Option<u32>,
-    /// The corrupt slots that it covers.
+    /// The corrupt slots whose data loss this generation announces.
     slots: SlotSet,
 }
 
@@ -200,8 +203,9 @@ impl Recovery {
         self.counts
     }
 
-    /// Whether enough members have confirmed the data directory for this node to accept hints and report
-    /// which ones it holds, once its run is confirmed. A stale copy would be missing recent hints.
+    /// Whether enough members have confirmed that the data directory is not a stale copy. This node needs
+    /// that, and a durably confirmed run, before it accepts hints or reports which ones it holds. A stale
+    /// copy would be missing recent hints.
     #[must_use]
     pub fn is_directory_confirmed(&self) -> bool {
         self.slots.unconfirmed().is_empty() || self.restart_check.has_waited()
@@ -250,8 +254,9 @@ impl Recovery {
                 self.report_end(now, env, out);
             }
             Event::RingChanged => {
-                // The directory may be stale, and so may the ring that its slots were opened under. Check all
-                // slots again, against their new replicas. Those that pass reopen within this call.
+                // The data directory may be a stale copy, in which case its slots were opened under an
+                // outdated ring. Close all slots and check them again, against their new replicas. Those that
+                // pass reopen within this call.
                 if !self.is_ring_confirmed(env.membership) {
                     self.slots.close_until_confirmed();
                     self.release_unowned(env);
@@ -310,8 +315,8 @@ impl Recovery {
         self.release_unowned(env);
         let is_disk_lost = !self.slots.unfenced().is_empty();
         if is_disk_lost && !std::mem::replace(&mut self.are_holders_suspected, true) {
-            // While any slot is unfenced, a crash leads back here, so there is no need to wait for this to be
-            // durable. It only has to be logged before any later change.
+            // There is no need to wait for this write to be durable: while any slot is unfenced, the node
+            // repeats this step after a crash. The write only has to be logged before any later change.
             out.push(Effect::SuspectHintHolders(self.slots.unfenced().clone()));
         }
         let durable = env.membership.durable_amnesia();
@@ -335,8 +340,8 @@ impl Recovery {
         }
     }
 
-    /// A slot with a single replica cannot be rebuilt. If the operator accepts the loss, it serves the
-    /// remaining records as soon as nothing else keeps it closed.
+    /// A slot with a single replica cannot be rebuilt. If the operator accepts the loss, the node serves the
+    /// slot's remaining records as soon as nothing else keeps the slot closed.
     fn accept_loss(&mut self, env: &RecoveryEnv<'_>) {
         let Some(view) = env.view.filter(|_| env.config.accept_loss) else { return };
         let incomplete = self.slots.incomplete();
@@ -362,8 +367,8 @@ impl Recovery {
     }
 
     fn can_raise(&self, env: &RecoveryEnv<'_>) -> bool {
-        // The closed slots must precede the generation in the log: a node that has seen the generation relies
-        // on these slots staying closed.
+        // The slot table that closes the corrupt slots must precede the new generation in the log: a node
+        // that has seen the generation relies on these slots staying closed.
         env.is_serving && self.raise.is_none() && !self.is_saving && !self.slots.damaged().is_empty()
     }
 
@@ -403,7 +408,7 @@ impl Recovery {
     }
 
     /// Reports to operators that all slots are rebuilt and the ring vote is restored, once both are durable.
-    /// They may then replace the next disk.
+    /// Operators may then replace the next disk.
     fn report_end(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         let is_whole = self.slots.incomplete().is_empty() && !self.is_saving && env.is_ring_known;
         if let Some(progress) = self.progress.take_if(|_| is_whole) {
@@ -411,7 +416,8 @@ impl Recovery {
         }
     }
 
-    /// Opens the slots for which enough members have confirmed the directory.
+    /// Resumes serving the slots for which enough members have confirmed that the data directory is not
+    /// stale.
     fn check_directory(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         match self.restart_check.evaluate(now, &self.slots, env) {
             Verdict::Wait => {}

@@ -12,7 +12,8 @@ use crate::slots::table::SlotTable;
 /// The interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The interval between warnings that only the ring vote is still missing.
+/// The interval between warnings that the slots are rebuilt, but the Paxos state for ring changes ("ring
+/// vote") is not yet restored.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Why a node that has rebuilt its slots has not recovered yet.
@@ -22,9 +23,10 @@ pub const RING_VOTE_LOST: &str = "the node lost its disk and cannot vote on ring
 
 /// The number of slots to report as being rebuilt.
 ///
-/// `unconfirmed_view` is the view of a node that has not restored its ring vote. Such a node keeps the slots
-/// of other replicas closed too, in case it has forgotten a later ring version, but has nothing to copy for
-/// them. They count only if the view is evidently outdated, because it predates the node's join.
+/// `unconfirmed_view` is the view of a node that has not restored its ring vote. Such a node also refuses
+/// requests for slots that it does not own in that view, in case it owned them under a later ring version
+/// that it has forgotten. It has nothing to copy for those slots, so they are counted only if the view is
+/// evidently outdated because it predates the node's join.
 #[must_use]
 pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, own: &Entry) -> usize {
     let is_plausible =
@@ -36,7 +38,8 @@ pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, 
     incomplete.len()
 }
 
-/// A recovery, from the first loss until all slots are readable and the node can vote on ring changes.
+/// A recovery, from the first loss until the node serves reads for all its slots and can vote on ring
+/// changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RebuildProgress {
     begun_at: Moment,

@@ -3,11 +3,12 @@
 //! A restored backup or a cloned disk is missing whatever the node acknowledged after the copy was made, and
 //! the node cannot detect that by itself. The other members can, because they remember the last log position
 //! they heard from it; see [`BootClaim`](starling_core::wire::boot::BootClaim). So a node that starts with
-//! existing data keeps its slots closed until they have confirmed the directory.
+//! existing data keeps its slots *closed* (refuses reads and writes) until the members have confirmed that
+//! the directory is not stale.
 //!
 //! The node asks all members, not just the other replicas of each slot. A member that forwarded a request to
-//! this node, or sent it a hint, relies on its acknowledgements even if they share no slot. A slot opens as
-//! soon as one of these holds:
+//! this node, or sent it a hint, relies on this node's acknowledgements even if the two share no slot. A slot
+//! opens as soon as one of these holds:
 //!
 //! * All members have confirmed the directory.
 //! * The request has been repeated, all other replicas of the slot have confirmed, and the silent members are
@@ -23,11 +24,12 @@
 //! version, which cannot be repaired.
 //!
 //! Before the first slot opens, the node durably marks this run as *confirmed* (identifiers say that it has a
-//! "vote"). From then on it acknowledges requests, and the other members track its log position. This applies
-//! to the run as a whole; [`slots::table`](crate::slots::table) tracks which slots are readable.
+//! "vote"). From then on it acknowledges requests, and the other members track its log position. The
+//! confirmation applies to the run (one start of the process) as a whole;
+//! [`slots::table`](crate::slots::table) tracks which individual slots can serve requests.
 //!
-//! A member that missed the check performs it when it next hears from the node. If any member remembers more
-//! than the directory contains, the node exits; see
+//! A member that missed the check performs it when it next hears from the node. If any member remembers a
+//! later log position than the directory contains, the node exits; see
 //! [`Notice::Denied`](crate::output::Notice::Denied).
 
 use std::collections::BTreeSet;

@@ -27,7 +27,8 @@ pub struct RecentAdditions {
     known: BTreeMap<OperationId, Memory>,
     /// The same operations, in insertion order.
     order: VecDeque<(Moment, OperationId)>,
-    /// Every increment since this moment is remembered for as long as it can be retried.
+    /// Every increment received since this moment is remembered for as long as it can be retried. Earlier
+    /// ones may have been evicted, or lost in a restart.
     complete_since: Moment,
     /// When the process started.
     started: Moment,
@@ -37,8 +38,8 @@ pub struct RecentAdditions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Execution {
     pub(super) dot: Dot,
-    /// The slot digest at the time. If it has changed since, this node may have fetched the record again from
-    /// replicas that never saw the increment.
+    /// The slot digest when the increment was executed. If the digest has changed since, this node may have
+    /// lost the record and copied it again from replicas that never saw the increment.
     pub(super) digest: SlotDigest,
     /// Whether the local disk has applied the increment. Until then it may still be refused.
     pub(super) is_made: bool,
@@ -77,8 +78,8 @@ impl RecentAdditions {
     }
 
     /// Whether the increment is old enough that a peer may have forwarded it to this node before the last
-    /// restart. Operations start in node time, which a process does not know yet when it starts, so its start
-    /// is derived from its uptime.
+    /// restart. An operation's start is in node time, which the process does not yet know when it starts. The
+    /// process's start time is therefore computed as the current node time minus its uptime.
     pub(super) fn may_be_older(&self, operation: OperationId, now: Moment, node_time: WallTime) -> bool {
         operation.started < node_time.minus(now.since(self.started)).plus(CLOCK_SKEW_MAX)
     }

@@ -1,8 +1,9 @@
 //! Admission control: a coordinator keeps no more work in flight than it completed in the last short
 //! interval.
 //!
-//! By Little's law, that interval then bounds the latency of admitted requests. It is set to half the resend
-//! timeout. With a longer queue, resends and retries would add load until almost no request met its deadline.
+//! By Little's law, that interval then bounds the latency of admitted requests. The interval is half the
+//! resend timeout. With a longer queue, resends and retries would add load until almost no request met its
+//! deadline.
 
 use std::time::Duration;
 

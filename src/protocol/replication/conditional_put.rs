@@ -19,8 +19,8 @@ use super::register::{RegisterProposer, Step};
 use super::turns::ChosenState;
 use crate::local_node::RecordAtEpoch;
 
-/// How often to retry repairing replicas that are missing a plain value. Other conditional writes to the key
-/// wait meanwhile.
+/// How many times to retry repairing replicas that are missing a plain value. Other conditional writes to the
+/// key wait meanwhile.
 const REPAIRS_MAX: u32 = 12;
 
 /// A conditional put or delete, coordinated by one of the key's replicas.
@@ -44,7 +44,7 @@ pub(super) struct ConditionalPut {
     change: ConditionalWrite,
     deadline: Moment,
     state: State,
-    /// How often the key has been reread.
+    /// How many times the key has been reread.
     rereads: u32,
     /// When the request arrived at this node.
     arrived: Moment,
@@ -114,9 +114,10 @@ impl ConditionalPut {
         if is_known || self.change.guard.holds(&record.shown_at(env.node.node_time())) {
             return self.propose(&record, env);
         }
-        // We can refuse based on the previous write's state only if this write was already waiting when that
-        // state was voted on; otherwise another node may have changed it since. A retry always needs a round,
-        // because the replicas must record its refusal.
+        // The condition fails on the state that the previous write left. That justifies a refusal only if
+        // this write was already waiting when that state was voted on; otherwise another node may have
+        // changed the register before this write arrived. A retry always needs a Paxos round, because the
+        // replicas must record its refusal.
         let is_decided = self.arrived < after && !self.change.is_retry;
         planted!(RefusedByOlderStates => let is_decided = true);
         if !is_decided {
@@ -137,9 +138,10 @@ impl ConditionalPut {
         Progress::Pending
     }
 
-    /// Handles the local read. A stale record is harmless, because Paxos decides based on a majority. The
-    /// shortcut requires a value: without one the key may no longer be a register, and a round would turn a
-    /// plain key into one.
+    /// Handles the local read. A stale record is harmless, because Paxos decides based on a majority. If the
+    /// local record satisfies the condition, the majority read is skipped, but only if the record has a
+    /// value. A deleted register may have become a plain key again, and a Paxos round would turn it back into
+    /// a register.
     fn on_own_copy(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
         let holds = |record: &Record| {
             let shown = record.shown_at(env.node.node_time());
@@ -266,8 +268,9 @@ impl ConditionalPut {
                 self.leave(record);
                 self.finish(written, env)
             }
-            // The refusal is final for all attempts, which is reported as committed. Do that only for an
-            // explicit condition: the client of a plain write would take committed to mean applied.
+            // The refusal is final for all attempts, and such a refusal is reported with the outcome
+            // *committed*. Do that only for an explicit condition: the client of a plain write would take
+            // *committed* to mean that its write was applied.
             Step::Chosen(record, Some(Decision::Refused))
                 if self.change.is_retry && self.write.mutation.is_conditional() =>
             {

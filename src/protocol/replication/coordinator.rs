@@ -62,7 +62,7 @@ pub enum Event {
     Stored {
         /// The replica.
         from: NodeId,
-        /// The replica's context entry for the actor named in the request; see
+        /// The replica's version-vector entry for the actor named in the request; see
         /// [`accepts_ack`](super::dot_issuer::DotIssuer::accepts_ack).
         entry: Timestamp,
     },
@@ -118,8 +118,8 @@ pub enum Event {
         /// The reply.
         reply: HistoryReply,
     },
-    /// The slot digest has changed since the operation started. Either the slot has different replicas, or a
-    /// replica has lost data and raised its amnesia generation.
+    /// The slot digest (the hash of the slot's configuration) has changed since the operation started. Either
+    /// the slot has different replicas, or a replica has lost data and raised its amnesia generation.
     RingChanged {
         /// An unused request id for restarting the operation.
         fresh: RequestId,
@@ -192,7 +192,7 @@ struct RunningOperation {
     stuck_at: Moment,
 }
 
-/// The digest of a slot, or of all slots together.
+/// The configuration hash of a slot, or of the whole ring if `slot` is `None`.
 fn digest_of(slot: Option<Slot>, view: &RingView) -> SlotDigest {
     slot.map_or_else(|| view.digest(), |slot| view.slot(slot).digest)
 }

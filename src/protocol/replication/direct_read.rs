@@ -45,8 +45,8 @@ pub fn on_read(
     found: Option<HashedRecord>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    // Decline if the record is corrupt. Registers must go through a coordinator, which the replica that
-    // returns the values enforces.
+    // Decline if the record is corrupt. Also decline for a register, which must be read through a
+    // coordinator. Only the replica that returns the values decodes the record, so only it checks that.
     let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(Record::is_register)) else {
         return respond(pending.session, pending.id, None, env);
     };
@@ -57,8 +57,8 @@ pub fn on_read(
     }
 }
 
-/// Responds now that the record is durable, or declines if the slot's digest has changed or it has become
-/// unreadable.
+/// Responds now that the record is durable, or declines if the slot's configuration has changed or this node
+/// can no longer serve reads for it.
 pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut ReplicationEnv<'_>) {
     let PendingDirectRead { session, id, key, slot, digest, wants_values } = pending;
     let reply = countable(slot, &env.node).filter(|slot| slot.digest == digest).map(|slot| DirectReply {

@@ -88,9 +88,9 @@ impl DotIssuer {
             return None;
         }
         let mut at = self.clock.issue(wall);
-        // The clock jumped to a new millisecond or an observed timestamp, and other nodes may have jumped to
-        // the same one. Timestamps are the versions of plain values, so add a per-actor offset to keep
-        // concurrent writes from sharing one.
+        // The clock jumped to a new millisecond or to an observed timestamp, and other nodes may have jumped
+        // to the same one. Conditional writes use a plain value's timestamp as its version, so add a
+        // per-actor offset to keep concurrent writes from having the same version.
         if at.0 > self.issued.0 + 1 {
             at = self.clock.skip(self.actor.0 >> (u64::BITS - OFFSET_BITS));
         }

@@ -25,7 +25,8 @@ use crate::slots::table::SlotStatus;
 /// an older one. This is the write-back phase of Attiya, Bar-Noy and Dolev, *Sharing Memory Robustly in
 /// Message-Passing Systems*, 1995.
 ///
-/// A majority read of a [register](super::register) is always atomic, and returns only a chosen state.
+/// A majority read of a [register](super::register) is always atomic, and returns only a state that Paxos has
+/// chosen.
 #[derive(Debug)]
 pub(super) struct Get {
     request: RequestId,
@@ -33,7 +34,7 @@ pub(super) struct Get {
     read: Read,
     deadline: Moment,
     state: State,
-    /// How often the key has been reread because a proposal was in progress.
+    /// How many times the key has been reread because a proposal was in progress.
     rereads: u32,
     /// When the read started, in node time.
     started: WallTime,
@@ -41,7 +42,7 @@ pub(super) struct Get {
     check: Option<Box<StalenessCheck>>,
 }
 
-/// How often to reread a register while a proposal is in progress, before pre-empting it with a higher
+/// How many times to reread a register while a proposal is in progress, before pre-empting it with a higher
 /// ballot.
 pub(super) const REREADS_MAX: u32 = 4;
 
@@ -109,7 +110,8 @@ impl Get {
         for owner in stale {
             if !repair(owner, &self.read.key, &record, epoch, env) {
                 // The repair budget is exhausted, so leave the repair to an anti-entropy session with the
-                // stale replica. If the local replica is stale, use another replica that replied.
+                // stale replica. If the stale replica is this node, schedule the session with another replica
+                // that replied.
                 let peer = if owner == env.node.id {
                     from.iter().find(|other| **other != owner)
                 } else {
@@ -181,7 +183,8 @@ impl Get {
             env.node.merge(DiskPurpose::Operation(self.request), &self.read.key, record);
         }
         let pause = env.config.resend_after;
-        // Compaction may remove dead dots from a context, but never the dot of a live sibling.
+        // Use the newest sibling's dot rather than the context: compaction may remove dead dots from a
+        // context, but never the dot of a live sibling.
         let dots = record.siblings().iter().map(|sibling| sibling.dot);
         let none = Dot { actor: env.node.actor, at: Timestamp::default() };
         self.state = State::WritingBack {
@@ -267,8 +270,8 @@ impl Get {
         }
     }
 
-    /// Restarts the current phase under the request id `fresh`, because the slot digest has changed. Replies
-    /// from before and after the change must not count towards the same quorum.
+    /// Restarts the current phase under the request id `fresh`, because the slot's configuration has changed.
+    /// Replies from before and after the change must not count towards the same quorum.
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.read.key);
         if !slot.is_owner(env.node.id) {

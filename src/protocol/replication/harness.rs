@@ -442,7 +442,8 @@ impl Harness {
         self.with_env(|coordinator, env| coordinator.on_members_change(env))
     }
 
-    /// Makes the key's slot unreadable. Unless `is_closed`, the node still accepts writes to it.
+    /// Stops the node from serving reads for the key's slot. Unless `is_closed`, the node still accepts
+    /// writes to it.
     pub(super) fn lose_vote(&mut self, is_closed: bool) {
         let slot = Slot::of_key(&key());
         self.slot_table.apply(slot, SlotEvent::DamageFound);

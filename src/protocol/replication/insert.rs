@@ -158,8 +158,8 @@ impl BulkInsert {
             Applied::Refused(_) => {
                 (entry.is_dropped, self.outcomes[entry.place]) = (true, Insertion::NotApplied)
             }
-            // A concurrent write got in first. Leave the key to the client: a batch of such records might not
-            // fit into a frame.
+            // A concurrent write got in first, so the record has other siblings. Leave the key to the client:
+            // a batch of such larger records might not fit into a frame.
             _ => entry.is_dropped = true,
         }
         *applied += 1;
@@ -268,7 +268,8 @@ impl Operation for BulkInsert {
                     .for_each(|owner| env.node.report_unresponsive(*owner));
                 return self.answer(env);
             }
-            // Quorums that are already complete were reached under one digest, so they still count.
+            // Quorums that are already complete were reached entirely before the ring change, so they still
+            // count.
             Event::RingChanged { .. } => return self.answer(env),
             _ => {}
         }

@@ -10,7 +10,8 @@ use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::explain::RECORDS_BYTES_MAX;
 
-/// Reads the local disk, even if this node is not a replica of the key or the slot is unreadable.
+/// Reads the local disk, even if this node is not a replica of the key or does not count towards read quorums
+/// for its slot.
 #[derive(Debug)]
 pub(super) struct LocalRead {
     origin: Origin,

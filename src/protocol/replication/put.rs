@@ -58,7 +58,8 @@ pub(super) struct Put {
     is_answered: bool,
     /// Whether this is a retry of an increment that was already applied.
     is_repetition: bool,
-    /// Set once an increment is known to have gone to a deleted partial sum.
+    /// Set once another replica reports that the partial sum which this increment was added to has been
+    /// deleted.
     withdrawal: Option<Box<addition::Withdrawal>>,
     /// The CAS operation that takes over when the key is a register.
     replacement: Option<ConditionalPut>,
@@ -302,8 +303,8 @@ impl Put {
         if self.is_answered && self.fallbacks.is_settled() { Progress::Done } else { Progress::Pending }
     }
 
-    /// Restarts the current phase under the request id `fresh`, because the slot digest has changed. A
-    /// replica may have lost what it acknowledged under the old digest, so old and new acknowledgements must
+    /// Restarts the current phase under the request id `fresh`, because the slot's configuration has changed.
+    /// A replica may have lost what it acknowledged before the change, so old and new acknowledgements must
     /// not count towards the same quorum.
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.write.key);
@@ -312,8 +313,8 @@ impl Put {
             return self.give_up(Problem::new(Code::RingChanged, message), env);
         }
         if self.is_answered {
-            // Only hints are outstanding, and nodes refuse hints with an old digest. Leave the rest to
-            // anti-entropy.
+            // Only hints are outstanding, and nodes refuse hints that carry the old slot digest. Leave the
+            // rest to anti-entropy.
             self.fallbacks.abandon(&self.write.key, &mut env.node);
             return Progress::Done;
         }
@@ -449,7 +450,8 @@ impl Operation for Put {
             (State::Recalling { .. }, Event::Applied(applied)) => self.on_recalled(applied, env),
             (State::Replicating { .. }, Event::Logged) => self.on_stored(env.node.id, env),
             (State::Replicating { dot, .. }, Event::Stored { from, entry }) => {
-                // Only an entry that covers the dot proves that the replica has merged the write.
+                // The acknowledgement proves that the replica has merged the write only if the replica's
+                // version-vector entry covers the dot.
                 let is_proof = env.writes.dots.accepts_ack(*dot, entry);
                 planted!(AckUnchecked => let is_proof = true);
                 if is_proof { self.on_stored(from, env) } else { Progress::Pending }
@@ -457,8 +459,8 @@ impl Operation for Put {
             // The replica has completed a GC round since the record was read, so reread it from the local
             // store.
             (State::Replicating { epoch, .. }, Event::Refused { reason: PeerRefusal::Reaped, .. }) => {
-                // That only helps if this node has joined the round too. Otherwise the next resend tries
-                // again.
+                // Rereading only helps if this node has agreed to that GC round too. Otherwise the next
+                // resend tries again.
                 if *epoch < env.node.slots.read_epoch(Slot::of_key(&self.write.key)) {
                     env.node.read_for_operation(self.request, &self.write.key);
                 }

@@ -112,8 +112,8 @@ impl Quorum {
         }
     }
 
-    /// Whether a quorum can still be reached, assuming that every replica agrees that has not declined and
-    /// for which `can_agree` is true.
+    /// Whether a quorum can still be reached, assuming that all replicas will agree except those that have
+    /// declined or for which `can_agree` is false.
     pub fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool {
         let could_agree =
             |node: NodeId| self.has_agreed(node) || (!self.declined.contains(&node) && can_agree(node));

@@ -24,7 +24,8 @@ pub(super) struct QuorumRead {
     quorum: Quorum,
     /// The replicas asked so far, and when each was first asked.
     asked: SmallVec<[(NodeId, Moment); 3]>,
-    /// In a digest read, the number of replicas to ask once the local read completes.
+    /// In a digest read (which sends the local record's hash), the number of replicas to ask once the local
+    /// read completes.
     deferred: usize,
     /// In a digest read, the local record and the hash that was sent to the other replicas.
     known: Option<(RecordHash, Record)>,
@@ -122,8 +123,8 @@ impl QuorumRead {
         })
     }
 
-    /// Restarts the read under a new request id after the slot digest has changed. Replies from before and
-    /// after the change must not count towards the same quorum.
+    /// Restarts the read under a new request id after the slot's configuration has changed. Replies from
+    /// before and after the change must not count towards the same quorum.
     pub(super) fn restart(
         &self,
         request: RequestId,
@@ -169,7 +170,7 @@ impl QuorumRead {
                 env.reads.latency.record(env.node.now.monotonic.since(*at));
             }
             if from == env.node.id && !env.node.slots.is_readable(&self.key) {
-                // The local slot became unreadable while the disk read was in flight.
+                // This node stopped serving reads for the slot while the disk read was in flight.
                 self.quorum.decline(from);
                 self.ask_more(1, env);
                 return self.quorum.status();
@@ -199,8 +200,8 @@ impl QuorumRead {
     /// Discards replies that predate a GC round which another replica has completed. They may contain a value
     /// whose tombstone has been removed.
     ///
-    /// Each such replica is asked once more. If its second reply is also outdated, the replica has lost its
-    /// record of that GC round, and is treated as having declined.
+    /// Each such replica is asked once more. If its second reply is also outdated, the replica has lost the
+    /// GC epoch that it had agreed to, and is treated as having declined.
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let committed = self.replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
         let is_outdated = |reply: &Reply| reply.raised < committed;

@@ -5,10 +5,11 @@ use starling_core::time::Moment;
 
 use super::quorum::Owners;
 
-/// The replicas that reads have contacted in the current batch, which is identified by its shared input time.
+/// The replicas that reads have contacted in the current batch of inputs. All inputs of a batch have the same
+/// time, so the time identifies the batch.
 ///
-/// Further requests to the same replica share datagrams and wake-ups, and so do the responses to the client.
-/// Without this, the replies to each batch would come back in pieces.
+/// Sending the batch's other reads to the same replicas lets them share datagrams and wake-ups. The replies
+/// then arrive together, so the responses to the client can share datagrams too.
 #[derive(Debug, Default)]
 pub struct ReadAffinity {
     at: Moment,

@@ -11,8 +11,8 @@ use starling_core::wire::client::{Code, Problem};
 
 /// How far ahead of node time an operation's start may be. A record forgets operations that are a
 /// [lifetime](starling_core::causality::OPERATION_LIFETIME) older than its newest one, so an operation from
-/// the future would evict all the others. Clients learn node time when they connect, so their error is far
-/// below this limit.
+/// the future would evict all the others. Clients learn node time when they connect, so their start times are
+/// accurate to far better than this limit.
 pub(super) const STARTED_AHEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Refuses an operation that starts too far in the future.

@@ -31,7 +31,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A state must be proposed within this time of the start of its ballot.
 const BALLOT_LIFETIME: Duration = Duration::from_secs(20);
 
-/// How far a register with a ballot ahead of node time may pull the ballots of other registers ahead.
+/// The ballots of other registers may follow a register whose ballot is ahead of node time, but only up to
+/// this far ahead. See `BallotIssuer::issue_from`.
 const AHEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Advances a register to its next state, or confirms the current one.
@@ -172,8 +173,9 @@ impl RegisterProposer {
 
     /// Starts the next ballot.
     ///
-    /// Ballots are derived from node time. This lets tombstone GC remove a register: later ballots are still
-    /// higher than any that a lagging replica remembers.
+    /// Ballots are derived from node time. Tombstone GC can therefore remove a register along with its last
+    /// ballot: if the key is written again, the new ballots are still higher than any that a lagging replica
+    /// remembers.
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         self.begun = env.node.node_time();
         let round = Timestamp::at(self.begun).0;
@@ -297,7 +299,9 @@ impl RegisterProposer {
                     self.begin_ballot(env);
                     return Step::Pending;
                 }
-                // Versions must increase, but plain values got their timestamps from other clocks.
+                // A value's version is its timestamp, and the new value gets this ballot's round as its
+                // version. Versions must increase, but plain values got their timestamps from other clocks,
+                // so retry with a higher ballot if necessary.
                 let newest =
                     merged.siblings().iter().map(|sibling| sibling.dot.at.0).max().unwrap_or_default();
                 if newest >= self.ballot.round {
@@ -380,8 +384,8 @@ impl RegisterProposer {
         }
     }
 
-    /// Starts a new ballot under the request id `fresh`, because the slot digest has changed. A replica may
-    /// have lost its promise or vote.
+    /// Starts a new ballot under the request id `fresh`, because the slot's configuration has changed. A
+    /// replica may have lost its promise or vote.
     pub(super) fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) {
         self.request = fresh;
         self.unsynced.clear();
@@ -423,7 +427,8 @@ impl RegisterProposer {
     }
 }
 
-/// A quorum of `level` or a majority, whichever is larger. This node is excluded if its slot is unreadable.
+/// A quorum of `level` or a majority, whichever is larger. This node is excluded if it cannot serve reads for
+/// the key's slot.
 fn voters(key: &Bytes, level: Level, env: &ReplicationEnv<'_>) -> Quorum {
     let slot = env.node.slots.of_key(key);
     let owners = slot.read_set().len();

@@ -92,8 +92,8 @@ pub fn on_replicated(
         let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
         let stored = SyncWaiter::Stored { to: from, request, entry };
         // The counter was deleted or replaced here, so later increments to that partial sum are lost even
-        // though the context now covers them. Send the record, which the coordinator needs before the
-        // increment can be retried.
+        // though the context now covers them. Also send the record, so that the coordinator learns of the
+        // deletion. It must do so before the increment can be retried.
         let fetched = gone.map(|_| {
             let reply = env.node.slots.reply(slot, Some(record));
             SyncWaiter::Fetched { to: from, request, reply }
@@ -248,9 +248,9 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
     }
 }
 
-/// Refuses a request if this node is not a replica of the slot, if the slot digests differ, or if the disk is
-/// overloaded. In the first two cases, the refusal includes the gossip entries of the slot's replicas as this
-/// node knows them.
+/// Refuses a request if this node is not a replica of the slot, if the two nodes disagree about its
+/// configuration (their slot digests differ), or if the disk is overloaded. In the first two cases, the
+/// refusal includes the gossip entries of the slot's replicas as this node knows them.
 pub(super) fn check_request(
     digest: SlotDigest,
     key: &Bytes,

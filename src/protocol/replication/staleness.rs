@@ -55,8 +55,8 @@ impl StalenessCheck {
     }
 
     fn lacked_write_of(&self, record: &Record) -> bool {
-        // Check the marks too: the context has only each actor's newest write, which may be later than the
-        // read.
+        // Check the dots of the operation marks too: the context has only each actor's newest write, which
+        // may be later than the read.
         let mut dots = record.context().iter().chain(record.operations().iter().map(|mark| mark.dot));
         dots.any(|dot| dot.at.millis() < self.started && !self.shown.context().covers(dot))
             && self.shown.values() != record.values()

@@ -39,7 +39,6 @@ pub enum Effect {
     Send {
         /// The receiver.
         to: NodeId,
-        /// The message.
         message: RingMessage,
     },
     /// Write these metadata entries atomically (`None` removes a key), then call [`Agreement::persisted`].
@@ -51,8 +50,8 @@ pub enum Effect {
     },
     /// This version is now durable and in effect on this node.
     Adopted(VersionedRing),
-    /// This node can vote again after losing its disk, even if it restarts. It is now known never to have
-    /// taken part in a version later than its latest.
+    /// This node has durably recovered the Paxos state that it lost with its disk, and can vote again. It
+    /// also knows that it never took part in a ring version later than the latest that it has adopted.
     VoteRestored,
     /// Log a warning for the operator.
     Warn(String),
@@ -96,7 +95,8 @@ enum AfterWrite {
     Respond { to: NodeId, version: RingVersion, response: Box<Response<VersionedRing>> },
     /// Adopt the first of the versions in `adopting`.
     Adopt,
-    /// Report that the acceptor state is restored. Replies that depend on it wait for later writes.
+    /// Report that the acceptor state is restored. Replies to proposers need not wait for this, because each
+    /// waits for its own, later write.
     Vote,
 }
 
@@ -226,9 +226,9 @@ impl Agreement {
             }
             RingMessage::Newest { version } => self.send_versions_after(from, version, out),
             RingMessage::Versions { rings } => self.on_versions(rings, out),
-            // A non-member has promised nothing and stores no slots, so it may skip versions. So may a member
-            // that has lost its disk, since none of its slots are readable, and one that has been removed in
-            // the meantime.
+            // A non-member has promised nothing and stores no slots, so it may skip versions. A member may
+            // also skip versions if it has been removed in the meantime, or if it has lost its disk, since it
+            // then serves no reads.
             RingMessage::Snapshot { ring } => {
                 let is_newer = ring.version() > self.newest().version();
                 let may_skip = self.forgotten.is_some()

@@ -17,7 +17,8 @@ const JOIN_EVERY: Duration = Duration::from_secs(1);
 /// How often a node outside the ring reports what it is waiting for.
 const WAIT_NOTICE_EVERY: Duration = Duration::from_secs(60);
 
-/// How many members it asks. The first of them is the leader, unless this node is wrong about who is down.
+/// How many members a node outside the ring asks to admit it. The first of them is the leader, unless this
+/// node is wrong about which members are down.
 const ASKED_TO_JOIN: usize = 3;
 
 /// The timers of a node that is not part of the ring.
@@ -79,7 +80,7 @@ impl Joiner {
     ) {
         let is_brief = matches!(reason, RingWait::FurtherNewcomers | RingWait::Copying(_));
         if !is_brief && now >= self.next_notice_at {
-            // The operator configured this behaviour, so one notice is enough.
+            // If the operator configured the node to wait for a command, one notice is enough.
             let is_wanted = *reason == RingWait::Command;
             self.next_notice_at = if is_wanted { Moment::NEVER } else { now + WAIT_NOTICE_EVERY };
             let name = |node| membership.name(node).map_or_else(|| node.to_string(), ToString::to_string);

@@ -73,11 +73,11 @@ pub struct ChangeLeader {
     waits_for: Option<RingWait>,
     /// The current ring version, if this node is its leader.
     leading: Option<RingVersion>,
-    /// Since when required new replicas have been unresponsive.
+    /// When new replicas that the change needs stopped responding.
     silent_since: Option<Moment>,
-    /// Since when the current stage has been waiting only for stragglers.
+    /// When the current stage began waiting only for stragglers.
     complete_since: Option<Moment>,
-    /// Since when the change has been blocking requests.
+    /// When the change began blocking requests.
     blocked_since: Option<Moment>,
     /// No change starts before this time.
     rest_until: Moment,
@@ -227,8 +227,8 @@ impl ChangeLeader {
         }
         let newcomers = newcomers.into_iter().map(|node| RingEdit::Add { node });
         let edits: Vec<RingEdit> = self.edits.iter().map(|(edit, _)| edit.clone()).chain(newcomers).collect();
-        // An edit that has become invalid must not block the others. It is rejected when the operator's
-        // command repeats it.
+        // An edit that has become invalid must not block the others. Drop all pending edits: operators'
+        // commands repeat theirs, and the invalid one is rejected then.
         edit::apply(env.ring, &edits, env.newcomer).map_err(|_| {
             self.edits.clear();
             RingWait::FurtherNewcomers

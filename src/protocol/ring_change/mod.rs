@@ -1,9 +1,9 @@
 //! Adds and removes members while the cluster keeps serving requests.
 //!
 //! Quorums only overlap if all nodes agree on who the replicas are, so the ring is not left to gossip. It is
-//! a sequence of [numbered versions](super::ring::version), each chosen by consensus. A change takes three
-//! versions: *preparing*, in which new replicas copy their data; *joint*, in which requests need both an old
-//! and a new quorum; and *stable* again.
+//! a sequence of [numbered versions](starling_core::ring::version), each chosen by consensus. A change takes
+//! three versions: *preparing*, in which new replicas copy their data; *joint*, in which requests need both
+//! an old and a new quorum; and *stable* again.
 //!
 //! * [`Agreement`] runs Paxos among the members of each version to choose the next one, and distributes the
 //!   result to every node.

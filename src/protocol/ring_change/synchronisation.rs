@@ -72,7 +72,7 @@ impl Synchronisation {
         view: &RingView,
     ) -> (SlotSet, Option<(MetaKey, Option<Bytes>)>) {
         self.done_at.take_if(|version| *version != view.version());
-        // A write in flight may now be out of date, so follow it with the current state.
+        // A write in flight may now be out of date, so write the current state again after it.
         let is_saving = self.being_saved.take().is_some();
         let before = self.gained.clone();
         // Some slots may be left over from an earlier change that this node did not finish.

@@ -1,7 +1,7 @@
 //! Per-slot epochs for tombstone GC ("reaping").
 //!
 //! Once a tombstone has been removed, a delayed message could bring the deleted value back. To prevent that,
-//! GC rounds are numbered, and every record that a node sends carries the epoch under which it was read. A
+//! GC rounds are numbered, and every record that a node sends carries the epoch at which it was read. A
 //! replica that no longer has the key rejects any record from before its last completed round.
 
 use std::collections::BTreeMap;

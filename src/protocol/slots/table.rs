@@ -19,7 +19,7 @@
 //! A restart resets `Announced` and `CorruptDropped` to `Damaged`, since the generation may not have become durable.
 //! The other stages survive a restart.
 //!
-//! Two conditions close a slot regardless of its stage:
+//! Two conditions *close* a slot, so that it refuses reads and writes, regardless of its stage:
 //!
 //! | condition | set by | cleared by |
 //! | --- | --- | --- |
@@ -61,7 +61,7 @@ pub enum RecoveryStage {
     /// The slot holds every record that the node has acknowledged.
     #[default]
     Intact,
-    /// Records were lost, and no durable amnesia generation covers the loss yet.
+    /// Records were lost, and the node has not yet durably raised its amnesia generation.
     Damaged,
     /// The new generation is durable and is being gossiped to the other replicas. The disk has been asked to
     /// drop the corrupt records.
@@ -256,7 +256,8 @@ impl SlotTable {
             return false;
         }
         let is_new_damage = after.stage == RecoveryStage::Damaged && after.stage != before.stage;
-        // Save on every new corruption, so that it precedes the generation raised for it in the log.
+        // Save on every new corruption, so that the log records the corruption before the amnesia generation
+        // that is raised for it.
         self.is_unsaved |= is_new_damage || after.durable() != before.durable();
         let sets = [
             (&mut self.damaged, after.stage == RecoveryStage::Damaged),
@@ -300,7 +301,7 @@ impl SlotTable {
         incomplete
     }
 
-    /// The corrupt slots that no durable amnesia generation covers yet.
+    /// The corrupt slots for which the amnesia generation has not been durably raised yet.
     #[must_use]
     pub fn damaged(&self) -> &SlotSet {
         &self.damaged
@@ -318,7 +319,7 @@ impl SlotTable {
         &self.unconfirmed
     }
 
-    /// The slots that are not readable: the incomplete and the unconfirmed ones.
+    /// The slots that cannot serve reads: the incomplete and the unconfirmed ones.
     #[must_use]
     pub fn unreadable(&self) -> SlotSet {
         let mut slots = self.incomplete();

@@ -28,7 +28,8 @@ use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
 use super::store::{Store, StoreError};
 use super::sums::Sums;
 
-/// A group is closed once it reaches this size, which bounds the size of a single log write.
+/// A commit group accepts no more entries once it reaches this size, which bounds the size of a single log
+/// write.
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The encoding buffer is shrunk to this size after a large record has grown it.
@@ -85,7 +86,7 @@ pub struct Engine<S> {
     synced: Lsn,
     flushed: Lsn,
     recovered: Lsn,
-    /// Slots that have been checked against their sums since startup.
+    /// Slots that have been checked against their checksums since startup.
     verified: SlotSet,
     refusing: Option<Refusal>,
     /// Whether deletes are exempt from `refusing`.
@@ -145,8 +146,8 @@ impl<S: Store> Engine<S> {
         Ok(engine)
     }
 
-    /// Replays one log entry. Sums and metadata are replayed from the checkpoint entry onwards. Records are
-    /// replayed from the checkpoint's low-water mark, which is earlier.
+    /// Replays one log entry. Slot checksums and metadata are replayed from the checkpoint entry onwards.
+    /// Records are replayed from the checkpoint's low-water mark, which is earlier.
     fn replay(&mut self, lsn: Lsn, entry: Entry, checkpointed_at: Lsn) {
         let (slot, key, old, value) = match entry {
             Entry::Put { slot, key, old, value } => (slot, key, old, Some(value)),
@@ -457,7 +458,7 @@ impl<S: Store> Engine<S> {
         self.log(&Entry::Checkpoint(checkpoint))
     }
 
-    /// The record count and hash sum of every slot, including unsynced updates.
+    /// The checksum (record count and hash sum) of every slot, including unsynced updates.
     #[must_use]
     pub fn sums(&self) -> &Sums {
         &self.sums

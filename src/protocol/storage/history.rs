@@ -19,8 +19,9 @@ pub const HISTORY_BYTES: u64 = 32 << 20;
 /// A page stops after this many bytes of keys and records.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// Changes are copied back to back into chunks of this size. Holding on to the records instead would free
-/// them only after they had left the CPU cache, so every later allocation would get cold memory.
+/// Changes are copied back to back into chunks of this size. If the history kept the records' own allocations
+/// instead, those would be freed only after they had left the CPU cache, and every later allocation would get
+/// cold memory.
 const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -93,8 +93,8 @@ pub enum Entry {
     Meta(Vec<(MetaKey, Option<Bytes>)>),
     /// A snapshot of all state that is not in the store, which lets older segments be freed.
     Checkpoint(Checkpoint),
-    /// A slot's corrupt records were dropped, and its sum was reset to that of the rest. The sum is absolute
-    /// rather than a delta, because the hashes of records that vanished are unknown.
+    /// A slot's corrupt records were dropped, and its checksum was recomputed from the remaining records. The
+    /// checksum is absolute rather than a delta, because the hashes of records that vanished are unknown.
     CorruptDropped {
         slot: Slot,
         /// The slot's count and sum as of this entry.
@@ -200,7 +200,7 @@ impl Group {
         header[8..16].copy_from_slice(&segment.generation.to_le_bytes());
         header[16..24].copy_from_slice(&self.first.0.to_le_bytes());
         header[24..32].copy_from_slice(&self.synced.0.to_le_bytes());
-        // The engine closes a group at a few megabytes, and one entry is at most 16 MiB, so the length fits.
+        // The engine closes a group at a few megabytes, and one entry is at most 32 MiB, so the length fits.
         header[32..36].copy_from_slice(&(length as u32).to_le_bytes());
         header[36..40].copy_from_slice(&self.count.to_le_bytes());
         header[40..48].copy_from_slice(&body.to_le_bytes());
@@ -270,7 +270,7 @@ pub enum Untrusted {
     },
 }
 
-/// How the log ends. A crash can leave either.
+/// How the log ends. Both are possible after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
     /// After a complete group.
@@ -308,8 +308,8 @@ impl Scan {
 
 /// Reads a log segment by segment.
 ///
-/// A bad group is a torn write if no valid group follows it. It also is if a *later segment* continues with
-/// the LSN that the bad group would have started at, which means that an earlier recovery discarded it.
+/// A bad group is a torn write in two cases: if no valid group follows it, or if a *later segment* starts at
+/// the LSN that the bad group would have had, which means that an earlier recovery discarded the group.
 /// Anything else is [`Untrusted`].
 #[derive(Clone, Debug)]
 pub struct Scanner {

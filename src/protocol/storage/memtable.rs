@@ -19,7 +19,7 @@ use super::record_map::{KeyValue, Location, RecordMap, first_by_key};
 use super::store::Replacement;
 use super::sums::Sums;
 
-/// A flush batch is closed once it reaches this size, so that a flush frees memory as it goes.
+/// A flush batch takes no more records once it reaches this size, so that a flush frees memory as it goes.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of key index entries in one batch. Each may touch a different page of the store.
@@ -243,7 +243,7 @@ impl Memtable {
         }
     }
 
-    /// Undoes the unflushed changes in `sums`, leaving the sums that the store should have.
+    /// Undoes the unflushed changes in `sums`, leaving the slot checksums that the store should have.
     pub(super) fn exclude_from(&self, sums: &mut Sums, first: Slot, last: Slot) {
         for Generation { records, .. } in [&self.active, &self.frozen] {
             for slot in records.slots(first..).take_while(|slot| *slot <= last) {
@@ -255,7 +255,7 @@ impl Memtable {
     }
 
     /// Resets the `old` hashes in one slot to what the store actually holds. `stored` has the hash of each
-    /// readable record.
+    /// intact record.
     pub(super) fn correct_old(&mut self, slot: Slot, stored: &BTreeMap<Bytes, Option<RecordHash>>) {
         let keys: Vec<Key> = self.page(slot, None, usize::MAX).map(|(key, _)| key.into()).collect();
         for key in keys {

@@ -41,12 +41,13 @@ pub enum MetaKey {
     Seed(SocketAddr),
     /// A slot's tombstone GC epochs; see [`ReapState`](starling_core::wire::reap::ReapState).
     Reaping(Slot),
-    /// The slots that are not readable on this node; see
+    /// The slots that this node is recovering after data loss; see
     /// [`SlotTable`](crate::slots::table::SlotTable).
     SlotTable,
     /// The hint-holder list of one of this node's slots.
     HintHolders(Slot),
-    /// The lowest GC epoch at which any hint that this node holds for the slot was read.
+    /// The GC epoch that all of this node's hints for the slot share: the epoch at which their coordinators
+    /// read them.
     HintEpoch(Slot),
     /// Nodes that may hold hints for this node's slots but are on no hint-holder list, because the lists were
     /// lost.
@@ -91,7 +92,7 @@ pub enum DiskRequest {
     Update { slot: Slot, key: Bytes, change: Change },
     /// Reads one key.
     Read { slot: Slot, key: Bytes },
-    /// Returns the count and sum of each slot from `first` to `last` inclusive.
+    /// Returns the checksum (record count and hash sum) of each slot from `first` to `last` inclusive.
     Sums { first: Slot, last: Slot },
     /// Lists a page of one slot's keys in order, with their record hashes.
     List {
@@ -122,14 +123,14 @@ pub enum DiskRequest {
         /// Stop after this many bytes of records.
         bytes_max: u64,
     },
-    /// Checks whether each key has a readable record with the given hash, or no record if the hash is
+    /// Checks whether each key has an intact record with the given hash, or no record if the hash is
     /// [`RecordHash::ABSENT`].
     Compare { records: PerKey<(Bytes, RecordHash)> },
     /// Atomically replaces metadata entries. `None` removes an entry.
     Meta { entries: Vec<(MetaKey, Option<Bytes>)> },
-    /// Drops a slot's corrupt records and resets its count and sum to those of the rest. Sent for a slot
-    /// reported as [corrupt](DiskReply::DamageFound), once the node has stopped counting towards its read
-    /// quorums. Idempotent.
+    /// Drops a slot's corrupt records and recomputes its checksum from the remaining records. Sent for a slot
+    /// reported as [corrupt](DiskReply::DamageFound), once the node has stopped counting towards the slot's
+    /// read quorums. Idempotent.
     DropCorrupt { slot: Slot },
     /// Removes a key if its record still has the given hash.
     Remove {
@@ -198,9 +199,9 @@ pub type PerKey<T> = SmallVec<[T; 1]>;
 /// The kind of corruption ("damage") found in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DamageKind {
-    /// A record is unreadable.
+    /// A record fails its checksum or cannot be decoded.
     Damaged,
-    /// The records do not add up to the expected count and sum.
+    /// The records do not add up to the slot's expected checksum (record count and hash sum).
     Mismatch,
 }
 
@@ -257,7 +258,7 @@ pub enum DiskReply {
         ticket: Ticket,
         /// The LSN that must be durable before the node relies on the result.
         lsn: Lsn,
-        /// Whether the key is gone; false if its record did not have the certified hash.
+        /// Whether the key is gone; false if its record did not have the hash given in the request.
         is_gone: bool,
     },
     /// Reply to `Sums`.
@@ -267,13 +268,13 @@ pub enum DiskReply {
         first: Slot,
         /// The last slot requested.
         last: Slot,
-        /// The non-empty slots in order. The sum is `None` if the slot's contents are not trusted.
+        /// The non-empty slots in order. The checksum is `None` if the slot is marked as corrupt.
         sums: Vec<(Slot, Option<SlotSum>)>,
     },
     /// Reply to `List`.
     Listed {
         ticket: Ticket,
-        /// `None` if the slot's contents are not trusted.
+        /// `None` if the slot is marked as corrupt.
         page: Option<Page>,
     },
     /// Reply to `ListKeys`.
@@ -281,7 +282,7 @@ pub enum DiskReply {
         ticket: Ticket,
         /// As in `Applied`, for all keys in the page.
         lsn: Lsn,
-        /// `None` if any slot is untrusted or has not been verified yet.
+        /// `None` if any slot is marked as corrupt or has not been verified yet.
         page: Option<KeyPage>,
     },
     /// Reply to `History`. Everything in it is durable.
@@ -316,7 +317,7 @@ pub enum DiskReply {
         lsn: Lsn,
     },
     /// A slot's corrupt records were dropped in memory, and the removals added to the next log group. All
-    /// remaining records are readable.
+    /// remaining records are intact.
     CorruptDropped {
         ticket: Ticket,
         /// The LSN that must be durable before the slot is rebuilt.

@@ -1,4 +1,4 @@
-//! Quarantines slots that do not match their sums or contain corrupt records.
+//! Quarantines slots that do not match their checksums or contain corrupt records.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::store::{Store, StoreError};
 /// dropped.
 ///
 /// No record in such a slot is served or reported *absent*, because a record that has vanished looks just
-/// like one that never existed. The whole slot is refused, even though its readable records are intact.
+/// like one that never existed. The whole slot is refused, even though most of its records may be intact.
 #[derive(Clone, Debug, Default)]
 pub struct SuspectSlots {
     slots: BTreeSet<Slot>,
@@ -82,7 +82,7 @@ impl SuspectSlots {
         self.damaged
     }
 
-    /// Clears a slot once its corrupt records have been dropped and its sum reset.
+    /// Clears a slot once its corrupt records have been dropped and its checksum recomputed.
     pub fn corrupt_dropped(&mut self, slot: Slot) {
         self.slots.remove(&slot);
         self.unreported.retain(|(suspect, _)| *suspect != slot);
@@ -112,7 +112,7 @@ impl SuspectSlots {
             DiskRequest::Remove { slot, .. } if self.slots.contains(slot) => {
                 Some(DiskReply::Removed { ticket, lsn, is_gone: false })
             }
-            // Even a readable record in a suspect slot may be older than one the node has acknowledged.
+            // Even an intact record in a suspect slot may be older than one the node has acknowledged.
             DiskRequest::Compare { records } if request.slots().any(|slot| self.slots.contains(&slot)) => {
                 Some(DiskReply::Compared { ticket, lsn, is_equal: smallvec::smallvec![false; records.len()] })
             }

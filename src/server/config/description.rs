@@ -85,7 +85,8 @@ impl ServerConfig {
 }
 
 impl Settings {
-    /// The node-specific settings that differ from `started` and so need a restart.
+    /// The names of the node-specific settings that differ from `started`, the settings at startup. Changing
+    /// any of them needs a restart.
     pub fn changed_own(&self, started: &Settings) -> impl Iterator<Item = &'static str> {
         [
             ("http.listen", self.http.listen != started.http.listen),

@@ -1,15 +1,15 @@
-//! The file of secrets that sign contexts. Each line is either 64 hexadecimal digits or `founding`, the
-//! secret generated at bootstrap. The first secret signs new contexts, and all of them are accepted when
-//! verifying.
+//! The file of secrets with which nodes sign the causal contexts that they give to clients. Each line is
+//! either 64 hexadecimal digits or the word `founding`, which refers to the secret generated at bootstrap.
+//! The first secret signs new contexts, and all of them are accepted when verifying.
 
 use std::path::Path;
 
 use starling_core::causality::ClusterSecret;
 
-/// Refers to the secret generated at bootstrap.
+/// The word that refers to the secret generated at bootstrap.
 pub(super) const FOUNDING: &str = "founding";
 
-/// Limited because a node tries every secret before it rejects a context.
+/// The number of secrets is limited because a node tries every one before it rejects a context.
 const SECRETS_MAX: usize = 8;
 
 /// Reads the file. Errors never include its contents.

@@ -71,7 +71,8 @@ fn both_nodes_keep_the_link_opened_by_the_lower_id_unless_it_was_abandoned() {
         for own in [1, 2] {
             assert_eq!(kept(own, (1, 1), (2, 1), shortly_after), 1);
             assert_eq!(kept(own, (2, 1), (1, 1), shortly_after), 2);
-            // If a node dials despite an older link, it must be unable to use that link.
+            // If a node dials again long after a link was opened, it must be unable to use that link, so the
+            // new one wins.
             assert_eq!(kept(own, (1, 1), (2, 1), DIAL_RACE_MAX), 2);
             // A link to a restarted peer wins, and a late link from the peer's previous process loses.
             assert_eq!(kept(own, (1, 1), (2, 2), shortly_after), 2);

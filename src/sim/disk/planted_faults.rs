@@ -62,7 +62,8 @@ pub(super) fn merged(mut flush_batch: FlushBatch, store: &MemoryStore) -> FlushB
     flush_batch
 }
 
-/// Called after a flush. The cache holds the unmerged records, and would hide that bug until they are evicted.
+/// Called after a flush. The cache holds the unmerged records, and would hide the bug in [`merged`] until
+/// they are evicted.
 pub(super) fn flushed(engine: &mut Engine<MemoryStore>) {
     if planted::is(Planted::FlushMerges) {
         engine.clear_cache();

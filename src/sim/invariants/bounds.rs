@@ -25,8 +25,9 @@ pub struct Caps {
     outputs: usize,
 }
 
-/// Pending disk requests per accepted request: four before the node refuses new requests, plus a read, a
-/// write and a repair for each request already accepted.
+/// The maximum number of pending disk requests, as a multiple of the node's request limit. The node refuses
+/// new requests at four times that limit, and each request that it has already accepted may add a read, a
+/// write and a repair.
 const DISK_WAITERS_PER_REQUEST: usize = 4 + 3;
 
 /// The overhead of a sibling: its dot and the length of its value.

@@ -2,8 +2,8 @@
 //!
 //! Operations are timestamped with node time, which is the local clock corrected to the median of all clocks.
 //! Node time decides whether a retry is too old and whether a tombstone can be garbage-collected. One clock
-//! that is off by an hour must not shift it, as it would shift a mean. At the end of a run every node has a
-//! clock reading from every other node, so each must report the median.
+//! that is off by an hour would shift a mean, but must not shift node time. At the end of a run every node
+//! has a clock reading from every other node, so each must report the median.
 
 use std::time::Duration;
 

@@ -46,7 +46,6 @@ pub struct KeyWrites {
 /// A write that was executed.
 #[derive(Clone, Debug)]
 pub struct ExecutedWrite {
-    /// Its dot.
     pub dot: Dot,
     /// The context that its client sent.
     pub sent: VersionVector,
@@ -128,7 +127,8 @@ impl RecordSummary {
         self.promised > self.closed
     }
 
-    /// Whether this record is missing a promise or a state of `other` that it has not closed.
+    /// Whether `other` is a register with a higher promise than this record, or with a state newer than any
+    /// that this record has accepted or closed.
     fn has_lower_ballots(&self, other: &RecordSummary) -> bool {
         other.is_register()
             && (self.promised < other.promised || self.accepted.max(self.closed) < other.accepted)
@@ -302,8 +302,8 @@ impl KeyWrites {
         if self.forgotten.contains(&dot) || self.is_superseded(dot, after) {
             return true;
         }
-        // An increment lives on in a partial sum, or is deleted with it; `counters` checks which. The partial
-        // sum has the dot of an earlier increment.
+        // An increment is either included in a partial sum or deleted with that sum; the `counters` checker
+        // verifies which. The partial sum has the dot of an earlier increment.
         let is_addition = |dot: &Dot| self.writes.get(dot).is_some_and(|write| write.adds);
         let mut same_actor = self.writes.range(Dot { actor: dot.actor, at: Timestamp::default() }..dot);
         if is_addition(&dot)
@@ -406,7 +406,7 @@ mod tests {
         let buried = buried.merged(&record_of(&[(103, 1, 1)]));
         assert_eq!(buried.siblings().len(), 1);
         assert_eq!(reported(&writes_of_key, &Record::default(), &buried), "");
-        // Both values are gone, each because of the other.
+        // Both values are gone, as if each had superseded the other.
         let mut hollow = RecordSummary::of(&record(&[(1, 1), (103, 1)]));
         hollow.dots.clear();
         assert!(writes_of_key.check(&RecordSummary::default(), &hollow).is_some());

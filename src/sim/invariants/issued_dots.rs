@@ -34,7 +34,8 @@ impl Dots {
         for sibling in record.siblings() {
             let evidence = match self.names.get(&sibling.dot) {
                 Some((named, value)) if named == key && *value == sibling.value => continue,
-                // A partial sum changes its value under the same dot; see `counters`.
+                // A partial sum changes its value under the same dot; the `counters` checker covers those
+                // values.
                 Some((named, _)) if named == key && record.subtotal(sibling.dot).is_some() => continue,
                 Some((named, value)) => {
                     format!(

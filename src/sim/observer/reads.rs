@@ -27,8 +27,8 @@ pub(crate) enum Origin {
 ///
 /// A message is attributed to a read by the input that caused it. A node starts a read while handling a
 /// single input, by sending a request either to the local disk or to other replicas. In the first case, the
-/// request id becomes known when the disk's reply makes the node contact other replicas. If it contacts them
-/// at any other time and several reads match, none of those reads is checked.
+/// request id becomes known when the disk's reply makes the node contact other replicas. If the node contacts
+/// replicas at any other time and the request could belong to several reads, none of those reads is checked.
 #[derive(Default)]
 pub(super) struct Reads {
     own: Option<NodeId>,

@@ -32,7 +32,7 @@ pub(super) struct Profile {
     /// How long faults are injected, in seconds.
     pub(super) seconds: u64,
     pub(super) client_count: Option<u32>,
-    /// An additional fault that a correct store survives, as far as the bug's checkers can tell.
+    /// An additional fault. Without the bug, it causes no violation that the bug's checkers detect.
     pub(super) extra_fault: Option<ExtraFault>,
     pub(super) faults: fn(&mut Swarm),
     pub(super) clients: fn(&mut Clients),

@@ -13,7 +13,6 @@ pub struct Line {
     pub at: Moment,
     /// The node or client, such as `n1`, or both ends, such as `c1 -> n1`. Empty for the whole cluster.
     pub who: String,
-    /// The topic.
     pub topic: Topic,
     /// The description.
     pub text: String,

@@ -25,7 +25,7 @@ const TTL_MS_MAX: u64 = 20_000;
 pub(super) struct Expirer {
     rng: Rng,
     requests: u64,
-    /// The last request's value, as an index into the history, and when the request was sent.
+    /// The history index of the value that the last request concerns, and when that request was sent.
     awaited: Option<(usize, Moment)>,
     phase: Phase,
 }

@@ -164,7 +164,7 @@ impl Sharer {
         let code = written.problem.as_ref().map(|problem| problem.code);
         pending.is_refused |= matches!(code, Some(Code::BadRequest | Code::OperationExpired));
         match written.outcome {
-            // The replicas have committed to refusing all attempts.
+            // The condition failed, and that decision is committed, so no attempt can take effect.
             Outcome::Committed if written.found.is_some() => self.end(Outcome::NotApplied, now, history),
             Outcome::Committed => self.end(Outcome::Committed, now, history),
             Outcome::NotApplied => pending.attempts.not_applied(id),

@@ -163,7 +163,8 @@ impl Swapper {
             };
             register.operations.iter().any(shows)
         };
-        // The key handles plain writes as a register only until tombstone GC makes it a plain key again.
+        // A plain write follows the rules for registers only until tombstone GC turns the key back into a
+        // plain key.
         let is_surely_one =
             register.operations.iter().any(is_decided) && !register.operations.iter().any(ends);
         match self.seen.as_ref().filter(is_of_register).cloned() {

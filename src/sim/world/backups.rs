@@ -161,8 +161,9 @@ impl Backups {
             text
         });
         std::mem::swap(&mut cluster.hosts[index].disk, &mut copy.disk);
-        // The replaced disk may come back later, once the other nodes know of a newer directory. It is
-        // complete for its own directory. If it is empty, any newer directory makes it stale.
+        // The replaced disk may come back later, once the other nodes know of a newer directory. That disk
+        // has every write that was made under its own directory. If it is empty, any newer directory makes it
+        // stale.
         let own = directory_incarnation(copy.disk.copy(&mut cluster.rng));
         let known = boot_records(&cluster.hosts, index).map(|boot_record| boot_record.directory);
         copy.at = (known.fold(own, Ord::max), Incarnation(u64::MAX), Lsn(u64::MAX));
@@ -270,8 +271,9 @@ impl Backups {
         if !(is_readable || votes) || !cluster.is_ok() {
             return;
         }
-        // A dependent counts if it could have reached the node ever since the node started. A member that
-        // joined after the copy was made does not count, because the node does not know to ask it.
+        // A dependent process counts only if it has been able to reach the node the whole time since the node
+        // started. A member that joined after the copy was made does not count, because the node does not
+        // know to ask it.
         let could_object = |by: &&Dependent| {
             cluster.hosts[by.host].id.is_some_and(|id| node.membership().entry(id).is_some())
                 && by.is_running(&cluster.hosts)

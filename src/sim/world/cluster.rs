@@ -21,8 +21,8 @@ use crate::trace::{About, Trace};
 /// How long a clean shutdown may take before the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The state that all parts of the [`World`](super::World) act on. It never calls them, and never passes an
-/// input to a node.
+/// The state that all parts of the [`World`](super::World) act on. The cluster never calls those parts, and
+/// never passes an input to a node.
 pub(super) struct Cluster {
     pub(super) hosts: Hosts,
     pub(super) replicas: Replicas,
@@ -221,7 +221,7 @@ impl Cluster {
         let Host { process: Some(process), clock, boot, .. } = &mut self.hosts[index] else { return };
         let at = clock.when(process.node.next_deadline());
         if at < process.wakes_at {
-            // Not at the current microsecond, which the node has just handled.
+            // Wake no earlier than the next microsecond, because the node has just handled the current one.
             process.wakes_at = at.max(self.queue.now() + Duration::from_micros(1));
             self.queue.push(process.wakes_at, Event::Wake { host: index, boot: *boot });
         }

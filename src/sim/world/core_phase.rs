@@ -40,7 +40,7 @@ const STARTED_AHEAD_MS: u64 = 10_000;
 /// The state of a node outside the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OutsideState {
-    /// As the last faults left it.
+    /// The node stays as the last faults left it.
     AsItIs,
     Down,
     Paused,

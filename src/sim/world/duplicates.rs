@@ -288,9 +288,9 @@ impl DuplicateProcess {
         from: NodeId,
         message: PeerMessage,
     ) {
-        // If a member confirms the clone's boot claim, and a member has lost its newer boot record since the
-        // clone started, only nodes that rely on missing data must detect the clone. That holds even if the
-        // member learns the record again later.
+        // A member may have lost its newer boot record since the clone started. If a member then confirms the
+        // clone's boot claim, we no longer require detection through boot records, even if the lost record is
+        // learnt again later. Only nodes that rely on data missing from the copy must still detect the clone.
         if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message
             && let Kind::Clone { state: state @ CopyState::KnownOutdated, .. } = &mut self.kind
             && *nonce == self.process.node.membership().claim().now.nonce

@@ -34,7 +34,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(1);
 /// The time allowed for anti-entropy sessions that started before the replicas converged.
 const SESSIONS_END_MAX: Duration = Duration::from_secs(5);
 
-/// How long no records may be sent after that. Longer than the slowest anti-entropy cycle.
+/// After that, anti-entropy must send no records for this long. Longer than the slowest anti-entropy cycle.
 const IDLE_SPAN: Duration = Duration::from_secs(35);
 
 /// Repeats a check at an interval until it passes. Reports its violation if it still fails after `limit`.
@@ -167,7 +167,8 @@ pub(super) fn await_idle_anti_entropy(world: &mut World) {
 /// Checks that the replicas of all keys are equal. The clients compare only the keys of the main workload,
 /// and not those of the probes, such as counters and registers.
 fn check_disks_equal(hosts: &mut Hosts) -> Option<Violation> {
-    // Listing a corrupt disk would consume the report of its corruption. Its peers list the same keys.
+    // Skip corrupt disks: corruption is reported only once, and listing the keys here would take that report
+    // away from the node. Its peers list the same keys.
     let intact = hosts.iter_mut().filter(|host| !host.disk.is_rotten());
     let keys: BTreeSet<(_, Bytes)> = intact.flat_map(|host| host.disk.keys()).collect();
     let view = hosts.newest_view()?;

@@ -99,7 +99,8 @@ pub(super) fn handle_notice(
             cluster.checkers.compare_views(&cluster.hosts);
             return Some(Trigger::Serves(index));
         }
-        // The operator may now replace another disk, and too many lost votes cannot be restored.
+        // A node must not report its recovery before its Paxos vote is restored. The operator may replace
+        // another disk after this notice, and if too many votes are lost, they cannot be restored.
         Notice::Rebuilt { .. } if host.node().is_some_and(Node::has_forgotten_votes) => {
             cluster.report_malfunction(index, "reported its recovery before it could vote on the ring");
         }
@@ -133,7 +134,7 @@ pub(super) fn handle_notice(
 
 fn trace_notice(cluster: &mut Cluster, index: usize, notice: &Notice) {
     let about = match notice {
-        // The exit that follows gets its own line.
+        // The exit that follows gets its own line in the trace.
         Notice::NameTaken { .. } | Notice::Retired { .. } => return,
         Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
         _ => About::All,

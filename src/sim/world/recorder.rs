@@ -44,8 +44,8 @@ pub(crate) struct Recorder {
     progress: Arc<Progress>,
     actors: ActorNames,
     keys: Vec<(String, Bytes)>,
-    /// Caches the last stored value per node and key, and its record unless corrupt, because large values are
-    /// slow to verify.
+    /// For each node and key, the last stored value and its decoded record (`None` if corrupt). Cached
+    /// because large values are slow to verify.
     decoded: BTreeMap<(String, Bytes), (StoredValue, Option<Record>)>,
     /// Time zero for the frames. No frame is taken until it is set.
     origin: Option<Moment>,
@@ -88,7 +88,7 @@ impl Recorder {
         } else {
             return self.take_frame(cluster, false);
         };
-        // A violation is the way to stop a run in any phase.
+        // Report a violation, because that stops a run in any phase.
         cluster.fail(Invariant::NoMalfunction, error.clone());
         self.error = Some(error);
     }

@@ -60,7 +60,7 @@ fn liveness_phase(world: &mut World) {
     liveness::await_service(world, RECOVERY_MAX, "after healing");
     liveness::await_ring_changes(world);
     if world.cluster.swarm.changes_ring() && liveness::is_ring_stuck(&world.cluster.hosts) {
-        // Possibly in the middle of a change, so some slots stay unreadable.
+        // The ring may be stuck in the middle of a change, in which case some slots stay unreadable.
         return;
     }
     world.run_for(SETTLING);

@@ -1,5 +1,5 @@
-//! Executes *schedules*, the scripted sequences of faults and requests in `sim::schedules`. A step can wait
-//! for an event, its *trigger*.
+//! Executes *schedules*, the scripted sequences of faults and requests in [`crate::schedules`]. A step can
+//! wait for an event, its *trigger*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

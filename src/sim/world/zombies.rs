@@ -91,8 +91,8 @@ impl Zombie {
         self.partitioned_until.is_some()
     }
 
-    /// The zombie's `node` reaches a host. Returns the message in which that host tells it about the recovered
-    /// process, if one is due.
+    /// Called when the zombie, whose state is `node`, reaches a host. If it is time for that host to tell the
+    /// zombie about the recovered process, returns that message.
     pub(super) fn reach(&mut self, cluster: &Cluster, node: &Node, to: usize) -> Option<Input> {
         let peer = cluster.hosts[to].node().filter(|_| !cluster.is_paused(to))?;
         let (now, own) = (cluster.now(), node.membership().own());

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// See the [module](self). The default is an empty file.
+/// The free extents of a file; see the [module documentation](self). The default describes an empty file.
 #[derive(Debug, Default)]
 pub(super) struct FreeList {
     /// Maps the start of each gap to its end. No two gaps are adjacent.

@@ -8,9 +8,9 @@
 //! sled has no option for this, so this module defines its own `sync_file_range` that does a real sync. The
 //! linker prefers it to the C library's.
 //!
-//! The sync uses its own file descriptor, opened before sled's. Linux reports a write-back error once to each
-//! descriptor that was open when it happened. On sled's descriptor the report may go to sled's flusher
-//! thread, which only logs it.
+//! The sync uses its own file descriptor, opened before sled's, so that it sees every error. Linux reports a
+//! write-back error once to each descriptor that was open when it happened. On sled's descriptor, that one
+//! report may go to sled's flusher thread, which only logs it.
 //!
 //! On macOS, sled does a real sync after each write and nothing is replaced. Blob files are then synced only by
 //! our own calls to [`DatabaseSync::sync`]. With the default `large_record_bytes`, pages stay below the blob size.
@@ -41,17 +41,18 @@ pub(super) struct DatabaseSync {
     file: File,
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only `sync_file_range` reads it"))]
     file_id: (dev_t, ino_t),
-    /// sled writes a page that exceeds a quarter of a segment to a *blob* file in this directory, and never syncs it.
+    /// sled writes a page that exceeds a quarter of a segment to a *blob* file in this directory, and never
+    /// syncs that file.
     blob_folder: PathBuf,
-    /// The path and length of each blob at the last sync. The lock also serialises syncs, so that none succeeds while
-    /// another one is about to record a failure.
+    /// The path and length of each blob at the last sync. The lock also serialises syncs, so that none
+    /// succeeds while another one is about to record a failure.
     synced_blobs: Mutex<BTreeSet<(PathBuf, u64)>>,
     failure: OnceLock<Errno>,
 }
 
 impl DatabaseSync {
-    /// Must be called before sled opens the database in `folder`. Syncs what a killed process may have left in the page
-    /// cache, because sled treats everything that it can read as stable.
+    /// Must be called before sled opens the database in `folder`. Syncs any data that a killed process left
+    /// in the page cache, because sled treats everything that it can read as durable.
     pub(super) fn open(folder: &Path) -> io::Result<Arc<DatabaseSync>> {
         let file = File::options().create(true).truncate(false).write(true).open(folder.join("db"))?;
         let database = Arc::new(DatabaseSync {
@@ -112,8 +113,8 @@ fn file_id(file: BorrowedFd<'_>) -> Result<(dev_t, ino_t), Errno> {
     fstat(file).map(|stat| (stat.st_dev, stat.st_ino))
 }
 
-/// Replaces the C library's function in the whole executable. For a file that is not one of our databases it calls
-/// `fdatasync`, which guarantees everything that the original does.
+/// Replaces the C library's function in the whole executable. For a file that is not one of our databases it
+/// calls `fdatasync`, which guarantees everything that the original does.
 // SAFETY: the signature is that of the C function (`BorrowedFd` has the layout of an `int`), and no memory is passed.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "exports a symbol; there is no unsafe block")]

@@ -14,7 +14,8 @@ use super::SledStore;
 pub(super) const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
 
 /// The key that stores the LSN up to which the key index is complete. Stores from earlier releases do not
-/// have it. If such a release writes to an indexed store, this LSN falls behind the applied one.
+/// have this key. If such a release writes to an indexed store, this LSN falls behind the applied LSN, which
+/// shows that the index must be rebuilt.
 pub(super) const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
 
 /// An index block is split when it exceeds this size. It is kept small because entries are tiny, and in a

@@ -1,8 +1,8 @@
 //! Tracks blocks with a bad checksum, from their discovery on any thread until they are removed.
 //!
-//! Such a block reads as empty so that scans and writes can continue. On its own, that would make its keys
-//! look absent. So until the disk has verified the affected slots and removed the block, reading a key in its
-//! range returns a corrupt value, and the key index counts as incomplete.
+//! Such a *lost* block reads as empty so that scans and writes can continue. On its own, that would make its
+//! keys look absent. So until the disk has verified the affected slots and removed the block, reading a key
+//! in the block's range returns a corrupt value, and the key index counts as incomplete.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};

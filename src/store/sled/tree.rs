@@ -13,8 +13,8 @@ use super::key_index::INDEXED_LSN_KEY;
 use super::lost_blocks::LostBlocks;
 
 /// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
-/// of pages of any size can stay cached beyond its limit. To bound their memory, we make one extra access for
-/// every this many bytes of a value. An address is too small to need any.
+/// of pages of any size can stay cached beyond the cache limit. To make sled evict sooner, reading a value
+/// makes one extra access per this many bytes. An address is too small to need any.
 const BYTES_PER_ACCESS: usize = 192;
 const ACCESSES_MAX: usize = 64;
 
@@ -30,8 +30,8 @@ pub(super) struct BlockTree<'a> {
     /// Whether new blocks go into the file.
     pub(super) writes_to_file: bool,
     /// Works like a seqlock: readers retry if it changes. It is incremented after a block is added, before
-    /// one is removed, and before space in the file is reused. sled's iterators are not snapshots, so one
-    /// could otherwise miss the first half of a split block and see only the second.
+    /// one is removed, and before space in the file is reused. sled's iterators are not snapshots, so without
+    /// this a reader could miss the first half of a split block and see only the second.
     pub(super) sequence: &'a AtomicU64,
     /// Whether blocks are read in order to be replaced.
     pub(super) is_writing: bool,
@@ -118,7 +118,8 @@ impl BlockMap for BlockTree<'_> {
 
     fn write(&self, writes: &[Write]) -> sled::Result<()> {
         if self.lost.any() {
-            // These writes may overwrite a corrupt block, leaving no other sign that the index is wrong.
+            // Mark the key index as incomplete now. These writes may overwrite a corrupt block, and after a
+            // crash nothing else would show that the index is wrong.
             self.db.remove(INDEXED_LSN_KEY)?;
         }
         let is_for_file = |block: &&[u8]| self.writes_to_file && block.len() >= ALIGNMENT;

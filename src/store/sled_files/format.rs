@@ -12,7 +12,8 @@ pub(super) const SEGMENT_HEADER: usize = 20;
 /// might not fit.
 const MESSAGE_HEADER_MAX: usize = 32;
 
-/// When the segment number is unknown, the search for a message skips any longer than this.
+/// When the segment number is unknown, the search for a message skips candidates whose body is longer than
+/// this.
 const PROBED_MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// sled stores positions in segment headers XORed with this mask.
@@ -131,8 +132,8 @@ pub(super) enum SegmentItem {
     Tail(usize),
 }
 
-/// Calls `visit` for each item of a segment, in order. `number` is the position of the segment divided by the segment
-/// size.
+/// Calls `visit` for each item of a segment, in order. `number` is the position of the segment divided by the
+/// segment size.
 pub(super) fn scan_segment(
     segment: &[u8],
     segment_bytes: usize,
@@ -164,7 +165,8 @@ pub(super) fn scan_segment(
 
 /// Infers a segment's number from its first intact message, for when the header is unreadable.
 pub(super) fn segment_number(segment: &[u8]) -> Option<u64> {
-    // Arbitrary bytes often look like a header with a long body, and checksumming those would use up the search's budget.
+    // Arbitrary bytes often look like a header with a long body, and checksumming those would use up the
+    // search's budget.
     let is_short = |message: &Message| message.body.len() <= PROBED_MESSAGE_BYTES_MAX;
     let first =
         Message::read_header(segment, SEGMENT_HEADER).filter(|first| first.is_whole(segment, SEGMENT_HEADER));
@@ -175,8 +177,8 @@ pub(super) fn segment_number(segment: &[u8]) -> Option<u64> {
 
 /// The next complete message for which `is_wanted` is true, and its offset.
 ///
-/// Values may contain many byte sequences that look like headers. So the search gives up after checksumming sixteen
-/// times the size of the segment.
+/// Values may contain many byte sequences that look like headers, so the search gives up after checksumming
+/// sixteen times the size of the segment.
 fn next_message(
     segment: &[u8],
     from: usize,

@@ -1,5 +1,5 @@
-//! Inspects sled's files before they are opened. sled would mistake a corrupt or missing segment for the end of its log, and
-//! overwrite everything after it.
+//! Inspects sled's files before they are opened. sled would mistake a corrupt or missing segment for the end
+//! of its log, and overwrite everything after it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,16 +10,18 @@ use std::path::Path;
 use super::format::{Change, Leaf, MessageKind, SegmentItem, scan_segment};
 use super::{Body, LogFile, Unreadable};
 
-/// Pages 0 and 1 hold sled's list of trees and its counter. The pages of the trees are numbered from here, without gaps.
+/// Pages 0 and 1 hold sled's list of trees and its counter. The pages of the trees are numbered from here,
+/// without gaps.
 const FIRST_TREE_PAGE: u64 = 2;
 
 /// The result of an inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Inspection {
-    /// Whether opening the database would lose data. A torn write at the end of the log is not corruption, unless sled
-    /// would read past it.
+    /// Whether opening the database would lose data. A torn write at the end of the log is not corruption,
+    /// unless sled would read past it.
     pub(in super::super) is_corrupt: bool,
-    /// The position of the first torn write. Later messages must be ignored, because they may depend on the lost ones.
+    /// The position of the first torn write. Later messages must be ignored, because they may depend on the
+    /// lost ones.
     pub(in super::super) end: u64,
 }
 
@@ -33,20 +35,22 @@ struct Findings {
     holes: Vec<u64>,
     /// The position at which the readable part of the last segment ends.
     tail: Option<u64>,
-    /// The position of the first message that proves the checkpoint.
+    /// The position of the first message that shows that the database contains the last checkpoint; see
+    /// [`Covers`].
     checkpoint: Option<u64>,
     /// For each page, the position of the first message that defines it.
     pages: BTreeMap<u64, u64>,
-    /// Spans in which some page is incomplete: from a message whose blob is missing to the message that replaces the page.
-    /// sled deletes the blobs of replaced pages, so such a span does harm only if the log ends inside it.
+    /// Ranges of the log in which some page is incomplete: from a message whose blob is missing to the
+    /// message that replaces the page. sled deletes the blobs of replaced pages, so such a range is a problem
+    /// only if the log ends inside it.
     incomplete: Vec<Range<u64>>,
 }
 
 /// Inspects a database's files without changing them. An error means that they could not be read. Unless
 /// `is_full_inspection` is set, only reads the part that sled reads on opening.
 ///
-/// Everything written before the key that `covers` accepts must be readable; after that, the log may end
-/// anywhere. `covers` is `None` before the first checkpoint.
+/// `covers` recognises the entry that the last checkpoint wrote, and is `None` before the first checkpoint.
+/// Everything written before that entry must be readable; after it, the log may end anywhere.
 pub(in super::super) fn inspect(
     folder: &Path,
     segment_bytes: u64,
@@ -74,7 +78,8 @@ pub(in super::super) fn inspect(
         && (is_full_inspection || !found.holes.is_empty() || !log.headerless.is_empty());
     let may_be_torn = |at: &u64| *at >= durable && !is_checkpoint_lost;
     let mut end = breaks().filter(may_be_torn).min().unwrap_or(u64::MAX);
-    // A power cut can keep a message and lose its blob. sled would skip that message and apply the ones that depend on it.
+    // After a power cut, a message may be on disk while its blob is not. sled would skip that message but
+    // apply the ones that depend on it.
     let mut is_blob_lost = false;
     for span in found.incomplete.iter().rev() {
         if span.start < end && end <= span.end {

@@ -46,7 +46,8 @@ struct LogFile {
     segments: Vec<(u64, u64)>,
     /// All data before this position was completely written.
     stable: u64,
-    /// The positions of the segments whose header is corrupt or zeroed. sled would treat them as free and overwrite them.
+    /// The positions of the segments whose header is corrupt or zeroed. sled would treat them as free and
+    /// overwrite them.
     headerless: Vec<u64>,
     /// Whether any header is corrupt. A power cut cannot cause that, because a header lies within one sector.
     has_corrupt_header: bool,

@@ -19,8 +19,8 @@ fn replacement(number: u64, value: Option<Vec<u8>>) -> Replacement {
     Replacement::new(Slot::of_key(&key), key, value.map(|value| StoredValue::from(Bytes::from(value))))
 }
 
-/// Inserts, replaces and removes random records in several runs of a database, and returns its contents. Some values
-/// are so large that sled writes them to separate files.
+/// Inserts, replaces and removes random records in several runs of a database, and returns its contents. Some
+/// values are so large that sled writes them to separate files.
 fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents {
     let mut rng = Rng::from_seed([seed as u8; 32]);
     let mut contents = Contents::new();

@@ -81,7 +81,7 @@ fn writes_and_removals_during_compaction_reach_the_new_store() {
 #[test]
 fn oversized_store_is_compacted_automatically() {
     let folder = tempfile::tempdir().unwrap();
-    // A block file would not grow with overwrites.
+    // Disable blocks, because a block file reuses its space and would not grow with overwrites.
     let without_blocks = DiskOptions { blocks_from_records: 0, ..small_options() };
     let mut disk = Disk::open(folder.path(), without_blocks, || {}).unwrap();
     for round in 0..12 {
@@ -106,7 +106,7 @@ fn oversized_store_is_compacted_automatically() {
     let count = |disk: &Disk, wanted: &str| disk.counts().iter().find(|(name, _)| *name == wanted).unwrap().1;
     assert_eq!(count(&disk, "disk_compactions"), 1);
     let live = count(&disk, "live_bytes");
-    // Records also hold the operation ids of the last minute.
+    // Allow some overhead: records also hold the operation ids of the last minute.
     assert!((1_000_000..2_000_000).contains(&live), "{live} live bytes in 1,000 records of 1,000");
     disk.close().unwrap();
 }
@@ -251,8 +251,8 @@ fn crash_at_any_point_of_compaction_leaves_one_complete_store() {
     assert_eq!(durable.len(), 300);
 }
 
-/// Each child is killed after a random number of acknowledgements and compactions. `STARLING_KILLS` sets the number of
-/// kills.
+/// Each child is killed after a random number of acknowledgements and compactions. `STARLING_KILLS` sets the
+/// number of kills.
 #[test]
 fn nothing_durable_is_lost_to_kill_9_during_compactions() {
     let kills = std::env::var("STARLING_KILLS").map_or(10, |text| text.parse().unwrap());

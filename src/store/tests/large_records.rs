@@ -99,7 +99,8 @@ fn file_without_a_stub_is_removed_after_a_start() {
     assert_eq!(files(folder.path()), needed);
 }
 
-/// The warm-up finds the slot intact and no file yet, so verification skips the slot and never sees the stub.
+/// The warm-up finds the slot intact and sees no large-record file yet, so verification skips the slot and
+/// never sees the stub.
 #[test]
 fn first_file_is_kept_when_written_during_log_replay() {
     let folder = tempfile::tempdir().unwrap();

@@ -234,7 +234,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// The name of the option that a word would be.
+/// The option name in a word, if the word is read as an option.
 fn option_name(word: &str) -> String {
     word.trim_start_matches("--").split('=').next().unwrap_or_default().to_lowercase()
 }

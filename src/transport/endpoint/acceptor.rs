@@ -76,7 +76,8 @@ impl Acceptor {
         }
     }
 
-    /// Completes one handshake, or closes the connection at the deadline. `permit` counts the link against `links_max`.
+    /// Completes one handshake, or closes the connection at the deadline. `permit` counts the link against
+    /// `links_max`.
     async fn accept_link(&self, incoming: Incoming, permit: Permit) {
         let deadline = Instant::now() + self.options.handshake_timeout;
         let address = incoming.remote_address();
@@ -94,7 +95,8 @@ impl Acceptor {
         if let Some(http3) = &self.options.http3
             && tls::alpn(&connection).as_deref() == Some(http3::ALPN)
         {
-            // This releases the link permit, so clients without a certificate cannot exhaust `links_max`.
+            // Returning drops `permit`, so HTTP clients, which need no certificate, cannot exhaust
+            // `links_max`.
             return http3
                 .try_send(Http3Connection(connection))
                 .unwrap_or_else(|full| full.into_inner().refuse());

@@ -106,7 +106,8 @@ impl quic::SendStream<Bytes> for SendHalf {
         Ok(())
     }
 
-    /// Waits for the acknowledgement, because closing a QUIC connection discards the data that is still in flight.
+    /// Waits for the acknowledgement, because closing a QUIC connection discards the data that is still in
+    /// flight.
     fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         if self.delivered.is_none() {
             self.stream.finish().map_err(|closed| write_error(closed.into()))?;

@@ -132,8 +132,8 @@ struct Store {
     connections: Vec<Connection>,
 }
 
-/// Runs one workload against each store in turn. All windows count, as does the CPU time between them: stores
-/// defer work such as checkpoints, which a median would hide.
+/// Runs one workload against each store in turn. The result sums all measurement windows, and includes the
+/// CPU time between them: stores defer work such as checkpoints, which a median would hide.
 async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     for Store { name, cluster, .. } in stores.iter() {

@@ -115,7 +115,7 @@ fn no_message_contains_a_private_key() {
             place.run(&["cert", "node", "--authority", stored, "--name", "n2", "--out", &place.text("out")]);
         assert_hidden(&ran.failed(1, "ca.key"), key, damage);
     }
-    // The key's text instead of a file name, and the key file instead of another file.
+    // Pass the key's text where a file name is expected, and the key file where another file is expected.
     let file = place.write("n1.key", flat.as_bytes());
     for (case, ran) in [
         ("--key KEY", start(&ca, &cert, key)),

@@ -54,7 +54,7 @@ async fn connect_raw(
     (endpoint, connection)
 }
 
-/// Opens a raw QUIC connection and exchanges greetings as links do.
+/// Opens a raw QUIC connection and performs the transport handshake, as a link does.
 async fn connect_and_greet(
     target: &TestNode,
     issued: &Issued,

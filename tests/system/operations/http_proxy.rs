@@ -8,7 +8,7 @@ use super::Process;
 use super::cluster::{Cluster, Http};
 use crate::program::{eventually, is_installed};
 
-/// Debian installs it outside the `PATH` of ordinary users.
+/// Debian installs nginx outside the `PATH` of ordinary users.
 const NGINX: &str = "/usr/sbin/nginx";
 
 /// Starts nginx with the documented configuration and these two upstream servers.

@@ -220,7 +220,8 @@ fn survivors(durable: &[u8], pending: &[(u64, Change)], loss: Loss, rng: &mut Rn
 }
 
 fn write_some_sectors(file: &mut Vec<u8>, offset: usize, bytes: &[u8], rng: &mut Rng) {
-    // Tear long writes in larger units. With single sectors, nothing in them would stay readable.
+    // Tear long writes in larger units. If they were torn at single sectors, no part of them would stay
+    // readable.
     let unit = if bytes.len() < 1 << 16 { 512 } else { 1 << 16 };
     for start in (offset / unit * unit..offset + bytes.len()).step_by(unit).filter(|_| rng.below(2) == 0) {
         let (begin, end) = (start.max(offset), (start + unit).min(offset + bytes.len()));

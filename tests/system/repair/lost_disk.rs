@@ -100,8 +100,8 @@ fn node_with_a_lost_disk_recovers_its_identity_and_no_write_is_lost() {
     }
 }
 
-/// The node's reset secret was on the lost disk, so it cannot tell the client that the previous process's
-/// connections are gone.
+/// The node's secret for QUIC stateless resets was on the lost disk, so the node cannot tell the client that
+/// the previous process's connections are gone.
 #[test]
 fn client_pinned_to_a_node_reconnects_after_its_disk_was_lost() {
     let lab = TestLab::start(3);

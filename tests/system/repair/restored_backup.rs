@@ -60,7 +60,8 @@ fn restored_backup_is_detected_and_rebuilt_from_other_replicas() {
     }
 }
 
-/// This works even without a heartbeat since the write: n1 learned n2's log position from the acknowledgement.
+/// The stale copy is detected even if no heartbeat has been sent since the write: n1 learned n2's log
+/// position from the acknowledgement.
 #[test]
 fn restored_backup_is_detected_right_after_an_acknowledged_write() {
     let lab = TestLab::start(3);

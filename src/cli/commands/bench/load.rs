@@ -73,8 +73,8 @@ impl Load {
                 Kind::Update => (self.update(key, rng.bits()).await, Duration::ZERO),
             };
             let latency = match self.rate {
-                // The read that fetches a context is not part of the put. At a fixed rate it still counts,
-                // because it delays scheduled operations.
+                // In a closed loop, a put's latency excludes the read that fetches its context. At a fixed
+                // rate that read is included, because it delays scheduled operations.
                 None => due.elapsed().saturating_sub(unmeasured),
                 Some(_) => due.elapsed(),
             };

@@ -101,7 +101,7 @@ pub(super) struct Interpreter {
     session: Option<Session>,
     /// The contexts that were printed for commands from standard input, for `context=last`.
     contexts: ShownContexts,
-    /// The same, for commands from the web page.
+    /// Like `contexts`, for commands from the web page.
     web_contexts: ShownContexts,
     web_commands: WebCommands,
     /// The address of the web page, once it is served.

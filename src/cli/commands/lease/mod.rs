@@ -103,7 +103,8 @@ impl LeaseArgs {
         let session = Session::connect(&self.connection)?;
         let mut lease = self.acquire(session.client(), &signals)?;
         let exit_code = Job::start(self, &lease).and_then(|job| self.supervise(job, &mut lease, &signals));
-        // If the lease is about to expire anyway, do not risk waiting for an unreachable cluster.
+        // Do not release a lease that is about to expire anyway: the request could block on an unreachable
+        // cluster.
         if lease.remaining() > self.eviction_notice()
             && let Err(error) = block_on(lease.release())
         {

@@ -54,7 +54,8 @@ impl ProcessTree {
         }
     }
 
-    /// Whether a remembered descendant is still running. Always false with subreapers, where `wait` tells.
+    /// Whether a remembered descendant is still running. Always false on systems with subreapers, where the
+    /// `wait` system call reports whether any descendant is left.
     pub(super) fn has_orphans(&self) -> bool {
         let runs =
             |&(pid, started): &(Pid, u64)| Process::find(pid).is_some_and(|found| found.started == started);

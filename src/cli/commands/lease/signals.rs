@@ -14,7 +14,7 @@ pub(super) struct Signals(Queue);
 
 pub(super) struct Received {
     pub(super) signal: Signal,
-    /// Whether the terminal sent it, in which case the whole foreground process group received it.
+    /// Whether the terminal sent the signal, in which case the whole foreground process group received it.
     pub(super) is_from_terminal: bool,
 }
 

@@ -5,8 +5,9 @@
 //!                ◀──reports────
 //! ```
 //!
-//! It [tracks](super::processes) the command's descendants, including orphans, and exits when the last one has. It
-//! kills them all if `starling lease` dies, or is suspended until the lease expires.
+//! It [tracks](super::processes) the command's descendants, including orphans, and exits when the last one
+//! has exited. It kills them all if `starling lease` dies, or if that process is still suspended when the
+//! lease expires.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -107,7 +108,8 @@ impl Watchdog {
         self.tree.root = Pid::this();
         loop {
             let mut orphans = self.tree.descendants().processes;
-            // Older children are inherited from a shell that ran `exec starling lease`.
+            // Children that are older than the watchdog are not part of the job. They were inherited from a
+            // shell that ran `exec starling lease`.
             orphans.retain(|process| process.started >= self.started);
             if orphans.is_empty() {
                 return false;

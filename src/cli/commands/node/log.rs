@@ -32,9 +32,9 @@ pub(super) fn log_filter(directives: &str) -> Result<Targets, String> {
     // A later directive for the same target wins, so the more specific ones go last.
     let mut given = Vec::from_iter(filter.iter());
     given.sort_by_key(|(target, _)| target.len());
-    let renamed = given.into_iter().flat_map(|(target, level)| {
-        current_targets(target).into_iter().map(move |target| (target, level))
-    });
+    let renamed = given
+        .into_iter()
+        .flat_map(|(target, level)| current_targets(target).into_iter().map(move |target| (target, level)));
     Ok(filter.clone().with_targets(renamed))
 }
 
@@ -118,7 +118,11 @@ mod tests {
             ("starling::server::peers=debug,starling::http=debug", [true, false, true]),
         ] {
             let filter = log_filter(directives).unwrap();
-            assert_eq!(targets.map(|name| filter.would_enable(name, &Level::DEBUG)), expected, "{directives}");
+            assert_eq!(
+                targets.map(|name| filter.would_enable(name, &Level::DEBUG)),
+                expected,
+                "{directives}"
+            );
         }
     }
 }

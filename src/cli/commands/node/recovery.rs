@@ -155,7 +155,8 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
         newest.merge(&member.entry);
         newest.amnesia = amnesia;
     }
-    // An earlier node with this name may have joined without ever becoming active.
+    // Prefer active members, because an earlier node with this name may have joined without ever becoming
+    // active.
     let counts = known.values().any(|entry| entry.phase.stage == Stage::Active);
     known.retain(|_, entry| !counts || entry.phase.stage == Stage::Active);
     let mut known = known.into_values();

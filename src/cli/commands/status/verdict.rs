@@ -21,7 +21,8 @@ pub(super) struct Verdict {
 impl Verdict {
     pub(super) fn of(owners: &Owners, slots: SlotCounts, settings: &SettingsReport) -> Verdict {
         let mut problems = owners.outages(None);
-        // During an outage, pending repair is a consequence and not another problem.
+        // During an outage, pending repair is only a consequence, so it is not reported as a separate
+        // problem.
         if problems.is_empty() {
             problems.extend(owners.pending_work());
         }

@@ -9,8 +9,9 @@ use super::{Parts, Record, RecordHash};
 use crate::id::{Actor, ReapEpoch};
 use crate::time::WallTime;
 
-/// Compacts one record. A deleted register is closed. Any other record loses the context entries of actors
-/// that will never write again, and the marks of operations that can no longer be retried.
+/// Compacts one record. A deleted register is *closed*, which turns it back into a plain key. Any other
+/// record loses the context entries of actors that will never write again, and the marks of operations that
+/// can no longer be retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compact {
     /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged.

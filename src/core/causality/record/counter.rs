@@ -90,10 +90,10 @@ impl Record {
         self.parts.subtotals.iter().find(|subtotal| subtotal.actor == actor).copied()
     }
 
-    /// Whether this put or delete would remove only some of the counter's partial sums. That is unsafe,
-    /// because a GC round may have [merged](Parts::merge_closed_subtotals) sums that the client has seen with
-    /// sums that it has not. A delete without a context is safe, because its read is no older than the last
-    /// round.
+    /// Whether the context of this put or delete fails to cover all of the counter's partial sums. Such a
+    /// write is unsafe, because a GC round may have [merged](Parts::merge_closed_subtotals) sums that the
+    /// client has seen with sums that it has not. A delete without a context is safe, because the coordinator
+    /// reads the key itself, after the last round.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
         let is_seen = |subtotal: &Dot| put.context.covers(*subtotal);
         let deletes_what_it_read = put.value.is_none()
@@ -111,8 +111,8 @@ impl Parts {
         let own = own.and_then(|own| self.siblings.binary_search_by_key(&own, |sibling| sibling.dot).ok());
         let before = own.map(|at| Subtotal::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
         let total = before.total.checked_add(by).ok_or(Refusal::CounterOverflow)?;
-        // Increments on both sides of a partition may have overflowed together. In that case, allow only
-        // increments that do not move the total further out of range.
+        // Increments on the two sides of a partition may add up to a total that is already out of range. In
+        // that case, allow only increments that do not move the total further out of range.
         let (largest, sum) = (self.largest_sum(), self.largest_sum() + i128::from(by));
         if i64::try_from(sum).is_err() && sum.unsigned_abs() > largest.unsigned_abs() {
             return Err(Refusal::CounterOverflow);
@@ -156,7 +156,8 @@ impl Parts {
         sums.max_by_key(|sum| sum.unsigned_abs()).unwrap_or_default()
     }
 
-    /// The partial sums of retired actors, and their total. Stops early if the total would overflow.
+    /// The partial sums of actors that no longer write, and their total. Stops early if the total would
+    /// overflow.
     fn closed_subtotals(&self, writing: &[Actor]) -> (Vec<Dot>, i64) {
         let mut closed = (Vec::new(), 0_i64);
         for dot in self.subtotals.iter().filter(|subtotal| !writing.contains(&subtotal.actor)) {
@@ -173,9 +174,9 @@ impl Parts {
         self.closed_subtotals(writing).0.len().saturating_sub(1)
     }
 
-    /// Combines the partial sums of retired actors into one. Only valid in a GC round, where all replicas
-    /// start from equal records. The context still covers the removed sums, so they cannot come back from a
-    /// replica that has not yet applied the round.
+    /// Combines the partial sums of actors that no longer write into one. Only valid in a GC round, where all
+    /// replicas start from equal records. The context still covers the removed sums, so they cannot come back
+    /// from a replica that has not yet applied the round.
     pub(super) fn merge_closed_subtotals(&mut self, writing: &[Actor]) {
         let (closed, total) = self.closed_subtotals(writing);
         let [first, rest @ ..] = &closed[..] else { return };
@@ -207,8 +208,8 @@ impl Parts {
     /// with a conditional write.
     ///
     /// The totals are new values, so they get new dots derived from the ballot: a version or context from
-    /// before the increments must not match them. If all the base numbers expire, the bare sum is kept as
-    /// well, because increments never expire.
+    /// before the increments must not match them. If every number that a client has put has a TTL, the sum of
+    /// the increments is also kept as a separate value, because increments never expire.
     pub(super) fn freeze_counter(&mut self, ballot: Dot) {
         planted!(SumsKeepTheirVersions => return self.show_sum());
         if self.subtotals.is_empty() {

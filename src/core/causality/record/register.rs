@@ -2,8 +2,8 @@
 //!
 //! Each register runs its own instance of CASPaxos (Rystsov, *CASPaxos: Replicated State Machines without
 //! logs*, 2018). The key's replicas are the acceptors, and the record holds the acceptor state: the highest
-//! ballot promised, and the latest state accepted. Each ballot reads the current state from a majority,
-//! computes the next state, and writes it back.
+//! ballot promised, and the latest state accepted. In each ballot, the proposer reads the current state from
+//! a majority, computes the next state, and writes it back.
 //!
 //! ```text
 //! proposer ──promise for ballot 7─────▶ replicas    phase 1: merge, sync, reply with the merged record
@@ -40,7 +40,7 @@ pub(super) struct Register {
     pub(super) accepted: Option<Ballot>,
     /// Set when tombstone GC closes a deleted register. Promises and states up to this ballot are void, and
     /// the key accepts plain writes again. This stops a replica that missed the end of the round, and still
-    /// has the deletion, from overwriting a newer plain value with it.
+    /// holds the register's deleted state, from overwriting a newer plain value with that state.
     pub(super) closed: Option<Ballot>,
 }
 
@@ -89,7 +89,7 @@ pub enum Decision {
     Done(Dot),
     /// The condition did not hold.
     Refused,
-    /// The register has changed so often that an earlier attempt of this operation may have been forgotten.
+    /// The register has changed so often that it may no longer remember an earlier attempt of this operation.
     Forgotten,
 }
 
@@ -281,9 +281,9 @@ impl Parts {
     /// Applies the write if its precondition holds for `shown`. If an earlier attempt was already decided,
     /// returns that decision instead.
     ///
-    /// The refusal of a retry is also recorded, as a mark with timestamp zero. The earlier attempt may still
-    /// be in flight on another node, and must not succeed after the client has been told that the condition
-    /// failed.
+    /// If a retry fails its precondition, the failure is recorded too, as a mark with timestamp zero. The
+    /// earlier attempt may still be in flight on another node, and must not succeed after the client has been
+    /// told that the condition failed.
     fn decide(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) -> Decision {
         let earlier_attempt = self.operations.find(write.operation);
         planted!(ConditionalWritesRepeated => let earlier_attempt = None);

@@ -47,12 +47,13 @@ impl Size {
 }
 
 impl Record {
-    /// Whether changing `stored` into this record can be part of a delete: it adds no value, and starts Paxos only for a key
-    /// that has something to delete. A full disk still accepts such changes.
+    /// Whether the change from `stored` to this record could be part of a delete: it adds no value, and it is
+    /// not a Paxos promise for a key that has no siblings. A full disk still accepts such changes.
     #[must_use]
     pub fn may_be_deletion_of(&self, stored: Option<&Record>) -> bool {
         let before = stored.map_or(&[][..], Record::siblings);
-        // An increment changes the value of a partial sum and keeps its dot, so both are compared.
+        // An increment changes the value of a partial sum and keeps its dot, so compare values as well as
+        // dots.
         let is_new = |sibling: &Sibling| sibling.value.is_some() && !before.contains(sibling);
         let adds_value = self.siblings().iter().any(is_new);
         let is_bare_promise = self.is_register() && self.siblings().is_empty();

@@ -4,8 +4,8 @@
 //! several distinct replicas: a member with half of the total weight cannot store a slot twice, so lighter
 //! members get the excess. Sampling without replacement in given proportions is an old problem in survey
 //! statistics, and B. Rosén's *order sampling* (1997) solves it. A member that should store a fraction p of
-//! the slots bids with rate −log₂(1 − p). A slot's last replica is then found at a cost of about 1, and the
-//! member bids below that with probability p.
+//! the slots bids with rate −log₂(1 − p). The highest winning bid for a slot is then about 1, and the member
+//! bids below that with probability p.
 //!
 //! Zones skew the result, because members of the same zone exclude each other. Zones of similar size need no
 //! correction: small differences are lost in the noise of hashing, and every correction moves slots between
@@ -54,7 +54,8 @@ pub(super) fn rates(seeds: &[u64], targets: &PlacementTargets) -> Vec<u64> {
     targets.zone_of.iter().zip(&targets.shares).map(part).collect()
 }
 
-/// −log₂(1 − share), positive and at most 64: a member that should store every slot misses one in 2⁶⁴.
+/// The bidding rate for a share: −log₂(1 − share), positive and at most 64. A member that should store every
+/// slot gets 64, and so misses one slot in 2⁶⁴.
 fn rate(share: u64) -> u64 {
     score::neg_log2((WHOLE - share.min(WHOLE)) << (u64::BITS - SHARE_BITS - SLOTS.ilog2())).max(1)
 }
@@ -128,8 +129,8 @@ fn tune_zone_rates(seeds: &[u64], targets: &PlacementTargets, mut rates: Vec<u64
     rates
 }
 
-/// The bid with which each open zone competes for a slot's extra replicas: that of its cheapest member beyond
-/// the zone's minimum quota. Indexed by slot, then by zone.
+/// The bid with which each *open* zone (one that may exceed its minimum quota) competes for a slot's extra
+/// replicas: the bid of its cheapest member beyond that minimum. Indexed by slot, then by zone.
 fn next_bids(ranking: &Ranking, targets: &PlacementTargets, open: &[usize]) -> Vec<Vec<u64>> {
     let mut bids = Vec::new();
     let nth = |bids: &[(u64, usize)], zone: usize| {

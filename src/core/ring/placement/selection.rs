@@ -83,7 +83,7 @@ impl<'a> OwnerChoice<'a> {
     }
 
     /// Picks the eligible member with the lowest load relative to its share, for when all of them are at
-    /// their caps. A slot that is one replica short is worse than a node that is one slot over.
+    /// their caps. Exceeding a cap by one slot is better than leaving a slot one replica short.
     fn least_loaded(&self, bids: &[Bid], loads: &[u32]) -> Option<usize> {
         let relative = |a: usize, b: usize| {
             let product =

@@ -81,7 +81,8 @@ impl PlacementTargets {
 /// every zone has its minimum.
 fn quotas(zone_sizes: &[usize], owners: usize) -> (Vec<Quota>, usize) {
     let spread = |level: usize| zone_sizes.iter().map(|size| level.min(*size)).sum::<usize>();
-    // Every zone has at least one member, so the level never needs to exceed the number of replicas.
+    // `level` is the number of replicas that each zone gets, if it has that many members. Every zone has at
+    // least one member, so the level never needs to exceed the number of replicas.
     let level = (0..=owners).rev().find(|level| spread(*level) <= owners).unwrap_or(0);
     let extra = owners - spread(level);
     let quota = |size: &usize| Quota {
@@ -107,7 +108,7 @@ fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], owners: usize
     };
     let sum = |level: u64| (0..quotas.len()).map(|zone| bounded(zone, level)).sum::<u64>();
     let level = highest_level(|level| sum(level) <= owners as u64 * WHOLE);
-    // A zone that hits one of its bounds gets its own level.
+    // `level` is the share per unit of weight. A zone that hits one of its bounds gets its own level.
     let level_of = |zone: usize| match bounded(zone, level) {
         target if target == filled(zone, level) => level,
         target => highest_level(|level| filled(zone, level) <= target),

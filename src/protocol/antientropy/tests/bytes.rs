@@ -115,7 +115,7 @@ fn equal_replicas_exchange_one_hash_per_cycle() {
     let done = rounds_after.0 - rounds.0;
     assert!((6..=8).contains(&done), "{done} sessions among three pairs in two cycles");
     assert_eq!(rounds_after.1 - rounds.1, done, "every session found the replicas equal");
-    // One request with an eight-byte hash, its digest, salt and id, and an empty reply.
+    // One request with an eight-byte hash, the pair digest, salt and id, and an empty reply.
     assert_eq!(after - before, done * (52 + 32));
     assert_eq!(world.moved(), 0);
 }

@@ -14,7 +14,7 @@ fn restart_or_nudge_during_a_session_triggers_another_session() {
             while world.flying.peek().is_none_or(|Reverse(flying)| flying.from == 0) {
                 world.run(Duration::from_micros(100));
             }
-            // The reply that both are equal arrives after they have diverged.
+            // Delay the reply that the replicas are equal, so that it arrives after they have diverged.
             world.flying.peek_mut().unwrap().0.at = world.now + Duration::from_millis(950);
             world.put(&[1], &key(1), &record(1, 1, 50));
             if restarts {

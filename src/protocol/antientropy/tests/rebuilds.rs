@@ -143,7 +143,7 @@ fn unreadable_source_does_not_complete_a_rebuild() {
     world.run(Duration::from_secs(30));
     assert_eq!(world.hosts[0].exchanges.rebuilding().0, 1);
     assert!(!world.hosts[0].rebuilt.contains(&slot));
-    // The slot becomes readable on the source again.
+    // The source can serve reads for the slot again.
     world.hosts[2].exchanges.rebuild(now, SlotSet::new(), SlotSet::new());
     world.run_until_rebuilt(0, Duration::from_secs(5));
 }

@@ -102,7 +102,7 @@ fn nodes_that_join_later_are_learners_outside_the_ring() {
         assert_eq!(view.own().phase.stage == Stage::Active, is_founder);
         assert_eq!(view.own().phase.generation, 1);
     }
-    // A learner that restarts is still one.
+    // A node that is not in the ring is still in the `Learning` stage after a restart.
     network.restart(Network::id(17));
     network.run_until(5, |network| network.all_serve() && network.all_agree());
     assert_eq!(network.at(Network::id(17)).own().phase.stage, Stage::Learning);

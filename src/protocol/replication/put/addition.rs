@@ -14,8 +14,9 @@ use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::get::bring_up_to_date;
 use crate::replication::quorum::{Quorum, QuorumStatus};
 
-/// Tracks an increment that went to a partial sum which another replica has deleted. The client may retry
-/// only once that deletion is durable on a majority. Until then, a read could count both attempts.
+/// Tracks an increment that was added to a partial sum which another replica has deleted. The client may
+/// retry only once that deletion is durable on a majority. Until then, a read could count both this attempt
+/// and the retry.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
     /// The replicas that have the deletion.
@@ -61,14 +62,14 @@ pub(super) fn start(
     }
 }
 
-/// Whether the record still has the partial sum that this increment went to. If that sum has been deleted,
-/// the increment may have come before or after the deletion.
+/// Whether the record still has the partial sum that this increment was added to. If that sum has been
+/// deleted, the increment may have come before or after the deletion.
 fn includes(record: &Record, increment: Dot) -> bool {
     record.context().covers(increment)
         && record.subtotal_of(increment.actor).is_some_and(|first| first <= increment)
 }
 
-/// The *unknown* outcome for a retry that cannot be proven safe from counting twice.
+/// The *unknown* outcome for a retry that might make the increment count twice.
 pub(in crate::replication) fn forgotten() -> (Outcome, Problem) {
     let message = "the node cannot tell whether an earlier attempt was applied: it forwarded that attempt \
                    to a replica that is not replying, it has restarted since, or the key's replicas have \

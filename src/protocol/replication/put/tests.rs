@@ -390,7 +390,7 @@ fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
         "the record is resent to all replicas"
     );
     assert_ne!(harness.last_request(), before);
-    // Late acknowledgements under the old digest carry the old request id and are ignored.
+    // Late acknowledgements from before the ring change carry the old request id and are ignored.
     harness.run_disk();
     harness.sync_disk();
     assert_eq!(harness.receive(B, stored(before, dot.at)), []);
@@ -504,7 +504,7 @@ fn put_refused_after_a_gc_round_resends_the_record_under_the_new_epoch() {
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
     let sent = harness.stored();
-    // This node has not joined that GC round yet, so rereading the local store would not help.
+    // This node has not agreed to that GC round yet, so rereading the local store would not help.
     assert_eq!(harness.refused_by(B, PeerRefusal::Reaped), []);
     assert_eq!(harness.run_disk(), []);
 

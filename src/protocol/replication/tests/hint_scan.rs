@@ -127,6 +127,6 @@ fn scan_retries_corrupt_records_until_the_disk_has_dropped_them() {
 
 #[test]
 fn scan_also_runs_at_the_first_start() {
-    // The node does not know that it is its first start.
+    // Even on its first start a node must scan, because the hint store cannot tell that the disk is new.
     assert!(!HintStore::parse(&Default::default()).unwrap().is_scan_complete());
 }

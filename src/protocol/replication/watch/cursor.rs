@@ -55,8 +55,10 @@ pub(super) fn advance(
     if old.cluster != view.cluster() || !quorum.is_possible(is_whole) {
         return None;
     }
-    // The contents of a departed member's log, or of a lost disk, are copied into a new log, except for
-    // tombstones that were garbage-collected. No tombstone is removed within the lifetime of its operation.
+    // When a member leaves or loses its disk, its records are copied to another node and so reappear in that
+    // node's log. Tombstones that were garbage-collected do not reappear, but no tombstone is removed within
+    // the lifetime of its operation. So a watch can miss a delete only if it last caught up longer ago than
+    // that.
     let is_long_ago = |time: WallTime| time.plus(OPERATION_LIFETIME) < now;
     let is_unreadable = |(member, was): &(&NodeId, &LogCursor)| {
         !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)
@@ -71,8 +73,8 @@ pub(super) fn advance(
     let mut new = WatchCursor { ring: view.version(), logs, ..*old };
     if is_caught_up {
         new.caught_up_at = now;
-        // Writes in an old gap have finished by now, and the committed ones have been read from other
-        // replicas.
+        // Forget old gaps: the writes in them have finished by now, and the watch has read the committed ones
+        // from other replicas.
         for log in new.logs.values_mut().filter(|log| log.position.is_some()) {
             log.gap_at.take_if(|at| is_long_ago(*at));
         }

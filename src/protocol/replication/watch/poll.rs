@@ -157,8 +157,8 @@ impl Poll {
         if let Some(next) = self.next.take() {
             return self.report(next, env);
         }
-        // Complete pages from a majority contain every committed write. Skip alignment in that case, so that
-        // a new member's log of copied records does not hold them back.
+        // Complete pages from a majority contain every committed write. Skip `align` in that case. Otherwise
+        // a new member, whose log is full of old copied records, would make it truncate the complete pages.
         let is_complete = |member| {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
                 && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
@@ -185,7 +185,8 @@ impl Poll {
             self.collected.extend(page.collected.drain(..).filter(is_owner));
             for (_, key, value) in page.changes.drain(..) {
                 let record = value.open(&key);
-                // Tombstone GC closes a register before it removes the record.
+                // Tombstone GC first closes a deleted register, leaving a record without siblings, and
+                // removes that record in a later round. Treat both steps as a removal.
                 if record
                     .as_ref()
                     .is_ok_and(|record| record.closed().is_some() && record.siblings().is_empty())

@@ -51,8 +51,8 @@ impl KeyVersions {
         };
         let is_news = |record: &&Record| match record.accepted() {
             None => held_before(&|held| covers(held, record)) < majority,
-            // The replicas that hold this state may not have been a majority when they logged it, in which
-            // case it was not reported.
+            // A register state that a majority held at the cursor may still be news: those replicas may not
+            // have been a majority when they logged it, in which case it was not reported.
             ballot => {
                 held_before(&|held| held.accepted() > ballot) < majority
                     && held_before(&|held| covers(held, record)) < owners.len()
@@ -63,7 +63,7 @@ impl KeyVersions {
         let is_at_owners = |record: &&Record| self.of_owners(owners).any(|(_, held)| covers(held, record));
         let (mut news, elsewhere): (Vec<&Record>, Vec<&Record>) =
             self.logged.iter().map(|(_, record)| record).filter(is_news).partition(is_at_owners);
-        // Sort into causal order: a context that dominates another has a greater sum.
+        // Sort into causal order: a context that dominates another has a greater sum of timestamps.
         news.sort_by_cached_key(|record| {
             (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
         });
@@ -71,7 +71,7 @@ impl KeyVersions {
             Some(first) => self.of_register(news, first, owners),
             None => Report { states: self.merged(&news), is_undecided: false },
         };
-        // An old record found in the logs of only a minority may also predate such a tombstone.
+        // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
         let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
         let is_old =
             report.states.last().is_some_and(|last| written_at(last).millis().plus(OPERATION_LIFETIME) < now);
@@ -164,8 +164,8 @@ fn covers(held: &Record, record: &Record) -> bool {
         && (held.context() != record.context() || held.includes(record) || values(held) == values(record))
 }
 
-/// Merges `record` into `state`. If a GC round lies between them, keeps only the newer one, because the older
-/// may contain data that the round removed.
+/// Merges `record` into `state`. If a GC round lies between them, keeps only the one from after the round,
+/// because the other may contain data that the round removed.
 fn absorb(state: &mut Record, record: &Record) {
     if record.epoch() == state.epoch() {
         state.merge(record);
@@ -174,8 +174,8 @@ fn absorb(state: &mut Record, record: &Record) {
     }
 }
 
-/// Whether `later` proves that `earlier` was never chosen: it has a higher ballot, but is missing a write
-/// that it would still remember.
+/// Whether `later` proves that `earlier` was never chosen: `later` has a higher ballot, but has no mark for a
+/// write of `earlier` that is too recent to have been forgotten.
 fn discards(later: &Record, earlier: &Record) -> bool {
     let is_missing = |dot| {
         earlier.operations().of(dot).is_some_and(|operation| {

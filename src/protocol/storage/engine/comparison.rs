@@ -27,9 +27,9 @@ pub struct Verification {
 /// The actual contents of a slot.
 #[derive(Default)]
 struct Contents {
-    /// The sum of the readable records.
+    /// The checksum of the intact records.
     sum: SlotSum,
-    /// Key filter fingerprints of the readable records.
+    /// Key filter fingerprints of the intact records.
     fingerprints: Vec<u16>,
     /// The keys of the corrupt records.
     damaged: Vec<Bytes>,
@@ -45,11 +45,11 @@ impl Contents {
 }
 
 impl<S: Store> Engine<S> {
-    /// Checks a slot's records against its sum, once per slot after each start, and builds its key filter if
-    /// it is intact.
+    /// Checks a slot's records against its checksum, once per slot after each start, and builds its key
+    /// filter if it is intact.
     ///
     /// Call this before the first reply about the slot. The store may have silently lost keys when it was
-    /// opened, and they would otherwise look *absent*.
+    /// opened, and those keys would otherwise look *absent*.
     ///
     /// It is safe to call at any time, even during a flush or replay: anything the store may be missing is in
     /// the memtable, which takes precedence.
@@ -101,14 +101,14 @@ impl<S: Store> Engine<S> {
         Ok(contents)
     }
 
-    /// Drops a slot's corrupt records and resets its sum to that of the rest. Returns the latest LSN and the
-    /// number of records dropped.
+    /// Drops a slot's corrupt records and recomputes its checksum from the remaining records. Returns the
+    /// latest LSN and the number of records dropped.
     ///
-    /// A crash may keep the removals but lose the entry with the new sum. The old sum still counts the
-    /// dropped records, so the slot fails verification again: a half-repaired slot never looks intact.
+    /// A crash may keep the removals but lose the entry with the new checksum. The old checksum still counts
+    /// the dropped records, so the slot fails verification again: a half-repaired slot never looks intact.
     pub(super) fn drop_corrupt(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
         assert!(!self.is_batch_in_flight, "cannot drop corrupt records during a flush");
-        // The new sum counts what is in the store, and the cache may hold records that the store has lost.
+        // The new checksum must reflect the store, and the cache may hold records that the store has lost.
         self.clear_cache();
         self.key_filter.forget_slot(slot);
         let mut stored = BTreeMap::new();
@@ -131,9 +131,9 @@ impl<S: Store> Engine<S> {
         Ok((self.last, dropped))
     }
 
-    /// The sums that the store alone should have for slots `first` to `last`, excluding unflushed entries.
-    /// Only meaningful when no batch is in flight and replay [has finished](Engine::is_replayed); otherwise
-    /// the store may already hold some of those entries.
+    /// The checksums that the store alone should have for slots `first` to `last`, excluding unflushed
+    /// entries. Only meaningful when no batch is in flight and replay [has finished](Engine::is_replayed);
+    /// otherwise the store may already hold some of those entries.
     #[must_use]
     pub fn sums_in_store(&self, first: Slot, last: Slot) -> Sums {
         let mut sums = self.sums.between(first, last);

@@ -94,7 +94,8 @@ fn lay_over<'a, T>(
             None => found.remove(&key),
         };
     }
-    // The page must end at the smaller of the two last keys, because only one source was read beyond it.
+    // The merged page must end where the first of the two sources was cut off, because only the other source
+    // was read beyond that key.
     let until = match (stored_until, waiting_until.filter(|_| waiting.next().is_some())) {
         (Some(stored), Some(waiting)) => Some(stored.min(waiting)),
         (stored, waiting) => stored.or(waiting),

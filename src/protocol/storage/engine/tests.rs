@@ -302,8 +302,8 @@ fn repair_corrects_the_checksum_of_a_slot_with_a_missing_record() {
     assert!(matches!(read(&mut engine, b"a").1, Stored::Present(_)));
 }
 
-/// Truncates the log after each entry in turn. The recovered slot must either match its sum or be detected as
-/// corrupt.
+/// Truncates the log after each entry in turn. The recovered slot must either match its checksum or be
+/// detected as corrupt.
 #[test]
 fn crash_during_repair_leaves_a_checksum_mismatch() {
     let mut engine = fresh();

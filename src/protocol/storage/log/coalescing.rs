@@ -9,8 +9,8 @@ use super::{Entry, Scanner};
 
 impl Scanner {
     /// Drops entries that are already in the store or are superseded by a later entry for the same key. The
-    /// later entry inherits the `old` hash, so the sums are unaffected. The first entry is always kept, to
-    /// show where the log starts.
+    /// later entry inherits the `old` hash, so the slot checksums are unaffected. The first entry is always
+    /// kept, to show where the log starts.
     pub fn coalesce(&mut self) {
         let low_water = self.scan.checkpoint().1.low_water;
         let mut kept: Vec<(Lsn, Entry)> = Vec::new();
@@ -29,7 +29,7 @@ impl Scanner {
                     }
                     *index = kept.len();
                 }
-                // These entries hold absolute sums, so changes must not be coalesced across them.
+                // These entries hold absolute slot checksums, so changes must not be coalesced across them.
                 Entry::Checkpoint(_) | Entry::CorruptDropped { .. } => newest.clear(),
                 Entry::Meta(_) => {}
             }
@@ -42,8 +42,8 @@ impl Scanner {
 }
 
 /// If `later` replaces the record that `earlier` wrote, sets its `old` hash to `before` and returns true. If
-/// the store lost that record in between, the hashes do not match; both entries are then kept, and the sums
-/// reveal the loss.
+/// the store lost that record in between, the hashes do not match; both entries are then kept, and the slot
+/// checksum reveals the loss.
 fn absorb(later: &mut Entry, earlier: &Entry, before: RecordHash) -> bool {
     let written = if let Entry::Put { value, .. } = earlier { value.hash() } else { RecordHash(0) };
     match later {

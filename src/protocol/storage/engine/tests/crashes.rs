@@ -286,7 +286,7 @@ impl World {
     }
 
     /// Checks that pages of any size list every key once and in order, and that their hashes add up to the
-    /// slot's sum, which replicas compare.
+    /// slot checksum, which replicas compare.
     fn list(&mut self, slot: Slot) {
         let (mut listed, mut after) = (Vec::new(), None);
         loop {
