@@ -59,6 +59,3 @@ impl From<starling_bulk::Error> for Failure {
 }
 
 pub(crate) type CommandResult = Result<(), Failure>;
-
-/// The former name of [`CommandResult`], which `sim`, `soak` and `scenario` use.
-pub(crate) use CommandResult as Done;

@@ -10,7 +10,7 @@ use starling_lab::scenario::run_scenario;
 use starling_sim::Recording;
 use starling_text::to_line;
 
-use crate::failure::{Done, Failure};
+use crate::failure::{CommandResult, Failure};
 use crate::output;
 
 /// The result of a scenario as JSON.
@@ -38,7 +38,7 @@ pub(crate) fn simulate(
     seed: u64,
     trace: Option<(Recording, Option<PathBuf>)>,
     json: bool,
-) -> Done {
+) -> CommandResult {
     let scenario = read(file)?;
     let recording = trace.as_ref().map(|(recording, _)| recording.clone()).unwrap_or_default();
     let outcome = starling_sim::run_scenario(&scenario, seed, recording, &mut |line| tell(line, json));
@@ -58,7 +58,7 @@ pub(crate) fn simulate(
 }
 
 /// Runs a scenario on a lab that has just been started.
-pub(crate) fn play_in(lab: &mut Lab, scenario: &Scenario, json: bool) -> Done {
+pub(crate) fn play_in(lab: &mut Lab, scenario: &Scenario, json: bool) -> CommandResult {
     let outcome = run_scenario(scenario, lab, &mut |line| tell(line, json)).map_err(Failure::Failed)?;
     ended(&outcome, json)
 }
@@ -69,7 +69,7 @@ fn tell(line: &str, json: bool) {
     }
 }
 
-fn ended(outcome: &Outcome, json: bool) -> Done {
+fn ended(outcome: &Outcome, json: bool) -> CommandResult {
     if json {
         output::line(&to_line(&OutcomeJson {
             ok: outcome.is_ok(),

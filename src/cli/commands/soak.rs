@@ -18,7 +18,7 @@ use starling_lab::soak::report::SoakReport;
 use starling_text::to_line;
 
 use super::lab::{TemporaryDirectory, catch_signals};
-use crate::failure::{Done, Failure};
+use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
 /// Inject faults into a real cluster under load, and check the client history
@@ -102,7 +102,7 @@ fn parse_faults(text: &str) -> Result<Faults, String> {
 }
 
 impl SoakArgs {
-    pub(crate) fn run(self) -> Done {
+    pub(crate) fn run(self) -> CommandResult {
         if let Some(dir) = &self.judge {
             return self.check_again(dir);
         }
@@ -188,7 +188,7 @@ impl SoakArgs {
         }
     }
 
-    fn check_again(&self, dir: &Path) -> Done {
+    fn check_again(&self, dir: &Path) -> CommandResult {
         let failed = |error| Failure::Failed(format!("{}: {error}", dir.display()));
         let report = SoakReport::again(Evidence::load(dir).map_err(failed)?);
         if self.json {

@@ -128,11 +128,11 @@ impl ExchangeSchedule {
     pub(super) fn update_reachability(
         &mut self,
         now: Moment,
-        slots_touched: &dyn Fn(NodeId) -> Option<Incarnation>,
+        incarnation_of: &dyn Fn(NodeId) -> Option<Incarnation>,
         rng: &mut Rng,
     ) {
         for (node, peer) in &mut self.peers {
-            let incarnation = slots_touched(*node);
+            let incarnation = incarnation_of(*node);
             if incarnation.is_some() && incarnation != peer.incarnation {
                 peer.retry = RETRY_MIN;
                 peer.due = now + millis(AFTER_RETURN_MS, rng);

@@ -20,7 +20,7 @@ use starling_sim::shrink::{self, Shrunk};
 use starling_sim::{Options, Recording, Report};
 use starling_text::to_line;
 
-use crate::failure::{Done, Failure};
+use crate::failure::{CommandResult, Failure};
 use progress::Progress;
 use summary::{Pace, ReportJson};
 use workers::CampaignEvent;
@@ -171,7 +171,7 @@ fn parse_trace(text: &str) -> Result<Trace, String> {
 }
 
 impl SimArgs {
-    pub(crate) fn run(self) -> Done {
+    pub(crate) fn run(self) -> CommandResult {
         if let Some(script) = &self.scenario {
             let trace = self.trace.map(|trace| (trace.recording, trace.file));
             return super::scenario::simulate(script, self.seed, trace, self.json);
@@ -357,7 +357,7 @@ impl Campaign<'_> {
     }
 
     /// Prints the summary and returns the result of the command.
-    fn end(self) -> Done {
+    fn end(self) -> CommandResult {
         self.progress.end();
         let pace = Pace {
             elapsed: self.progress.elapsed(),
