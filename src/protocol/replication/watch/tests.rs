@@ -80,6 +80,15 @@ fn only_chosen_states_of_a_register_are_reported() {
 }
 
 #[test]
+fn plain_write_after_the_first_ballot_is_not_reported() {
+    let none = &Record::default();
+    let plain = &put(none, 5);
+    let logged = [(OWN, plain), (OWN, &swap(plain, 6))];
+    assert_eq!(report(&[none, &put(none, 4)], &logged), "4+5 ?");
+    assert_eq!(report(&[none, &put(none, 7)], &logged), "?");
+}
+
+#[test]
 fn copy_of_a_discarded_proposal_is_not_a_vote() {
     let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));

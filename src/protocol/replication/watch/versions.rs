@@ -142,8 +142,12 @@ impl KeyVersions {
         }
         // Report plain writes only if they happened before the key became a register.
         let was_plain = self.before.values().all(|held| held.accepted().is_none());
-        plain.retain(|record| was_plain && written_at(record).0 < first.round);
+        let predates_register = |record: &Record| written_at(record).0 < first.round;
+        plain.retain(|record| was_plain && predates_register(record));
         let mut states = self.merged(&plain);
+        // The merge starts from the records at the cursor, where a replica that missed the first ballot may
+        // hold a later plain write.
+        states.retain(predates_register);
         states.extend(chosen.into_iter().rev().cloned());
         Report { states, is_undecided }
     }
