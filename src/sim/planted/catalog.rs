@@ -518,15 +518,6 @@ const CATALOG: &[Entry] = &[
         budget: 50,
     },
     Entry {
-        bug: Planted::UnreadableCounted,
-        number: "own 22",
-        name: "a slot is rebuilt from replicas that have also lost it",
-        seen_in: OWN,
-        profile: profiles::OVERLAPPING_LOSSES,
-        checkers: &[NoLostWrite, RegularReads, DurableReads],
-        budget: 1_000,
-    },
-    Entry {
         bug: Planted::ZonesUntold,
         number: "own 23",
         name: "placement ignores zones",

@@ -49,6 +49,7 @@ const RULES: &[(&str, Planted)] = &[
 /// Bugs that only a scenario detects. They are not part of the random search, and have no number.
 const SCENARIO_ONLY: &[(&str, Planted)] = &[
     ("majority_lost", Planted::GivenUpWaitedFor),
+    ("overlapping_losses", Planted::UnreadableCounted),
     ("owner_misses_two_changes", Planted::EarlierGainsForgotten),
     ("newcomer_copies_first", Planted::JointBeforeCopied),
     ("corrupt_replica_does_not_vote", Planted::CorruptReplicaVotes),
