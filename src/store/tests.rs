@@ -510,7 +510,7 @@ fn start_child_with(
 ) -> (std::process::Child, impl Iterator<Item = String> + use<>) {
     use std::io::{BufRead, BufReader};
     let mut child = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "server::disk::tests::child_process_writes_until_killed", "--nocapture"])
+        .args(["--exact", "tests::child_process_writes_until_killed", "--nocapture"])
         .env(CHILD, folder)
         .envs(settings.iter().copied())
         .stdout(std::process::Stdio::piped())
