@@ -28,8 +28,8 @@ pub struct FetchUnlessEqual {
     pub known: RecordHash,
 }
 
-/// Sent instead of [`Fetched`](PeerMessage::Fetched) when the replica's record has the hash given in the
-/// `Fetch`.
+/// Sent instead of [`Fetched`](super::peer::PeerMessage::Fetched) when the replica's record has the hash
+/// given in the `Fetch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Equal {
     pub request: RequestId,

@@ -33,7 +33,7 @@ pub struct DirectReply {
     pub shown: Option<Shown>,
 }
 
-/// The client-visible part of a record. The fields match those of [`ReadAnswer`](super::client::ReadAnswer).
+/// The client-visible part of a record. The fields match those of [`ReadAnswer`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
     /// The concurrent values.
