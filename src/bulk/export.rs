@@ -71,7 +71,7 @@ fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
     }
 }
 
-/// What to export.
+/// The options of an export.
 pub struct Exporter<'a> {
     pub client: &'a Client,
     pub prefix: &'a str,

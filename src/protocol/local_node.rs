@@ -86,7 +86,7 @@ impl<'a> LocalSlots<'a> {
     }
 }
 
-/// What operations have observed about other members. The node passes it on to the components that react.
+/// Observations about other members, which operations collect and the node passes to its components.
 #[derive(Debug, Default)]
 pub struct PeerReports {
     /// Replicas that missed a write, each with the key's slot. Anti-entropy compares these slots first.

@@ -165,7 +165,7 @@ pub enum RunError {
         by: String,
         /// The latest run of this node that the member knows of, and the log position it had reached.
         remembers: BootRecord,
-        /// What this process reported about its current and previous runs.
+        /// This process's report of its current and previous runs.
         claim: BootClaim,
     },
     /// The node is new, but the cluster already has a member with its name.

@@ -34,7 +34,7 @@ pub struct Backup {
     pub summary: Summary,
 }
 
-/// What to back up, and where.
+/// The options of a backup.
 pub struct BackupOptions {
     /// The backup directory, which is created if it does not exist.
     pub dir: PathBuf,

@@ -47,7 +47,7 @@ impl Restored {
     }
 }
 
-/// What to restore, and what to do where the cluster differs from the backup.
+/// The options of a restore, including how to handle keys that differ from the backup.
 pub struct RestoreOptions {
     pub dir: PathBuf,
     /// The backup to restore, if not the newest.

@@ -62,7 +62,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is shown and saved.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What to import, and how.
+/// The options of an import.
 pub struct Importer {
     /// The input file, or `-` for standard input.
     pub file: PathBuf,

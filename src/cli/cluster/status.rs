@@ -41,7 +41,7 @@ pub(crate) fn ask_reachable(client: &Client) -> Answers {
     ask_nodes(client, members.map(|member| member.entry.name).collect())
 }
 
-/// What the node is doing, in a few words.
+/// A short description of the node's state, such as `serving`.
 pub(crate) fn state(status: &Status) -> String {
     let state = match (&status.waiting_for, counter(status, "slots_refilling")) {
         (Some(waiting), _) => waiting.clone(),

@@ -34,7 +34,7 @@ impl Write {
     }
 }
 
-/// What a write does to its key. A `context` is the causal context from a previous read.
+/// The change that a write makes. A `context` is the causal context from a previous read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// Replaces the values that the context covers. Without a context, the put is *blind* and adds a sibling.

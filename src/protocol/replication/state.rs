@@ -37,7 +37,7 @@ impl WriteState {
     }
 }
 
-/// What a node has learned from the reads that it coordinated.
+/// The state that a node keeps across the reads that it coordinates.
 #[derive(Debug, Default)]
 pub struct ReadState {
     /// Tracks the read latency of replicas.
