@@ -8,7 +8,7 @@
 //!
 //! ```toml
 //! [dependencies]
-//! starling-kv = { version = "0.3", default-features = false, features = ["client"] }
+//! starling-kv = { path = "../starling", default-features = false, features = ["client"] }
 //! ```
 //!
 //! The client works on any async runtime. This example uses async-std's `block_on`:

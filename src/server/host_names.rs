@@ -289,8 +289,8 @@ fn is_host_name(text: &str) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Removes the IPv6 addresses, which an IPv4 socket cannot use, if the node listens on IPv4 and the list also
-/// has IPv4 addresses.
+/// If the node listens on IPv4, removes the IPv6 addresses, which its socket cannot use. A list with only
+/// IPv6 addresses is returned unchanged.
 fn filter_by_family(listen: SocketAddr, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     if listen.is_ipv4() && found.iter().any(SocketAddr::is_ipv4) {
         found.retain(SocketAddr::is_ipv4);

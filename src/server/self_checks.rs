@@ -46,8 +46,7 @@ impl Alert {
         Some(if is_wrong { AlertChange::Raised } else { AlertChange::Cleared })
     }
 
-    /// Whether the last result differed from the reported state, so that one more such result changes the
-    /// alert.
+    /// Whether the alert is one result away from being raised or cleared.
     fn is_changing(self) -> bool {
         self.differing_results > 0
     }
@@ -109,7 +108,7 @@ fn check_listen_address(alert: &mut Alert, listen: SocketAddr) {
 }
 
 /// Dials this node at its advertised addresses. A failure alone proves nothing, because some routers do not
-/// support hairpin NAT. It counts as a problem only if no other node has an open link that it dialled to this
+/// support hairpin NAT. The failure is reported only if this node also has no incoming link from another
 /// node.
 async fn check_advertised_addresses(alert: &mut Alert, driver: &Weak<Driver>, addresses: &[SocketAddr]) {
     let Some(strong) = driver.upgrade() else { return };

@@ -47,7 +47,7 @@ const REFUSAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Report<'a> {
     pub(super) summary: Summary,
     progress: &'a dyn Progress,
-    /// Print-once messages that have already been printed.
+    /// Messages that have been printed and must not be repeated.
     printed: BTreeSet<String>,
     begun: Instant,
     /// When rejections were last reported.
@@ -137,7 +137,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Counts records that were read and are not known to be loaded.
+    /// Counts records as failed because they were read from the file but no write was confirmed.
     pub(super) fn count_not_loaded(&mut self, records: u64) {
         self.summary.records += records;
         self.summary.failed += records;

@@ -39,7 +39,8 @@ fn problem(register: &Register) -> Option<Violation> {
     Some(Violation::of_key(Invariant::Registers, &register.key, span, evidence))
 }
 
-/// Finds a write whose version does not exceed a version that was known before the write started.
+/// Finds a write that did not increase the version: an operation that ended before the write started had
+/// already returned the same version or a higher one.
 fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
     let known = |operation: &RegisterOperation| match &operation.result {
         RegisterResult::Done(version) => Some(*version),

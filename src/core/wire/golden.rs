@@ -1,6 +1,6 @@
 //! Pins the bytes of every request, response and peer message, in each protocol version that can carry it.
-//! `STARLING_BLESS=1` rewrites the files in `tests/golden`. A line that changes there breaks released nodes and
-//! clients.
+//! `STARLING_BLESS=1` rewrites the files in `tests/golden`. If an existing line in those files changes, the
+//! wire format is no longer compatible with released nodes and clients.
 
 use std::fmt::{Debug, Write as _};
 use std::net::SocketAddr;
@@ -64,7 +64,8 @@ fn write(mutation: Mutation) -> Request {
     Request::Write(Write { key: key(), mutation, operation, attempt: 2, w, sloppy: true })
 }
 
-/// Decodes a version 1 write with an extension. `body` builds the extension's fields around the encoded write.
+/// Encodes a write in protocol version 1, wraps it in a version 2 extension frame of type `kind`, and decodes
+/// the result. `body` takes the encoded write and returns the frame's fields.
 fn extended<T: serde::Serialize>(kind: Kind, mutation: Mutation, body: impl Fn(Bytes) -> T) -> Request {
     let (mut message, mut frame) = (Vec::new(), Vec::new());
     ClientFrame { id: 3, deadline_ms: 250, request: write(mutation) }.encode(V1, &mut message);

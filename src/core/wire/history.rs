@@ -40,7 +40,8 @@ pub struct HistoryPage {
     pub has_gap: bool,
     /// The LSN, key and new record of each change.
     pub changes: Vec<(Lsn, Bytes, StoredValue)>,
-    /// Keys that were removed and may have had an expired value. Other removals are invisible to clients.
+    /// Keys whose records were garbage-collected and may have held a value that expired. Other
+    /// garbage-collected keys are omitted, because clients see no change in them.
     #[serde(default)]
     pub collected: Vec<Bytes>,
     /// The page has every change up to this LSN.

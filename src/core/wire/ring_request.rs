@@ -22,8 +22,8 @@ pub struct RingRequest {
     /// The requested edits. The node discards them after a few seconds unless the request is repeated.
     #[serde(default)]
     pub edits: Vec<RingEdit>,
-    /// The ring version when the edits were first requested. They are not applied if a change has been
-    /// cancelled since.
+    /// The ring version at which the client first requested the edits. The leader ignores the edits if a ring
+    /// change was cancelled after that version.
     pub since: RingVersion,
     /// Cancels the change in progress, provided that the ring is still at this version.
     #[serde(default)]

@@ -63,7 +63,8 @@ pub enum FaultKind {
     /// restarted.
     Echo,
     /// Condition: machines restart from a stale copy of their disk, often taken just before they lost power.
-    /// The copy is always one that other nodes can detect. The replaced disk may come back later.
+    /// Only copies that other nodes can detect as stale are used. The machine may later restart from its
+    /// original disk, which by then is stale too.
     Backup,
     /// A second process starts from a copy of a running node's directory.
     Clone,
@@ -130,7 +131,7 @@ impl FaultKind {
             && !matches!(self, FaultKind::Rot | FaultKind::Clone | FaultKind::Ring)
     }
 
-    /// The fraction of seeds that enable this kind.
+    /// How many seeds in 1,000 enable this kind.
     pub(super) fn per_mille(self) -> u32 {
         match self {
             FaultKind::Delay | FaultKind::Sync | FaultKind::Skew => 750,

@@ -46,18 +46,20 @@ impl Observer {
     pub(in super::super) fn started(&mut self, host: usize, id: NodeId) {
         let observed = &mut self.hosts[host];
         for replica in observed.replicas.values_mut() {
-            // We cannot know what survived an earlier crash until the record is observed, even after several
-            // restarts.
+            // Keep `may_be_gone` set, across any number of restarts, until the disk has returned the record.
+            // Only then do we know what survived the earlier crash.
             replica.may_be_gone &= !replica.is_current;
             replica.is_current = false;
         }
         for (lsn, key, summary) in observed.unsynced.drain(..) {
             let Some(replica) = observed.replicas.get_mut(&key) else { continue };
             if lsn <= observed.synced {
-                // The record was observed after its entry was synced, so no later sync reported it.
+                // The entry is durable. It is still in `unsynced` only because the observer saw the record
+                // after the sync, and no further sync followed.
                 replica.durable = summary;
             } else if *summary == RecordSummary::default() || !summary.extends(&replica.durable) {
-                // The removal of a closed register forgets no dot and no open ballot, so `extends` misses it.
+                // An unsynced removal may have survived the crash. Test for an empty summary too: removing a
+                // closed register loses no dot or open ballot, so `extends` still returns true.
                 replica.may_be_gone = true;
             }
         }

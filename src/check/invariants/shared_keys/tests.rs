@@ -18,7 +18,8 @@ fn second(number: usize) -> Moment {
 }
 
 /// Builds a key on which all `actions` committed. `results[n]` lists the siblings that the nth read returns.
-/// Each sibling is given as the indexes of the actions whose numbers add up to its value.
+/// Each action writes or adds a number. A sibling is given as a list of indexes into `actions`, and its value
+/// is the sum of those actions' numbers.
 fn key(actions: &[SharedAction], results: &[&[&[usize]]]) -> SharedKey {
     let number = |index: &usize| match actions[*index] {
         INCREMENT => Counter::number(*index),

@@ -28,7 +28,7 @@ fn requests_above_the_maximum_are_refused_as_overloaded() {
 }
 
 #[test]
-fn stalled_node_limits_large_writes_until_earlier_writes_time_out_or_are_stuck() {
+fn large_writes_are_refused_until_earlier_ones_time_out_or_stop_counting_as_load() {
     let mut harness = Harness::new();
     let value = Some(bytes::Bytes::from(vec![0; 1 << 20]));
     let keys = (0_u32..).map(|number| bytes::Bytes::from(number.to_string()));
@@ -91,7 +91,7 @@ fn reply_with_a_different_request_id_is_ignored() {
     harness.send_request(Request::Read(get()));
     harness.run_disk();
     let ours = harness.request();
-    assert!(ours.0 > 1 << 32, "request numbers do not start at a random value");
+    assert!(ours.0 > 1 << 32, "request numbers must start at a random value");
     for request in [RequestId(0), RequestId(1), RequestId(ours.0 - 1), RequestId(ours.0 + 1)] {
         assert_eq!(harness.receive(B, fetched(request, Some(&written(5, Some("old"))))), []);
     }
