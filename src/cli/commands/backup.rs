@@ -82,7 +82,7 @@ impl BackupArgs {
     }
 
     fn check(&self) -> CommandResult {
-        let (progress, mut result) = (JobProgress::new(output::spinner("")), Ok(()));
+        let (progress, mut result) = (JobProgress::spinner_or_log(), Ok(()));
         backup::check(&self.dir, &progress, |checked| {
             progress.suspend(|| match checked {
                 Ok(backup) => self.show(&backup),
