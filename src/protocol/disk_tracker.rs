@@ -59,7 +59,7 @@ pub enum DiskPurpose {
         from: NodeId,
         /// Its request id.
         request: RequestId,
-        /// For each record, whether this node can give an authoritative reply.
+        /// For each record, whether this node can say authoritatively if it has that record.
         is_authoritative: Vec<bool>,
     },
     /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
@@ -131,7 +131,8 @@ pub enum DiskPurpose {
         /// The bytes that the [hint store](crate::hints::store::HintStore) has reserved for the hint.
         bytes: u64,
     },
-    /// Persists a hint's GC epoch. Nothing waits for it, because the hint itself follows it in the log.
+    /// Persists a hint's GC epoch. Nothing waits for it, because the hint comes later in the log, so the
+    /// epoch is durable by the time the hint is.
     HintEpoch,
     /// Scans the slots that this node does not own, to find hints stored before a restart.
     HintScan,
@@ -278,7 +279,8 @@ pub struct DiskTracker {
     last_ticket: u64,
     /// In ticket order. The disk replies in the same order, so a lookup usually hits the first entry.
     requests: VecDeque<(Ticket, DiskPurpose)>,
-    /// In arrival order. A sync usually releases half of them, so sorting is not worthwhile.
+    /// In arrival order. A sync usually releases half of the waiters, so sorting them by position is not
+    /// worthwhile.
     waiters: Vec<(Lsn, SyncWaiter)>,
     /// The log is synced up to here.
     durable: Lsn,

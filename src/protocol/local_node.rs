@@ -86,7 +86,8 @@ impl<'a> LocalSlots<'a> {
     }
 }
 
-/// Observations about other members, which operations collect and the node passes to its components.
+/// Observations about other members. Operations collect them, and the node then passes them to anti-entropy
+/// and the failure detector.
 #[derive(Debug, Default)]
 pub struct PeerReports {
     /// Replicas that missed a write, each with the key's slot. Anti-entropy compares these slots first.
@@ -103,8 +104,8 @@ pub struct LocalNode<'a> {
     pub actor: Actor,
     /// The time of the input.
     pub now: Now,
-    /// How much of the node's log is durable. Every acknowledgement includes it, so that other members can
-    /// detect a later restart from an old copy of the data directory.
+    /// How much of the node's log is durable. Every acknowledgement includes this position, so that other
+    /// members can detect if the node later restarts from an old copy of the data directory.
     pub log_progress: LogProgress,
     /// The maximum number of client requests in flight. The limit on the disk backlog is derived from it.
     pub requests_max: usize,
@@ -127,7 +128,8 @@ impl LocalNode<'_> {
         node == self.id || self.peers.is_reachable(node)
     }
 
-    /// Whether this node owns, or is acquiring, the slot. Records of any other slot are hints.
+    /// Whether this node owns, or is acquiring, the slot. If neither is true, any records that it stores for
+    /// the slot are hints.
     #[must_use]
     pub fn is_holder(&self, slot: Slot) -> bool {
         self.slots.view.is_holder(self.id, slot)

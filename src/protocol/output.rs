@@ -67,8 +67,8 @@ pub enum Notice {
         /// Its new health.
         health: starling_core::wire::client::Health,
     },
-    /// The node is switching to a new actor, because it has lost writes of the old one or its clock has
-    /// jumped back.
+    /// The node is switching to a new actor, because it has lost writes that it made under the old actor, or
+    /// because its clock has jumped back.
     Amnesia,
     /// The disk found corruption. The node serves no reads for the affected slots until they have been
     /// rebuilt.

@@ -29,9 +29,9 @@ const EASE_STEP: u64 = 25;
 /// favour of clients.
 ///
 /// Work is charged afterwards, so a bucket can go into debt. The next step waits on a timer until the debt is
-/// paid. That timer's lateness shows how long a client request would have to wait at the moment. A late timer
-/// halves the rate, and on-time timers raise it slowly (additive increase, multiplicative decrease; Chiu and
-/// Jain, 1989).
+/// paid. The delay with which that timer fires shows how long a client request would currently have to wait.
+/// A late timer halves the rate, and on-time timers raise it slowly (additive increase, multiplicative
+/// decrease; Chiu and Jain, 1989).
 #[derive(Clone, Debug)]
 pub struct RepairBudget {
     bytes: TokenBucket,

@@ -51,7 +51,7 @@ pub enum Effect {
     /// The rebuild made progress.
     Rebuilt {
         /// Slots that may accept writes again: enough other replicas have confirmed this node's new amnesia
-        /// generation and sent their GC epochs.
+        /// generation (a number that increases whenever the node loses records) and sent their GC epochs.
         fenced: Vec<Slot>,
         /// Slots that have been copied from enough other replicas.
         rebuilt: Vec<Slot>,
@@ -112,7 +112,7 @@ impl ExchangeEnv<'_> {
         self.ask(DiskRequest::List { slot, after, keys_max: PAGE_KEYS })
     }
 
-    /// Reads the first of these keys, as many as fit in one message.
+    /// Reads as many of these keys as fit in one message, starting from the first.
     pub(super) fn read<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> Token {
         let keys = keys.into_iter().take(RECORDS_PER_MESSAGE).cloned().collect();
         self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE })

@@ -43,14 +43,15 @@ const ATTEMPTS_MAX: u32 = 4;
 /// Hash ranges per comparison message.
 const RANGES_PER_MESSAGE: usize = 64;
 
-/// Slots are added to a comparison until they hold this many keys in total, which bounds how many keys the
+/// Slots are added to a comparison until they hold this many keys in total. This bounds how many keys the
 /// peer must list for one reply. A comparison always has at least one slot.
 const KEYS_PER_COMPARISON: u64 = 1_024;
 
-/// Approximate number of keys per offer.
+/// Approximate number of keys per offer. An *offer* lists the hashes of the local records in the buckets that
+/// differ, so that the peer can work out which records each side is missing.
 const KEYS_PER_OFFER: usize = 4_096;
 
-/// How many consecutive offers may make no progress before the session fails.
+/// The session fails after this many consecutive offers without progress.
 const STALLS_MAX: u32 = 3;
 
 /// How a session ended.
@@ -206,7 +207,8 @@ impl Initiator {
         self.debt_keys() * per_record
     }
 
-    /// Slots that differed, and slots with undelivered writes that are still to be compared.
+    /// The slots that differed in this session, plus the slots that have undelivered writes and have not been
+    /// compared yet.
     pub(super) fn dirty(&self) -> impl Iterator<Item = Slot> {
         self.found.iter().chain(&self.queue).copied()
     }
@@ -451,8 +453,8 @@ impl Initiator {
         }
     }
 
-    /// Queues an offer, splitting it to fit in a message. The peer chose the number of buckets from its own
-    /// key count, and this node may have far more keys in a bucket.
+    /// Queues an offer, splitting it to fit in a message. Splitting can be necessary because the peer chose
+    /// the number of buckets from its own key count, and this node may have far more keys in a bucket.
     fn split_offer(&mut self, range: HashRange, hashes: Vec<(ShortHash, Bytes)>) {
         if hashes.len() <= KEYS_PER_OFFER || range.parts(1).len() < 2 {
             self.offers.push_back((range, hashes));

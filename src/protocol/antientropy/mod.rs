@@ -64,8 +64,8 @@ use crate::storage::op::{DiskReply, Page, Stored};
 /// How often to check which peers are reachable.
 const REACHABILITY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum number of received records waiting to be merged. Further ones are dropped like lost messages,
-/// and the next comparison finds them missing.
+/// The maximum number of received records waiting to be merged. Further records are dropped as if their
+/// message had been lost; the next comparison shows that they are missing.
 const MERGES_MAX: usize = 512;
 
 /// One node's anti-entropy state: at most one session as initiator, at most one as responder, and the rebuild
@@ -138,8 +138,8 @@ impl AntiEntropy {
         self.schedule.missed(node, slot);
     }
 
-    /// Sets the slots that are not readable on this node (`unreadable`), and the subset to rebuild from the
-    /// other replicas (`wanted`).
+    /// Sets the slots for which this node cannot serve reads (`unreadable`), and the subset of them to
+    /// rebuild from the other replicas (`wanted`).
     pub fn rebuild(&mut self, now: Moment, unreadable: SlotSet, wanted: SlotSet) {
         self.rebuild.set_slots(now, unreadable, wanted);
     }
@@ -387,8 +387,9 @@ impl AntiEntropy {
         }
     }
 
-    /// Returns the shared slots if both nodes agree on their configuration (have the same digest). Otherwise
-    /// refuses the request, attaching this node's membership entries for both nodes.
+    /// Returns the slots shared with `from` if its `digest` matches this node's, which means that both nodes
+    /// agree on the configuration of those slots. If the digests differ, refuses the request and attaches
+    /// this node's copies of both nodes' membership entries.
     fn shared_slots_agreed(
         &mut self,
         now: Moment,
@@ -418,7 +419,7 @@ impl AntiEntropy {
     }
 
     /// Whether this node is transferring records with a peer other than `initiator_node`, or is rebuilding
-    /// slots. A second session might fetch the same records again.
+    /// slots. In either case it refuses a new session, which might fetch the same records again.
     fn is_busy_for(&self, now: Moment, initiator_node: NodeId) -> bool {
         let answers = self
             .responder
@@ -505,7 +506,8 @@ impl AntiEntropy {
         if let Some(comparison) = self.range_comparisons.remove(&token) {
             let differing = comparison.differing_ranges(&sums);
             let (initiator_node, id) = (comparison.initiator_node, comparison.id);
-            // The differing ranges are useless to the peer if this node is too busy to continue the session.
+            // If this node is too busy to continue the session, it refuses now, because the peer could do
+            // nothing with the differing ranges.
             if !differing.is_empty() && self.is_busy_for(now, initiator_node) {
                 return self.refuse(now, initiator_node, id, ExchangeRefusal::Busy, out);
             }
@@ -603,8 +605,8 @@ impl AntiEntropy {
         &self.budget
     }
 
-    /// The current repair rate, per mille of the configured rate. It drops below 1,000 while repair is
-    /// yielding to clients.
+    /// The current repair rate, in thousandths of the configured rate. It drops below 1,000 while repair
+    /// slows down in favour of client requests.
     #[must_use]
     pub fn ease_per_mille(&self) -> u64 {
         self.budget.ease_per_mille()

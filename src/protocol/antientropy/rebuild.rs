@@ -14,22 +14,23 @@
 //! ```
 //!
 //! A replica that slots are copied from is a *source*. Each source is *fenced* first: it confirms that it has
-//! durably stored the ring version and this node's new amnesia generation, by accepting a request whose
-//! digest (a hash of the slots' configuration) covers both. From then on, the source's acknowledgements can
-//! never form a quorum with an acknowledgement that this node gave before the loss. Anything that the source
-//! acknowledged earlier is in its store, and gets copied.
+//! durably stored the ring version and this node's new amnesia generation (a number that increases whenever
+//! the node loses records). The source confirms this by accepting a request whose digest, a hash of the
+//! slots' configuration, covers both values. From then on, the source's acknowledgements can never form a
+//! quorum with an acknowledgement that this node gave before the loss. Anything that the source acknowledged
+//! earlier is in its store, and gets copied.
 //!
 //! A source's reply to a comparison also carries the GC epochs of the compared slots. After a lost disk, a
-//! slot is reported as fenced, and so starts to accept writes, only once its epochs have arrived. Otherwise
-//! this node would send the slot's records with too low an epoch, and the other replicas would discard them
-//! as garbage-collected.
+//! slot is reported as fenced, and so starts to accept writes, only once its epochs have arrived. If the slot
+//! accepted writes sooner, this node would send the slot's records with too low an epoch, and the other
+//! replicas would discard them as garbage-collected.
 //!
 //! A slot is *copied* from a source once this node has merged everything that the source held at some moment
 //! after the fence. Later writes arrive through normal replication.
 //!
-//! A source that cannot serve reads for the slot (it is not *readable* there) does not count, since it may
-//! have lost acknowledged writes too. But once the slot has been copied from *all* other replicas, there is
-//! nothing more to recover, and the slot is complete.
+//! A source whose own copy of the slot is not *readable* (cannot serve reads) does not count towards the
+//! replicas needed, since it may have lost acknowledged writes too. But once the slot has been copied from
+//! *all* other replicas, there is nothing more to recover, and the slot is complete.
 //!
 //! A slot is *synchronised* under a ring version once this node holds everything that a majority of the old
 //! replicas may have acknowledged. If this node is itself an old replica and its copy is readable, that copy
@@ -60,7 +61,7 @@ use crate::storage::op::Page;
 pub(super) struct Rebuild {
     /// All slots that this node cannot serve reads for, including those that cannot be rebuilt yet.
     unreadable: SlotSet,
-    /// The subset to rebuild.
+    /// The subset of `unreadable` to rebuild.
     rebuildable: SlotSet,
     /// The slots to synchronise for a ring change.
     unsynchronised: SlotSet,
@@ -69,8 +70,8 @@ pub(super) struct Rebuild {
     sources: BTreeMap<NodeId, RebuildSource>,
     /// This node's id and the ring; `None` until there is a ring.
     ring: Option<(NodeId, RingView)>,
-    /// Whether the ring has changed since completeness was last checked, in which case any slot may now be
-    /// complete.
+    /// Whether the ring has changed since the slots were last checked for completeness. A ring change can
+    /// make any slot complete, so all slots must then be checked again.
     has_ring_changed: bool,
     /// Records received since startup.
     pub(super) records: u64,
@@ -135,8 +136,8 @@ impl Rebuild {
         self.stop_unwanted_pulls(now);
     }
 
-    /// Stops pulling slots that are already complete. Once no slot is wanted, lost messages are not retried,
-    /// so such a pull could hang and block all anti-entropy sessions.
+    /// Stops pulling slots that are already complete. Lost messages are no longer retried once no slot is
+    /// wanted, so a leftover pull could hang and block all anti-entropy sessions.
     fn stop_unwanted_pulls(&mut self, now: Moment) {
         let wanted = &self.wanted;
         let unwanted = self
@@ -154,7 +155,7 @@ impl Rebuild {
         view: &RingView,
         peers: impl Iterator<Item = (NodeId, &'c Arc<SharedSlots>)>,
     ) {
-        // Copies made under another ring version do not count for this one.
+        // Slots that were copied under another ring version must be copied again under this version.
         let is_same_version =
             self.ring.as_ref().is_some_and(|(_, before)| before.version() == view.version());
         self.has_ring_changed = true;
@@ -162,7 +163,9 @@ impl Rebuild {
         for (node, shared) in peers {
             let source = match before.remove(&node) {
                 Some(source) if source.shared.digest() == shared.digest() => source,
-                // Slots that were copied under an earlier digest, and so after an earlier fence, still count.
+                // The source is new, or its digest has changed and it must be fenced again. Slots already
+                // copied from it under the same ring version still count, because they were copied after an
+                // earlier fence.
                 known => {
                     let copied = known.filter(|_| is_same_version).map(|source| source.copied);
                     let mut present = shared.slots().clone();
@@ -218,7 +221,8 @@ impl Rebuild {
         let newly_copied = std::mem::take(&mut source.newly_copied);
         let mut fenced = std::mem::take(&mut source.newly_compared);
         if source.is_fenced && !was_fenced {
-            // Slots that were copied under an earlier digest are not compared again.
+            // Slots that were copied under an earlier digest are not compared again, so they never appear in
+            // `newly_compared`. Add them here.
             fenced.extend(source.copied.iter());
         }
         self.sources.insert(node, source);
@@ -256,8 +260,8 @@ impl Rebuild {
         }
     }
 
-    /// Whether enough sources have confirmed the new amnesia generation, and this node has the GC epochs of a
-    /// lost slot.
+    /// Whether a lost slot may accept writes again: enough sources have confirmed the new amnesia generation,
+    /// and this node has received the slot's GC epochs.
     fn is_fenced(&self, slot: Slot) -> bool {
         let Some((own, view)) = self.ring.as_ref().filter(|_| self.rebuildable.contains(slot)) else {
             return false;
@@ -272,8 +276,8 @@ impl Rebuild {
         has_epochs && sets.all(|owners| has_enough(view, owners, |node| source(node).is_some()))
     }
 
-    /// Whether a lost slot again holds everything that this node may have acknowledged and any replica still
-    /// has.
+    /// Whether a lost slot has been rebuilt: it again holds every write that this node may have acknowledged,
+    /// except for writes that no replica has any more.
     fn is_rebuilt(&self, slot: Slot) -> bool {
         let Some((own, view)) = self.ring.as_ref().filter(|_| self.rebuildable.contains(slot)) else {
             return false;
@@ -297,7 +301,7 @@ impl Rebuild {
         view.slot(slot).quorum_sets().next().is_some_and(|owners| has_enough(view, owners, holds_all))
     }
 
-    /// Whether the slot was copied from this replica while it was readable there.
+    /// Whether the slot was copied from `node` at a time when `node` could serve reads for it.
     fn is_copied(&self, node: NodeId, slot: Slot) -> bool {
         self.sources.get(&node).is_some_and(|source| source.copied.contains(slot))
     }
@@ -365,8 +369,8 @@ impl Rebuild {
         }
     }
 
-    /// Handles a refusal, usually from a source with a different view of the ring. Gossip will resolve that,
-    /// so the request is retried.
+    /// Handles a refusal, usually from a source with a different view of the ring. Gossip will bring the two
+    /// views into agreement, so the request is retried.
     pub(super) fn on_refused(&mut self, from: NodeId, id: QuestionId, now: Moment) {
         if let Some(source) = self.sources.get_mut(&from)
             && source.question().is_some_and(|question| question.id == id)
@@ -410,7 +414,7 @@ mod tests {
             let view = RingView::of_version(ClusterId(1), Replicas::THREE, &ring, |_| 0);
             has_enough(&view, &owners, |node| copied.contains(&node.0))
         };
-        // A write's majority may have been the lost replica plus any one of the others.
+        // The majority that acknowledged a write may have been the lost replica plus any one of the others.
         assert!(!is_enough(&[1], &[2]) && is_enough(&[1], &[2, 3]));
         assert!(!is_enough(&[1, 2], &[]) && is_enough(&[1, 2], &[3]));
         assert!(is_enough(&[1, 2, 3], &[]), "nothing is left to copy");

@@ -45,7 +45,7 @@ impl RebuildSenders {
         self.0.clear();
     }
 
-    /// Whether the disk reply with this token belongs to a reply in progress.
+    /// Whether one of the replies in progress is waiting for the disk request with this token.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.0.contains_key(&token)
     }

@@ -22,8 +22,8 @@ use crate::storage::op::{DiskRequest, Page};
 /// Slots per comparison message: about ten kilobytes.
 const SLOTS_PER_MESSAGE: usize = 1_024;
 
-/// The maximum number of hashes of local records per request. If there are more, the source sends some
-/// records unnecessarily.
+/// The maximum number of local record hashes that one request lists, so that the source can skip those
+/// records. If this node holds more records than that, the source sends some of them unnecessarily.
 const HELD_HASHES_MAX: usize = 8_192;
 
 /// The delay before an unanswered request is resent; doubles each time.
@@ -32,10 +32,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// How many times a request is sent before it is abandoned.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// The delay before retrying slots that a source did not reply about or could not supply.
+/// The delay before retrying slots for which the source did not reply, or which it could not supply.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// The delay when every slot that this source could supply is already being pulled from another.
+/// The delay before trying again when every slot that this source could supply is already being pulled from
+/// another source.
 const RETRY_TAKEN_SLOT_AFTER: Duration = Duration::from_millis(20);
 
 /// The progress of copying from one source.
@@ -49,14 +50,15 @@ pub(super) struct RebuildSource {
     pub(super) is_fenced: bool,
     /// Slots that the source has compared under the current digest. Its replies carried their GC epochs.
     compared: SlotSet,
-    /// Slots that have been compared but not yet checked for whether they may accept writes again.
+    /// Slots that the source has just compared. The rebuild has yet to check whether they may accept writes
+    /// again.
     pub(super) newly_compared: Vec<Slot>,
     /// Slots that were copied while the source could serve reads for them.
     pub(super) copied: SlotSet,
     /// Slots that were copied while the source could not serve reads for them, so its copy may have been
     /// incomplete.
     pub(super) copied_while_unreadable: SlotSet,
-    /// Slots added to either set since the last completeness check.
+    /// Slots added to `copied` or `copied_while_unreadable` since the last completeness check.
     pub(super) newly_copied: Vec<Slot>,
     /// Slots that the source cannot serve reads for, according to its last reply.
     pub(super) unreadable: SlotSet,
@@ -129,8 +131,8 @@ pub(super) struct Context<'a> {
     pub(super) node: NodeId,
     /// The slots to copy.
     pub(super) wanted: &'a SlotSet,
-    /// The subset that this node has lost. The rest are part of a ring change, and are copied only from their
-    /// old replicas.
+    /// The subset of `wanted` that this node has lost. The other wanted slots are being moved by a ring
+    /// change, and are copied only from their old replicas.
     pub(super) rebuildable: &'a SlotSet,
     /// Slots that are being pulled from other sources.
     pub(super) taken: Vec<Slot>,
@@ -165,8 +167,8 @@ impl RebuildSource {
         self.abandon_request(now + ROUND_PAUSE / 4);
     }
 
-    /// Gives up on the request in flight and pauses. A comparison is repeated after the pause, and a pull in
-    /// the next round.
+    /// Gives up on the request in flight and pauses. An abandoned comparison is repeated after the pause; an
+    /// abandoned pull is repeated in the next round.
     fn abandon_request(&mut self, until: Moment) {
         if let Step::ComparingSlots { slots, .. } = std::mem::replace(&mut self.step, Step::Idle { until }) {
             slots.into_iter().rev().for_each(|slot| self.to_compare.push_front(slot));
@@ -344,8 +346,8 @@ impl RebuildSource {
         self.step = Step::Idle { until: env.now + pause };
     }
 
-    /// Records that all of the source's records in the slot have been merged. Returns false if that was
-    /// already known.
+    /// Records that all of the source's records in the slot have been merged. Returns false if this had
+    /// already been recorded.
     fn mark_copied(&mut self, slot: Slot) -> bool {
         let is_unreadable = self.unreadable.contains(slot);
         planted!(UnreadableCounted => let is_unreadable = false);

@@ -22,7 +22,7 @@ use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits};
 use crate::storage::op::{DiskRequest, Page, Stored};
 
-/// After this long without a request, another peer may start a session.
+/// If the initiator sends no request for this long, another peer may start a session.
 const INITIATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limit on keys listed for one reply. The remaining slots are reported as not compared.
@@ -59,8 +59,8 @@ impl RangeComparison {
     }
 }
 
-/// The reply in progress to one initiator. There is only one at a time, because two peers might send the same
-/// records.
+/// The reply in progress to one initiator. A node responds to only one initiator at a time, because two
+/// initiators might send it the same records.
 #[derive(Debug)]
 pub(super) struct Responder {
     initiator_node: NodeId,
@@ -86,7 +86,7 @@ enum Work {
     Sending { token: Option<Token>, sent_bytes: u64, result: MatchResult },
 }
 
-/// The offered ranges of one slot, with the hashes of the records that the initiator holds there.
+/// The offered ranges of one slot, each with the hashes of the initiator's records in that range.
 type Offered = (Slot, Vec<(HashRange, BTreeSet<ShortHash>)>);
 
 /// The result of matching an offer against the local store.

@@ -17,7 +17,7 @@ use super::initiator::ExchangeResult;
 const AFTER_TRANSFER: Duration = Duration::from_secs(1);
 
 /// The delay, in milliseconds, before a session with a peer that has come back. It gives the other nodes time
-/// to notice.
+/// to notice that the peer is back.
 const AFTER_RETURN_MS: (u64, u64) = (100, 400);
 
 /// The delay, in milliseconds, after a peer refused because it was busy.
@@ -46,14 +46,14 @@ struct PeerState {
     is_initiator: bool,
     due: Moment,
     retry: Duration,
-    /// Whether the peer has come back or sent a nudge since the last session started. If so, that session may
-    /// have run too early to see the missed writes.
+    /// Whether the peer has come back or sent a nudge (a report of undelivered writes) since the last session
+    /// started. If so, that session may have run too early to see the missed writes.
     is_requested: bool,
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
-    /// The peer's incarnation, if a session has started since it became reachable.
+    /// The peer's incarnation, if a session has started since the peer became reachable.
     begun_with: Option<Incarnation>,
-    /// The peer's incarnation, if a session that started after it became reachable has completed.
+    /// The peer's incarnation, if a session has both started and completed since the peer became reachable.
     compared_with: Option<Incarnation>,
     /// Slots with a write that one of the two nodes could not deliver to the other.
     missed: BTreeSet<Slot>,
@@ -89,7 +89,8 @@ impl ExchangeSchedule {
                     due: now,
                     retry: RETRY_MIN,
                     is_requested: false,
-                    // A reachable peer will look as if it has just come back, and be compared soon.
+                    // If the peer is reachable, the next reachability update treats it as having just come
+                    // back, and schedules a session soon.
                     incarnation: None,
                     begun_with: None,
                     compared_with: None,
@@ -169,8 +170,9 @@ impl ExchangeSchedule {
         }
     }
 
-    /// Takes the slots with undelivered writes for each reachable peer that initiates the sessions with this
-    /// node. This node cannot start a session with such a peer, so it sends a `Nudge` instead.
+    /// Removes and returns the slots with undelivered writes, for each reachable peer that has the lower id
+    /// and so initiates the sessions. This node cannot start a session with such a peer, so it asks for one
+    /// by sending the slots in a `Nudge`.
     pub(super) fn take_nudges(&mut self) -> Vec<(NodeId, Vec<Slot>)> {
         let mut take_nudges = Vec::new();
         for (node, peer) in &mut self.peers {
@@ -200,7 +202,7 @@ impl ExchangeSchedule {
         self.peers.iter().filter(|(_, peer)| peer.is_initiator && peer.incarnation.is_some())
     }
 
-    /// Starts a session. Returns the shared slots, and those with undelivered writes.
+    /// Starts a session. Returns the slots shared with the peer, and the slots with undelivered writes.
     pub(super) fn begin(&mut self, node: NodeId) -> Option<(Arc<SharedSlots>, BTreeSet<Slot>)> {
         let peer = self.peers.get_mut(&node)?;
         peer.begun_with = peer.incarnation;
@@ -246,8 +248,8 @@ impl ExchangeSchedule {
         peer.due = now + pause;
     }
 
-    /// The peers for which this node is the initiator, each with its incarnation if a session has completed
-    /// since it came back.
+    /// The peers with which this node initiates sessions. Each comes with its incarnation if a session has
+    /// both started and completed since the peer last became reachable.
     pub(super) fn compared(&self) -> impl Iterator<Item = (NodeId, Option<Incarnation>)> {
         self.peers
             .iter()

@@ -1,5 +1,5 @@
-//! The hash tree (Merkle tree) over the slots that two replicas share, from the whole circle down to
-//! individual records.
+//! The hash tree (Merkle tree) over the slots that two replicas share, from the whole circle of key hashes
+//! down to individual records.
 //!
 //! ```text
 //! circle ── 16 parts ── 32 ── 32 = slots ── about √keys buckets ── records
@@ -24,8 +24,8 @@ use crate::storage::sums::SlotSum;
 /// The depths of the tree's levels, in prefix bits. The last level is the slots.
 const LEVELS: [u32; 3] = [4, 9, 14];
 
-/// A slot with fewer keys is not split into buckets, because the bucket hashes would take as much space as
-/// the record hashes.
+/// A slot with fewer keys than this is not split into buckets, because the bucket hashes would take as much
+/// space as the record hashes.
 const BUCKETS_FROM: u64 = 16;
 
 /// The first and last slot that these ranges overlap; `None` if there are no ranges.

@@ -4,8 +4,8 @@
 //! run's log had advanced. At startup a node sends a *boot claim* that describes its own log. If the claim is
 //! older than the boot record that a member remembers, the node is running from a stale copy.
 //!
-//! Only *confirmed* runs (identifiers say that they have a "vote") may acknowledge requests, so only those
-//! are remembered.
+//! A run is *confirmed* once enough members have accepted its claim (identifiers say that it has a "vote").
+//! Only confirmed runs may acknowledge requests, so members remember only confirmed runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ impl OwnBootRecord {
             Some(OwnBootRecord(BootClaim { now, votes: true, .. })) => {
                 (now.directory, Some(BootRecord { position: end, ..*now }))
             }
-            // No member relies on an unconfirmed run.
+            // No member relies on an unconfirmed run, so keep referring to the last confirmed run.
             Some(OwnBootRecord(BootClaim { now, votes: false, last, .. })) => (now.directory, *last),
             // The directory predates boot records, so it ranks below every record that members remember.
             None => (Incarnation::default(), None),
@@ -68,8 +68,8 @@ impl OwnBootRecord {
 }
 
 /// The latest boot record of every member, and this node's own claim. Log positions arrive with every
-/// heartbeat and acknowledgement but are saved in the background, so a crash loses the last few seconds of
-/// them.
+/// heartbeat and acknowledgement but are saved in the background, so a crash loses the positions received in
+/// the last few seconds.
 #[derive(Debug)]
 pub(super) struct BootRecords {
     own: OwnBootRecord,
@@ -83,8 +83,8 @@ pub(super) struct BootRecords {
     claims_requested: BTreeMap<NodeId, u64>,
     /// Members whose last claim was rejected, because their current process runs from a stale copy.
     rejected: BTreeSet<NodeId>,
-    /// The incarnation in which each member recovered from data loss, according to gossip. This news arrives
-    /// before the boot claim.
+    /// The incarnation in which each member recovered from data loss, according to gossip. The gossip arrives
+    /// before the member's boot claim does.
     announced_recoveries: BTreeMap<NodeId, Incarnation>,
 }
 
@@ -120,8 +120,8 @@ impl BootRecords {
         self.last_own_write = self.last_own_write.max(position);
     }
 
-    /// Advances this node's durable position, ignoring entries that only concern other members. Otherwise two
-    /// idle nodes would keep logging each other's positions for ever.
+    /// Advances this node's durable position, ignoring entries that only concern other members. If those
+    /// entries counted, two idle nodes would keep logging each other's positions for ever.
     pub(super) fn on_log_durable(&mut self, through: Lsn) {
         let position = &mut self.own.0.now.position;
         *position = (*position).max(through.min(self.last_own_write));
@@ -129,8 +129,9 @@ impl BootRecords {
 
     /// Checks a member's boot claim. If the claim is stale, returns the remembered record that proves it.
     ///
-    /// A claim is remembered only once its run is confirmed. Until then, another member may still expose the
-    /// process as a copy, and a copy's claim must not make the original, which is still running, look stale.
+    /// A claim is remembered only once its run is confirmed. Until then, another member may still find that
+    /// the process runs from a copy of the data directory. If this node had remembered the copy's claim, the
+    /// original process, which is still running, would look stale.
     pub(super) fn on_claim(&mut self, from: NodeId, claim: &BootClaim) -> Option<BootRecord> {
         self.rejected.remove(&from);
         match self.others.get(&from) {
@@ -162,7 +163,8 @@ impl BootRecords {
         }
     }
 
-    /// Whether the member's process that last contacted this node is known to run from a stale copy.
+    /// Whether this node has found that the member runs from a stale copy. If the member has two processes,
+    /// this refers to the process that last contacted this node.
     pub(super) fn is_rejected(&self, member: NodeId) -> bool {
         self.rejected.contains(&member)
     }
@@ -172,14 +174,15 @@ impl BootRecords {
         self.announced_recoveries.insert(member, incarnation);
     }
 
-    /// The latest incarnation in which a member is known to have started without its previous data.
+    /// The latest incarnation in which a member started without its previous data, according to its boot
+    /// record or to gossip.
     pub(super) fn last_recovery(&self, member: NodeId) -> Option<Incarnation> {
         let directory = self.others.get(&member).map(|record| record.directory);
         directory.max(self.announced_recoveries.get(&member).copied())
     }
 
-    /// Whether to request the claim of an unknown run now. If the request is lost, the next heartbeat
-    /// triggers another.
+    /// Whether to ask a member for its boot claim now, because it reported a log position for a run that this
+    /// node has no record of. If the request is lost, the next heartbeat triggers another.
     pub(super) fn should_request_claim(&mut self, from: NodeId, nonce: u64) -> bool {
         self.claims_requested.insert(from, nonce) != Some(nonce)
     }
@@ -298,7 +301,7 @@ mod tests {
             "the original keeps running"
         );
         assert_eq!(records.on_claim(MEMBER, &original.0), None);
-        // By the time the copy is confirmed, the original is known to have moved on.
+        // By the time the copy is confirmed, this node has seen a later log position from the original.
         assert!(records.on_claim(MEMBER, &with_vote(&copy).0).is_some());
     }
 

@@ -19,7 +19,8 @@ use crate::output::Destination;
 pub(super) struct Bootstrap {
     /// The protocol that creates a new cluster.
     pub(super) founding: Founding,
-    /// Present once the node has heard of an existing cluster, and checks that its name is not taken there.
+    /// Present once the node has heard of an existing cluster and is checking that no member of that cluster
+    /// has its name.
     name_check: Option<NameCheck>,
     period: Duration,
 }
@@ -52,7 +53,8 @@ impl Bootstrap {
                 check.on_items(message.cluster, updates);
                 return self.check_name(now, from, own, out);
             }
-            // The sender is a member and mistakes this node for one, so correct it.
+            // The sender belongs to a cluster and assumes that this node does too. Tell it that this node is
+            // still a candidate.
             _ if message.cluster.is_some() => actions.push(founding.introduction(from, now, rng)),
             Body::Candidate { found, replicas, entries } => {
                 founding.on_candidate(now, from, (found, replicas), entries, rng, &mut actions);
@@ -80,7 +82,8 @@ impl Bootstrap {
         actions
     }
 
-    /// Advances the name check, and joins the cluster once the name is known to be free.
+    /// Advances the name check, and joins the cluster once the check shows that no member has this node's
+    /// name.
     fn check_name(
         &mut self,
         now: Moment,
@@ -92,7 +95,7 @@ impl Bootstrap {
         let cluster = check.cluster().clone();
         match check.status(own, now, self.period) {
             // Set the cluster id as a member would, but do not send this node's entry, so that the members do
-            // not learn of this node.
+            // not learn of this node before it joins.
             NameStatus::Ask(bodies) => out.extend(bodies.map(|body| Effect::Send {
                 to: Destination::Node { id: from, address: None },
                 message: Gossip { cluster: Some(cluster.id), body },

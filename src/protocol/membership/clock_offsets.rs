@@ -15,9 +15,9 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// Clock offsets, measured from heartbeat replies.
 ///
-/// A node whose clock differs from the median of all clocks (including its own) by more than the allowed skew
-/// forwards puts to other coordinators where possible. Using the median means that one clock that is years
-/// off has no effect.
+/// If a node's clock differs from the median of all clocks (including its own) by more than the allowed skew,
+/// the node forwards puts to other coordinators where possible. With the median, a single wrong clock does
+/// not affect the other nodes, even if it is years off.
 ///
 /// A peer reads its clock at some point between the ping and its reply, so a sample only bounds that clock to
 /// an interval as wide as the round trip. The midpoint is a poor estimate, because a ping that waits for a

@@ -25,23 +25,23 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::member_table::MemberTable;
 use super::reachability::Links;
 
-/// With up to this many live members, every member watches every other. Each node's view of reachability,
-/// which routes requests, is then complete and at most one period old.
+/// With up to this many live members, every member *watches* (regularly pings) every other. Each node's view
+/// of reachability, which routes requests, is then complete and at most one period old.
 pub(super) const FULL_MESH_MAX: usize = 8;
 
 /// The maximum number of down members that a node pings every period. The rest are pinged with backoff. This
 /// bounds the load on an isolated node with a large member table.
 const DOWN_WATCHED_MAX: usize = 32;
 
-/// A member that sends messages but acks no pings is assumed to be merely slow for this many ack timeouts.
-/// After that, it is assumed to be unable to receive.
+/// If a member sends messages but acks no pings, the detector assumes that it is merely slow until this many
+/// ack timeouts have passed. After that, the detector assumes that the member cannot receive.
 const DEAF_AFTER_TIMEOUTS: u32 = 3;
 
 /// Upper bound of `local_health`: timeouts are stretched to four times their length at most.
 const LOCAL_HEALTH_MAX: u32 = 3;
 
-/// Upper bound of `local_health` for a node that gets no acks at all. It cannot tell whether it is
-/// partitioned or the only survivor, but must eventually reach a verdict.
+/// Upper bound of `local_health` for a node that gets no acks at all. Such a node cannot tell whether it is
+/// partitioned or is the only survivor, but it must eventually declare the silent members down.
 const ISOLATED_HEALTH_MAX: u32 = 2;
 
 /// The next action for an unresponsive member.
@@ -88,8 +88,8 @@ impl Detector {
     }
 
     /// The members that `own` watches. Members are arranged in a circle by hashed id, and each is watched by
-    /// its nearest live successors. Down members are watched too, since they may come back, but do not count
-    /// as observers.
+    /// its nearest live successors. Down members are watched too, since they may come back, but they do not
+    /// count as any member's observers.
     pub(super) fn watched(&self, own: NodeId, table: &MemberTable) -> BTreeSet<NodeId> {
         let is_live =
             |id| id == own || !matches!(table.health(id), None | Some(Health::Down | Health::Stopped));
@@ -193,8 +193,8 @@ impl Detector {
                 probe.suspected_at.get_or_insert(now);
             } else if probe.suspected_at.take().is_some() {
                 // The member refuted the suspicion but may still not respond to this node, for example over a
-                // one-way link. Probe indirectly again before suspecting it. Otherwise suspicion and
-                // refutation would alternate endlessly at network speed.
+                // one-way link. Probe it indirectly again before suspecting it. If it were suspected again at
+                // once, suspicion and refutation would alternate endlessly at network speed.
                 *probe = Probe::default();
             }
             let heard = links.last_heard(id).is_some_and(|at| now.since(at) < ack_timeout);
@@ -225,7 +225,8 @@ impl Detector {
         actions
     }
 
-    /// Whether any member is being probed, in which case a timeout alone can lead to a verdict.
+    /// Whether any member is being probed. If so, the detector may have to declare that member suspect or
+    /// down when a timeout expires, even if no message arrives.
     pub(super) fn has_open_probes(&self) -> bool {
         !self.probes.is_empty()
     }

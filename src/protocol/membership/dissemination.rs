@@ -1,9 +1,9 @@
 //! Spreads the member table by gossip.
 //!
 //! Two mechanisms work together. A node pushes each change to a few random members as a *rumour*, which is
-//! fast but can miss some. So every period it also compares a hash of its table with one other member. If the
-//! hashes differ, the two narrow the difference down to buckets and then to members, and exchange those
-//! entries.
+//! fast but can miss some members. So every period the node also compares a hash of its table with that of
+//! one other member. If the hashes differ, the two nodes narrow the difference down to buckets and then to
+//! members, and exchange those entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,8 +126,8 @@ fn listings(table: &MemberTable, low: NodeId, high: NodeId, rng: &mut Rng) -> Ve
     limit_answers(listings, rng)
 }
 
-/// Replies to a peer's listing: sends the entries that are missing or different there, and requests those
-/// that are missing here.
+/// Replies to a peer's listing: sends the entries that the peer is missing or has in a different version, and
+/// requests the entries that this node is missing.
 pub(super) fn on_listing(
     table: &MemberTable,
     low: NodeId,
@@ -158,7 +158,8 @@ pub(super) fn items(updates: impl IntoIterator<Item = MemberUpdate>) -> Vec<Body
     packing::split(updates).into_iter().map(|updates| Body::Items { updates }).collect()
 }
 
-/// Splits updates into corrections, which replace the receiver's outdated entries and are never answered.
+/// Splits updates into `Correction` messages, which replace the receiver's outdated entries. The receiver
+/// never replies to a correction.
 pub(super) fn corrections(updates: impl IntoIterator<Item = MemberUpdate>) -> Vec<Body> {
     packing::split(updates).into_iter().map(|updates| Body::Correction { updates }).collect()
 }

@@ -38,8 +38,8 @@ use super::founding_messages as messages;
 /// A candidate counts as present for this many periods after its last message.
 const RECENT_PERIODS: u32 = 5;
 
-/// After this many periods, a proposer replaces the candidates that have not confirmed, and a proposer that
-/// yielded may propose again.
+/// If a proposal has not completed after this many periods, its proposer replaces the candidates that have
+/// not confirmed. A proposer that yielded to a rival also waits this long before it may propose again.
 const STALLED_PERIODS: u32 = 10;
 
 /// The maximum number of candidates that a node remembers.
@@ -54,7 +54,8 @@ pub struct FoundingVote {
     pub bound: Option<FoundingPromise>,
 }
 
-/// A promise to bootstrap from one particular proposal. Only its proposer can release it.
+/// A promise to bootstrap from one particular proposal. Only the proposer can release the node from the
+/// promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingPromise {
     /// The node that made the proposal.
@@ -85,7 +86,7 @@ pub(super) struct Candidate {
     pub(super) entry: Entry,
     found: Option<u16>,
     replicas: Replicas,
-    /// When its last message arrived; `None` if it is known only through other candidates.
+    /// When its last message arrived; `None` if this node has only heard of it from other candidates.
     last_heard: Option<Moment>,
     /// The candidates that it listed in its last message.
     pub(super) heard_candidates: HeardCandidates,
@@ -107,8 +108,8 @@ pub(super) struct Founding {
     /// The candidates that have confirmed this node's proposal.
     pub(super) confirmed: BTreeSet<NodeId>,
     proposed_at: Moment,
-    /// Another proposer that asked this node to confirm, and has a lower id than the proposer that this node
-    /// is bound to.
+    /// A competing proposer that asked this node to confirm. Its id is lower than the id of the proposer that
+    /// this node is bound to.
     rival: Option<NodeId>,
     yielded_to: Option<(NodeId, Moment)>,
     /// A cluster that was bootstrapped without this node. If set, the node does not bootstrap a second
@@ -449,8 +450,8 @@ impl Founding {
                     return;
                 }
                 self.confirmed.insert(from);
-                // If all have confirmed, the rival is too late: the members bound to this proposal can never
-                // confirm the rival's.
+                // If all proposed members have confirmed, the rival is too late: they are bound to this
+                // proposal, and can never confirm the rival's.
                 self.advance_proposal(now, rng, actions);
                 if let Some(rival) =
                     rival.filter(|_| !self.is_creating_cluster && self.vote_in_flight.is_none())

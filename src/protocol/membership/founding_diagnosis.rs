@@ -22,8 +22,8 @@ const REPORTED_PAIRS_MAX: usize = 3;
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeardCandidates {
     ids: BTreeSet<NodeId>,
-    /// The unused space in the message. If a candidate is absent from the message although its entry would
-    /// have fitted, the sender has not heard from it.
+    /// The unused space in the message. If a candidate's entry would have fitted but is not in the message,
+    /// the sender has not heard from that candidate.
     free_bytes: usize,
 }
 
@@ -39,10 +39,11 @@ impl HeardCandidates {
     }
 }
 
-/// Obstacles observed during bootstrap.
+/// The obstacles to bootstrap that this node has noticed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FoundingDiagnosis {
-    /// Pairs of candidates that cannot reach each other although both reach a third, and since when.
+    /// Pairs of candidates that cannot reach each other although both reach a third candidate, each with the
+    /// time when this was first noticed.
     disconnected_pairs: BTreeMap<(NodeId, NodeId), Moment>,
     /// The reason why the node is waiting, and since when.
     waits: Option<(String, Moment)>,
@@ -54,7 +55,8 @@ impl Founding {
     /// Updates the obstacles and warns about a prolonged wait, once per reason. Runs once per period.
     pub(super) fn diagnose(&mut self, now: Moment, actions: &mut Vec<FoundingAction>) {
         if self.excluded_by.is_some() {
-            // This has already been reported, and waiting will not resolve it.
+            // The operator has already been warned that the cluster was created without this node, and
+            // waiting will not change that.
             return;
         }
         let before = std::mem::take(&mut self.diagnosis.disconnected_pairs);
@@ -77,7 +79,8 @@ impl Founding {
         now.since(since) >= self.period * REPORT_AFTER_PERIODS
     }
 
-    /// The pairs of candidates, including this node, in which one has not heard from the other.
+    /// The pairs of candidates in which one has not heard from the other. This node counts as a candidate
+    /// too.
     fn find_disconnected_pairs(&self, now: Moment) -> BTreeSet<(NodeId, NodeId)> {
         let fresh: BTreeMap<NodeId, &HeardCandidates> = self
             .recent_candidates(now)

@@ -16,7 +16,8 @@ const MEMBERS_MAX: usize = 16_384;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) update: MemberUpdate,
-    /// The hash of `update`, by which two tables compare their rows for this member.
+    /// The hash of `update`. Two nodes compare these hashes to find out whether their rows for this member
+    /// differ.
     hash: u64,
 }
 
@@ -42,7 +43,8 @@ pub(super) struct MergeResult {
 ///
 /// Entries merge as a CRDT, so tables converge regardless of the order of updates. Down members stay in the
 /// table: a node that forgot them could never find the other side of a partition again. Ring members and
-/// initial members are never evicted, and every node evicts the same other members.
+/// initial members are never evicted, and when other members have to be evicted, all nodes choose the same
+/// ones.
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     own: NodeId,
@@ -206,7 +208,8 @@ impl MemberTable {
             return MergeResult::default();
         }
         let (id, amnesia) = (update.entry.id, update.entry.amnesia);
-        // A node serves only once it knows all initial members, including those that have since left.
+        // An initial member's entry always counts as a ring change, even if that member has since left,
+        // because a node serves only once it has stored the entries of all initial members.
         let is_founder = self.founders.as_ref().is_some_and(|founders| founders.contains(id));
         self.set(update);
         self.evict_gone_members();

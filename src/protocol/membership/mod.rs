@@ -117,8 +117,8 @@ pub enum Effect {
     },
     /// Report an event to operators.
     Notice(Notice),
-    /// The entries that decide the ring changed, and the change is durable: recompute the ring view.
-    /// Only emitted after `Founded`.
+    /// The member entries from which the ring is computed have changed, and the change is durable: recompute
+    /// the ring view. Only emitted after `Founded`.
     Changed,
     /// Another process is running under this identity with a higher amnesia generation (the variant's value).
     /// This process must exit.
@@ -307,8 +307,8 @@ impl Membership {
         }
     }
 
-    /// Reports a log entry other than one that only records facts about other members. Only such entries
-    /// advance this node's [`LogProgress`].
+    /// Reports the position of a new log entry. Do not call this for entries that only record facts about
+    /// other members, because those must not advance this node's [`LogProgress`].
     pub fn on_own_write(&mut self, position: Lsn) {
         self.boot_records.on_own_write(position);
     }
@@ -376,7 +376,7 @@ impl Membership {
         if self.cluster.is_none() {
             return;
         }
-        // Use a new version, so that no suspicion about the previous one outranks *stopped*.
+        // Raise the entry's version, so that *stopped* outranks any suspicion about the previous version.
         let mut own = self.table.own().clone();
         own.version = own.version.saturating_add(1);
         self.table.write_own(own);
@@ -395,7 +395,8 @@ impl Membership {
     pub fn merge_entries(&mut self, now: Now, entries: Vec<Entry>, out: &mut Vec<Effect>) {
         if self.advance_to(now) && self.cluster.is_some() {
             for entry in entries {
-                // `Alive` ranks lowest, so it cannot override the health of an entry with the same version.
+                // `Alive` ranks lowest, so it leaves the recorded health unchanged if the table already has
+                // this version of the entry.
                 self.merge_update(MemberUpdate { entry, health: Health::Alive }, out);
             }
             self.run_due(out);
@@ -442,7 +443,8 @@ impl Membership {
         generation
     }
 
-    /// Marks this node as storing slots. Clients look for replicas among the nodes marked this way.
+    /// Marks this node as active, meaning that it stores slots. Clients look for replicas only among active
+    /// nodes.
     pub fn activate(&mut self, now: Now, out: &mut Vec<Effect>) {
         if !self.advance_to(now) || self.table.own().phase.stage == Stage::Active {
             return;
@@ -600,9 +602,9 @@ impl Membership {
         self.cluster.as_ref()
     }
 
-    /// The durable entries of the initial members, with their phases as of bootstrap. The current phases
-    /// would not do, because gossip may report that a node has joined or left before this node learns of the
-    /// matching ring version. Empty before [`Effect::Founded`].
+    /// The durable entries of the initial members, with the phases (such as active or learning) that they had
+    /// at bootstrap. The current phases cannot be used, because gossip may report that a node has joined or
+    /// left before this node learns of the matching ring version. Empty before [`Effect::Founded`].
     #[must_use]
     pub fn founders(&self) -> Vec<Entry> {
         self.cluster.as_ref().map_or_else(Vec::new, |cluster| self.ring_entries.initial(&cluster.founders))
@@ -802,12 +804,12 @@ impl Membership {
         }
     }
 
-    /// Handles what a ping says about this node: refutes a suspicion, and sends the current entry if the sender's
-    /// is out of date.
+    /// Handles what a ping says about this node: refutes a suspicion, and sends this node's entry if the
+    /// sender's copy of it is out of date.
     fn on_ping(&mut self, from: NodeId, known: (Incarnation, u32), health: Health, out: &mut Vec<Effect>) {
         let own = self.table.own().age();
-        // If the sender's entry is newer, it replies with a correction. This node then decides whether to
-        // supersede that entry or to exit.
+        // If the sender holds a newer entry for this node, it answers the entry sent below with a correction.
+        // This node then decides whether to supersede the newer entry or to exit.
         if known == own && health != Health::Alive {
             self.refute();
         }
@@ -817,7 +819,8 @@ impl Membership {
         }
     }
 
-    /// Merges an update from another node. Returns whether this node holds something newer.
+    /// Merges an update from another node. Returns whether this node's table holds something newer than the
+    /// update.
     fn merge_update(&mut self, update: MemberUpdate, out: &mut Vec<Effect>) -> bool {
         let id = update.entry.id;
         if id == self.id {
@@ -875,7 +878,8 @@ impl Membership {
     }
 
     /// Merges an update about this node. Only this node may write its own entry, so if the update is newer,
-    /// this node supersedes it with a higher version. It also refutes a report that it is not alive.
+    /// this node supersedes it with a higher version. If the update reports this node as suspect or down,
+    /// this node refutes that.
     fn merge_own_update(&mut self, update: MemberUpdate, out: &mut Vec<Effect>) -> bool {
         let own = self.table.own().clone();
         let mut theirs = update.entry;
@@ -886,9 +890,9 @@ impl Membership {
             self.spread(self.id);
         }
         if theirs.amnesia > own.amnesia && theirs.age() > own.age() {
-            // This node makes its amnesia generation durable before sending it. A higher one must therefore
-            // come from a later process that has replaced this one without its data, so nothing this process
-            // says is valid any more.
+            // This node makes its amnesia generation durable before sending it. A higher generation must
+            // therefore come from a later process, which took over this node's identity without its data.
+            // This process has been replaced and must exit.
             out.push(Effect::Fenced(theirs.amnesia));
             return false;
         }
@@ -901,8 +905,8 @@ impl Membership {
         } else if theirs.age() == own.age() && update.health != Health::Alive {
             self.refute();
         }
-        // Do not reply while a higher incarnation is being written, or the two nodes would exchange the same
-        // entries at network speed.
+        // Do not reply while a higher incarnation is being written. The reply would still carry the old
+        // entry, and the two nodes would send the same entries back and forth at network speed.
         self.table.own().age() > theirs.age()
     }
 
@@ -915,8 +919,9 @@ impl Membership {
         self.spread(self.id);
     }
 
-    /// Supersedes a newer entry for this node that this process did not write. It is either left over from a
-    /// run that the disk has forgotten, or comes from another process running on a copy of the data.
+    /// Supersedes a newer entry for this node that this process did not write. Such an entry is either left
+    /// over from an earlier run of which the disk has no record, or comes from another process running on a
+    /// copy of the data.
     fn outbid(&mut self, (incarnation, version): (Incarnation, u32), out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
         let mut own = self.table.own().clone();
@@ -1131,7 +1136,8 @@ impl Membership {
         }
     }
 
-    /// Calls into the protocol that creates a cluster, unless this node has one, and carries out its actions.
+    /// Calls into the protocol that creates a cluster, and carries out the actions that it returns. Does
+    /// nothing if this node already belongs to a cluster.
     fn with_founding(
         &mut self,
         out: &mut Vec<Effect>,

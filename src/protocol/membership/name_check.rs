@@ -1,7 +1,7 @@
 //! Before a new node joins a cluster, checks that no member already has its name.
 //!
-//! A node whose disk is lost or not mounted starts up as a new node. If it joined, two members would share a
-//! name, and nobody would notice that its data is missing.
+//! A node whose disk is lost or not mounted starts up as a new node. If it joined under its old name, two
+//! members would share that name, and nobody would notice that the node's data is missing.
 //!
 //! ```text
 //! member   ──Founded { cluster }──▶ new node
@@ -29,15 +29,16 @@ pub(super) struct NameCheck {
 /// The outcome of the check so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NameStatus {
-    /// Some initial members are still unknown: send these messages. One requests their entries. The other is
-    /// an empty listing, which makes the peer send the rest of its table, or part of it in a large cluster.
-    /// The [ring change leader](crate::ring_change) checks names again.
+    /// This node does not have the entries of all initial members yet: send these two messages. One requests
+    /// those entries. The other is an empty listing, which makes the peer send the rest of its table, or part
+    /// of it in a large cluster. The [ring change leader](crate::ring_change) checks names again.
     Ask([Body; 2]),
-    /// Some initial members are still unknown, but were requested recently.
+    /// The entries of some initial members are still missing, but were requested recently.
     Wait,
     /// This member already has the name.
     Taken(Box<Entry>),
-    /// All initial members are known, and no known member has the name.
+    /// This node has the entries of all initial members, and none of the entries that it received has its
+    /// name.
     Free,
 }
 

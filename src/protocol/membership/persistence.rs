@@ -187,8 +187,9 @@ impl MetadataWriter {
         self.persist(WritePurpose::MemberTable, entries, out);
     }
 
-    /// Prepares an update for writing. For this node's entry, it includes any amnesia generation or
-    /// incarnation whose write is still in flight, so that this write does not undo it.
+    /// Prepares an update for writing. If the update is for this node's own entry, this adds any higher
+    /// amnesia generation or incarnation that is still being written, so that the new write does not undo the
+    /// pending write.
     fn with_pending_writes(&self, mut update: MemberUpdate) -> MemberUpdate {
         if update.entry.id == self.id {
             update.entry.amnesia = update.entry.amnesia.max(self.amnesia);

@@ -27,8 +27,8 @@ struct IndirectPing {
     target: NodeId,
 }
 
-/// Failure detection. A node pings the few members that it *watches* regularly, and the others only when
-/// their reachability is in doubt.
+/// Failure detection. A node regularly pings a few members, which it is said to *watch*. It pings the other
+/// members only when their reachability is in doubt.
 #[derive(Debug)]
 pub(super) struct Prober {
     /// Which members this node's pings reach.
@@ -127,7 +127,8 @@ impl Prober {
     pub(super) fn on_health_changed(&mut self, now: Moment, id: NodeId, health: Health) {
         let should_probe = match health {
             Health::Alive => !self.links.is_reachable(id),
-            // A suspect's observers ping it so that it can refute. Other nodes need not add to its load.
+            // The members that watch a suspect ping it, so that it can refute the suspicion. Other nodes need
+            // not add to its load.
             Health::Suspect => self.is_watched(id),
             Health::Down => self.links.is_reachable(id),
             Health::Stopped => false,

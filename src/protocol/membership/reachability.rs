@@ -9,8 +9,8 @@ use starling_core::time::Moment;
 /// How many unanswered pings to remember per member, so that late acks still count.
 const OUTSTANDING_PINGS_MAX: usize = 4;
 
-/// The maximum interval, in periods, between pings to an unwatched member that is believed down. The interval
-/// doubles up to this limit.
+/// The maximum interval, in periods, between pings to a member that this node believes to be down and does
+/// not watch (ping regularly). The interval doubles up to this limit.
 const BACKOFF_PERIODS_MAX: u32 = 16;
 
 /// One member's reachability, according to this node's own pings.
@@ -30,9 +30,9 @@ struct Link {
     outstanding: VecDeque<(u64, Moment)>,
 }
 
-/// This node's own view of the network, which routes requests and is kept separate from gossiped health. A
-/// member becomes reachable when it acks a ping from *this* node, and unreachable once pings have gone
-/// unanswered for `ack_timeout`. Reports from other nodes only trigger a ping.
+/// This node's own view of the network. Requests are routed by this view, which is kept separate from
+/// gossiped health. A member becomes reachable when it acks a ping from *this* node, and unreachable once
+/// pings have gone unanswered for `ack_timeout`. Reports from other nodes only trigger a ping.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     links: BTreeMap<NodeId, Link>,
@@ -133,8 +133,8 @@ impl Links {
         link.last_ack = Some(now);
         link.last_message = Some(now);
         link.backoff_periods = 1;
-        // Jitter between 0.8 and 1.2 periods. If a member's observers ping at different times, one of them
-        // notices a failure early.
+        // Jitter between 0.8 and 1.2 periods. If the nodes that watch a member ping it at different times,
+        // one of them notices a failure early.
         let tenths = (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % 5;
         link.next_ping = (sent + period * (8 + tenths as u32) / 10).max(now + period / 4);
         if !link.reachable {

@@ -115,8 +115,9 @@ impl Recovered {
             .find(|entry| entry.id != own.id && entry.name == own.name && entry.phase.stage == Stage::Active)
     }
 
-    /// A node's incarnation in the recovered member table. A starting node must exceed this value too,
-    /// because an earlier run may have raised it to supersede a second process with the same identity.
+    /// A node's incarnation in the recovered member table. A starting node must choose an incarnation above
+    /// this value too, because an earlier run may have raised its incarnation in the table to supersede a
+    /// second process with the same identity.
     #[must_use]
     pub fn incarnation_of(&self, id: NodeId) -> Option<Incarnation> {
         let line = self.members.iter().find(|update| update.entry.id == id);

@@ -56,9 +56,9 @@ impl RingEntries {
         self.is_complete
     }
 
-    /// Returns true the first time that all initial members have a durable entry. A ring built from only some
-    /// of them would place keys differently, and a node that knew no other member would be a majority by
-    /// itself.
+    /// Returns true the first time that all initial members have a durable entry. The node must wait for all
+    /// of them: a ring built from only some would place keys differently from the other nodes' rings, and a
+    /// node that knew no other member would be a majority by itself.
     pub(super) fn try_complete(&mut self, founders: &Founders) -> bool {
         let completes = !self.is_complete && self.count_known(founders) == founders.len();
         self.is_complete |= completes;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::storage::op::MetaKey;
 
-/// The seeds in use. They are stored, so that a node that is later started without any does not bootstrap its
-/// own cluster.
+/// The seeds in use. They are stored on disk, so that the node does not bootstrap its own cluster if it is
+/// later started with no seeds configured.
 #[derive(Debug)]
 pub(super) struct Seeds {
     current: Vec<SocketAddr>,

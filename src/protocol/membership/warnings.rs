@@ -11,8 +11,8 @@ const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of distinct warnings within [`WARN_AGAIN_AFTER`].
 const WARNINGS_MAX: usize = 64;
 
-/// If this many entries for this node's id arrive from elsewhere within [`IDENTITY_CONFLICT_WINDOW`], they
-/// are not leftovers from an earlier run: another process is running.
+/// If other nodes send this many conflicting entries for this node's id within [`IDENTITY_CONFLICT_WINDOW`],
+/// the entries cannot be leftovers from an earlier run: another process is running with the same id.
 const IDENTITY_CONFLICTS_MAX: usize = 3;
 const IDENTITY_CONFLICT_WINDOW: Duration = Duration::from_secs(60);
 

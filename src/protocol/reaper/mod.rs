@@ -7,9 +7,9 @@
 //!    them it holds, byte for byte, and then durably raises its GC epoch.
 //! 2. The driver commits the round, and every replica removes the tombstones that all of them held.
 //!
-//! Every record in a message carries the GC epoch at which it was read. A replica that has no record of the
-//! key rejects a record read before the round, so late repairs, hints and retransmissions cannot resurrect
-//! the value (see [`RecordAge`](starling_core::causality::RecordAge)).
+//! Every record in a message carries the GC epoch at which it was read. If a replica has no record of the
+//! key, it rejects any incoming record that was read before the round. So late repairs, hints and
+//! retransmissions cannot resurrect the value (see [`RecordAge`](starling_core::causality::RecordAge)).
 //!
 //! ```text
 //! writes, sweep ─▶ candidates ─▶ Round (on the driver)
@@ -61,7 +61,8 @@ const RETRY_MAX: Duration = Duration::from_secs(120);
 /// The delay before checking an unreachable replica again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// A context is compacted only if that removes more entries than this plus the number of replicas.
+/// A context is compacted only if the number of entries removed would exceed this constant plus the number of
+/// replicas.
 const SPARE_ENTRIES: usize = 8;
 
 /// Keys per page of a listing.
@@ -135,11 +136,11 @@ pub struct Reaper {
     config: ReapConfig,
     /// The slots that are waiting for this node to drive a round.
     candidates: BTreeMap<Slot, Candidate>,
-    /// The candidates with no round in progress, ordered by their next attempt.
+    /// The candidates with no round in progress, ordered by the time of their next attempt.
     due: BTreeSet<(Moment, Slot)>,
     /// The rounds in progress that this node drives.
     rounds: BTreeMap<Slot, Round>,
-    /// This node's agreements that are not durable yet, including those to its own rounds.
+    /// This node's agreements to rounds, including rounds that it drives itself, that are not durable yet.
     participants: BTreeMap<Slot, RoundParticipant>,
     /// Disk requests in flight, by token.
     disk_requests: BTreeMap<u64, RequestPurpose>,
@@ -255,8 +256,8 @@ impl Reaper {
         if !(will_be_gone || is_long) || !self.is_driver(slot, env) {
             return;
         }
-        // Compact a long context even while its key is still being written. Otherwise a driver that restarts
-        // often would never see the key idle.
+        // Compact a long context even while its key is still being written. If compaction waited for the key
+        // to become idle, a driver that restarts often would never get to it.
         let is_due =
             !record.is_tombstone() && record.compactable(&[], env.node_time.minus(self.config.rest)) > spared;
         let wait = if is_due {
@@ -290,7 +291,8 @@ impl Reaper {
     fn retry_later(&mut self, slot: Slot, why: ReapCause, now: Moment) {
         let pause = self.candidates.get(&slot).map_or(RETRY_MIN, |candidate| candidate.pause);
         let (wait, pause) = match why {
-            // Checking again is cheap, and many slots may be waiting for the same replica.
+            // Check again soon, without backoff: the check is cheap, and many slots may be waiting for the
+            // same replica.
             ReapCause::Unreachable(_) => (RECHECK_AFTER, RETRY_MIN),
             _ => (pause, (pause * 2).min(RETRY_MAX)),
         };
@@ -438,12 +440,14 @@ impl Reaper {
                 if epoch <= env.epochs.durable(slot).committed {
                     return self.answer(from, Reap::Done { slot, epoch }, env);
                 }
-                // Ignore a commit that was already applied, or for a round that this replica never agreed to:
-                // it may have held different records from the others.
+                // Ignore a commit that was already applied. Also ignore a commit for a round that this
+                // replica never agreed to, because its records may have differed from those of the other
+                // replicas.
                 if epoch <= state.committed || epoch > state.raised {
                     return;
                 }
-                // Write the epoch first. Otherwise a stale message could recreate a removed key.
+                // Write the epoch before removing any key. In the opposite order, a stale message could
+                // recreate a removed key.
                 let forgotten = state.forgotten.max(marks_before);
                 self.set_state(slot, ReapState { committed: epoch, forgotten, ..state }, env);
                 for (key, hash) in removed {

@@ -38,12 +38,12 @@ pub(super) struct Round {
     digest: SlotDigest,
     /// The minimum age of operations that may be forgotten.
     min_age: Duration,
-    /// Operations that started before this node time may be forgotten, along with the marks that deduplicate
-    /// their retries.
+    /// Operations that started before this node time may be forgotten, along with their *marks*, the entries
+    /// in a record that deduplicate retries.
     marks_before: WallTime,
     /// The records that the round proposes to remove or to compact.
     keys: Vec<(CertifiedKey, Kind)>,
-    /// The time until the next tombstone that is too recent for this round becomes collectable.
+    /// How long until the first of the tombstones that were too recent for this round can be collected.
     next_ready_in: Option<Duration>,
     /// Whether the slot may hold more than fits into one round.
     has_more: bool,
@@ -51,7 +51,7 @@ pub(super) struct Round {
     has_differences: bool,
     /// How many times the round has been proposed.
     proposals: u32,
-    /// The highest GC epoch that any replica is known to have raised.
+    /// The highest GC epoch that, as far as this driver knows, any replica has raised its epoch to.
     highest_epoch: ReapEpoch,
     stage: Stage,
     /// When the current stage times out, or the commit is sent again.
@@ -128,7 +128,7 @@ impl Round {
         self.due
     }
 
-    /// The highest GC epoch that any replica is known to have raised.
+    /// The highest GC epoch that, as far as this driver knows, any replica has raised its epoch to.
     pub(super) fn highest_epoch(&self) -> ReapEpoch {
         self.highest_epoch
     }
@@ -174,11 +174,12 @@ impl Round {
 
     fn consider(&mut self, key: Bytes, stored: &Stored, node_time: WallTime) {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
-        // Each replica may have one live actor, whose entry must stay.
+        // Each replica may have one live actor, whose context entry must be kept.
         let spared = SPARE_ENTRIES + self.owners.len();
         let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, node_time));
         let kind = if wait == Some(Duration::ZERO) && record.is_register() {
-            // This round only closes the register. The next round removes the record.
+            // A deleted register (a key written with CAS) takes two rounds. This round only closes the
+            // register, and the next round removes the record.
             self.next_ready_in = Some(Duration::ZERO);
             Kind::DeletedRegister
         } else if wait == Some(Duration::ZERO) {
@@ -354,8 +355,8 @@ pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_tim
     let gone_from = record.gone_from().unwrap_or_default();
     planted!(ReapedBeforeExpiry => let gone_from = WallTime::default());
     let newest = record.operations().newest().unwrap_or_default().max(gone_from);
-    // A later ballot must exceed the last promised one even after the record is gone. Ballots are based on
-    // the time, so wait until the clocks have passed this one.
+    // A later Paxos ballot must exceed the last promised ballot even after the record is gone. Ballots are
+    // derived from the time, so wait until the clocks have passed the time of the promised ballot.
     let promised = record.promised().map(|ballot| Timestamp(ballot.round).millis()).unwrap_or_default();
     let newest = newest.max(promised);
     let ready_at = if newest == WallTime::default() { 0 } else { newest.plus(min_age).0.saturating_add(1) };

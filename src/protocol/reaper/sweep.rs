@@ -17,8 +17,8 @@ const FIRST_PASS_SPEEDUP: u32 = 6;
 
 /// The position of the sweep.
 ///
-/// The sweep starts at a random slot. If it always started at the first, a node that restarts more than once
-/// per pass would never reach the last slots.
+/// The sweep starts at a random slot. If it always started at the first slot, a node that restarts more than
+/// once per pass would never reach the last slots.
 #[derive(Debug)]
 pub(super) struct Sweep {
     pass: Duration,

@@ -419,8 +419,8 @@ fn agreement_is_sent_once_durable_and_a_repeated_proposal_changes_nothing() {
     assert_eq!(owners.held(&key())[other], Some(record));
 }
 
-/// After a crash, a driver must not reuse an epoch that another replica has agreed to. The old reply would
-/// count for the new proposal, which lists different keys.
+/// After a crash, a driver must not reuse an epoch that another replica has agreed to. If it did, that
+/// replica's old reply would count for the new proposal, which lists different keys.
 #[test]
 fn proposal_is_sent_once_durable_and_replies_to_older_proposals_are_ignored() {
     let mut owners = Owners::new();

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! [`slots::table`](crate::slots::table) defines the slot states. A *closed* slot refuses both reads and
-//! writes, and a *readable* one serves both. The [`Recovery`] state machine decides when they change: it
-//! consumes [events](Event) and emits [effects](Effect), which the node executes in order.
+//! writes, and a *readable* one serves both. The [`Recovery`] state machine decides when a slot changes
+//! state: it consumes [events](Event) and emits [effects](Effect), which the node executes in order.
 
 mod rebuild_progress;
 mod restart_check;
@@ -38,8 +38,8 @@ use crate::storage::op::DamageKind;
 
 /// The minimum interval between increases of the amnesia generation. Each increase changes the slot digest
 /// (configuration hash) of every slot that this node stores, so every node recomputes those digests and
-/// restarts its operations and anti-entropy sessions on those slots. Slots found corrupt in the meantime stop
-/// serving requests immediately, and wait for the next increase.
+/// restarts its operations and anti-entropy sessions on those slots. If corruption is found during this
+/// interval, the affected slots stop serving requests immediately, and wait for the next increase.
 const RAISE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The node state that recovery reads.
@@ -203,16 +203,17 @@ impl Recovery {
         self.counts
     }
 
-    /// Whether enough members have confirmed that the data directory is not a stale copy. This node needs
-    /// that, and a durably confirmed run, before it accepts hints or reports which ones it holds. A stale
-    /// copy would be missing recent hints.
+    /// Whether enough members have confirmed that the data directory is not a stale copy. A stale copy would
+    /// be missing recent hints, so this node accepts hints, and reports which hints it holds, only once this
+    /// is true and its run is durably marked as confirmed.
     #[must_use]
     pub fn is_directory_confirmed(&self) -> bool {
         self.slots.unconfirmed().is_empty() || self.restart_check.has_waited()
     }
 
     /// Whether this node may vote on ring versions, and act as a source for slots that are changing replicas.
-    /// A stale copy would be missing recent Paxos promises.
+    /// The members must confirm the data directory first, because a stale copy would be missing recent Paxos
+    /// promises.
     #[must_use]
     pub fn is_ring_confirmed(&self, membership: &Membership) -> bool {
         self.restart_check.is_ring_confirmed(membership)
@@ -315,8 +316,9 @@ impl Recovery {
         self.release_unowned(env);
         let is_disk_lost = !self.slots.unfenced().is_empty();
         if is_disk_lost && !std::mem::replace(&mut self.are_holders_suspected, true) {
-            // There is no need to wait for this write to be durable: while any slot is unfenced, the node
-            // repeats this step after a crash. The write only has to be logged before any later change.
+            // There is no need to wait for this write to be durable: after a crash, the node repeats this
+            // step as long as any slot is still unfenced (closed after the disk loss). The write only has to
+            // be logged before any later change.
             out.push(Effect::SuspectHintHolders(self.slots.unfenced().clone()));
         }
         let durable = env.membership.durable_amnesia();
@@ -407,8 +409,8 @@ impl Recovery {
         }
     }
 
-    /// Reports to operators that all slots are rebuilt and the ring vote is restored, once both are durable.
-    /// Operators may then replace the next disk.
+    /// Reports to operators that recovery is complete, once the rebuilt slots and the restored ring vote are
+    /// both durable. Operators may then replace the next disk.
     fn report_end(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         let is_whole = self.slots.incomplete().is_empty() && !self.is_saving && env.is_ring_known;
         if let Some(progress) = self.progress.take_if(|_| is_whole) {

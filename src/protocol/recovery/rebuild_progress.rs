@@ -23,10 +23,11 @@ pub const RING_VOTE_LOST: &str = "the node lost its disk and cannot vote on ring
 
 /// The number of slots to report as being rebuilt.
 ///
-/// `unconfirmed_view` is the view of a node that has not restored its ring vote. Such a node also refuses
-/// requests for slots that it does not own in that view, in case it owned them under a later ring version
-/// that it has forgotten. It has nothing to copy for those slots, so they are counted only if the view is
-/// evidently outdated because it predates the node's join.
+/// `unconfirmed_view` is this node's ring view if the node has not restored its ring vote yet. Such a node
+/// also refuses requests for slots that it does not own in that view, in case it owned them under a later
+/// ring version that it has forgotten. It has nothing to copy for those slots, so they are normally not
+/// counted. They are counted only if the view is clearly outdated: the node is active, but the view does not
+/// list it as a member.
 #[must_use]
 pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, own: &Entry) -> usize {
     let is_plausible =
@@ -82,8 +83,8 @@ impl RebuildProgress {
         })
     }
 
-    /// Returns a warning if one is due. Replaces [`report`](RebuildProgress::report) while the ring vote is
-    /// all that is missing.
+    /// Returns a warning if one is due. Call this instead of [`report`](RebuildProgress::report) when all
+    /// slots are rebuilt and only the ring vote is still missing.
     pub(super) fn warn_of_lost_vote(&mut self, now: Moment) -> Option<Notice> {
         (now >= self.next_report).then(|| {
             self.next_report = now + WARN_EVERY;

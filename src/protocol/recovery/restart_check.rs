@@ -6,9 +6,9 @@
 //! existing data keeps its slots *closed* (refuses reads and writes) until the members have confirmed that
 //! the directory is not stale.
 //!
-//! The node asks all members, not just the other replicas of each slot. A member that forwarded a request to
-//! this node, or sent it a hint, relies on this node's acknowledgements even if the two share no slot. A slot
-//! opens as soon as one of these holds:
+//! The node asks all members, not just the other replicas of each slot. This is because a member that
+//! forwarded a request to this node, or sent it a hint, relies on this node's acknowledgements even if the
+//! two share no slot. A slot opens as soon as one of these holds:
 //!
 //! * All members have confirmed the directory.
 //! * The request has been repeated, all other replicas of the slot have confirmed, and the silent members are
@@ -28,8 +28,8 @@
 //! confirmation applies to the run (one start of the process) as a whole;
 //! [`slots::table`](crate::slots::table) tracks which individual slots can serve requests.
 //!
-//! A member that missed the check performs it when it next hears from the node. If any member remembers a
-//! later log position than the directory contains, the node exits; see
+//! If a member was unreachable during the check, it checks the node's claim when it next hears from the node.
+//! If any member remembers a later log position than the directory contains, the node exits; see
 //! [`Notice::Denied`](crate::output::Notice::Denied).
 
 use std::collections::BTreeSet;
@@ -52,7 +52,7 @@ const RING_SILENCE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct RestartCheck {
     /// The members that have confirmed the directory.
     confirmed_by: BTreeSet<NodeId>,
-    /// When the check started, which is as soon as the ring was known.
+    /// When the check started, which is as soon as this node had a ring.
     begun_at: Option<Moment>,
     /// True until `silence_max` has passed. Until then, a majority of a slot's replicas is not enough.
     waits_for_all: bool,
@@ -98,7 +98,7 @@ impl RestartCheck {
     }
 
     /// When to call [`evaluate`](RestartCheck::evaluate) and [`ask_if_due`](RestartCheck::ask_if_due) next.
-    /// Never if the check is over or the node is not serving yet.
+    /// Returns `Moment::NEVER` if the check is over or the node is not serving yet.
     pub(super) fn next_deadline(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> Moment {
         if !self.is_under_way(slots, env) {
             return Moment::NEVER;
@@ -158,8 +158,8 @@ impl RestartCheck {
         if !open.is_empty() || self.has_waited() || owns_nothing { Verdict::Vote } else { Verdict::Wait }
     }
 
-    /// Whether any slot, the run's confirmation, or participation in ring changes is still waiting for
-    /// replies.
+    /// Whether the check still needs replies: to open a slot, to confirm this run, or to let the node take
+    /// part in ring changes.
     fn is_under_way(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> bool {
         env.is_serving && !(self.is_ring_confirmed(env.membership) && slots.unconfirmed().is_empty())
     }

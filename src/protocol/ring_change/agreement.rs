@@ -50,8 +50,8 @@ pub enum Effect {
     },
     /// This version is now durable and in effect on this node.
     Adopted(VersionedRing),
-    /// This node has durably recovered the Paxos state that it lost with its disk, and can vote again. It
-    /// also knows that it never took part in a ring version later than the latest that it has adopted.
+    /// This node has durably recovered the Paxos state that it lost with its disk, and can vote again. It now
+    /// also knows that, before the loss, it took part in no ring version newer than its current version.
     VoteRestored,
     /// Log a warning for the operator.
     Warn(String),
@@ -96,7 +96,7 @@ enum AfterWrite {
     /// Adopt the first of the versions in `adopting`.
     Adopt,
     /// Report that the acceptor state is restored. Replies to proposers need not wait for this, because each
-    /// waits for its own, later write.
+    /// reply waits for a write of its own, which comes later in the log.
     Vote,
 }
 
@@ -191,8 +191,8 @@ impl Agreement {
     }
 
     /// Proposes the next version. A competing proposal may win; [`Effect::Adopted`] reports the outcome. The
-    /// [voters](VersionedRing::voters) are computed from the members that the ring already force-removes,
-    /// plus `given_up`.
+    /// [voters](VersionedRing::voters) depend on which members are being force-removed (`--data-lost`): those
+    /// that the ring already lists as such, plus those in `given_up`.
     ///
     /// Returns false and does nothing if `next` is not a valid successor, or if this node is already
     /// proposing or adopting a version.

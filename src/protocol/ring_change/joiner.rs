@@ -90,8 +90,8 @@ impl Joiner {
     }
 }
 
-/// The ring member with this name. Retired entries are skipped, because a new node may have an old ring
-/// version whose members have since left.
+/// The ring member with this name. Retired entries are skipped, because `ring` may be an old version that
+/// still lists members that have since left.
 pub(super) fn namesake(membership: &Membership, ring: &VersionedRing, name: &Name) -> Option<NodeId> {
     let has_name = |member: &NodeId| {
         let entry = membership.entry(*member);

@@ -17,7 +17,8 @@ use starling_core::wire::ring::{RingMessage, RingWait};
 /// How often the leader polls the other nodes for their progress.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a progress report, join request or operator's edit stays valid. Their senders repeat them.
+/// How long a progress report, join request or operator's edit stays valid. Senders keep repeating these
+/// messages for as long as they apply.
 const ANSWER_VALID: Duration = Duration::from_secs(5);
 
 /// How long the leader waits for more nodes to join. Nodes that arrive together are admitted in one change,
@@ -58,9 +59,9 @@ pub struct LeaderEnv<'a> {
 
 /// Starts ring changes for joining nodes and operators, and drives each change to completion.
 ///
-/// There is no election: the member with the lowest id that is not down leads. Two nodes that both believe
-/// they lead only waste time, because every version is chosen by Paxos, and a progress report counts only for
-/// the version that it names.
+/// There is no election: the member with the lowest id that is not down leads. If two nodes both believe that
+/// they lead, they waste time but do no harm, because every version is chosen by Paxos, and a progress report
+/// counts only for the version that it names.
 #[derive(Debug, Default)]
 pub struct ChangeLeader {
     /// Each node's latest report: when it arrived, the node's ring version, and whether the node is done.
@@ -227,8 +228,8 @@ impl ChangeLeader {
         }
         let newcomers = newcomers.into_iter().map(|node| RingEdit::Add { node });
         let edits: Vec<RingEdit> = self.edits.iter().map(|(edit, _)| edit.clone()).chain(newcomers).collect();
-        // An edit that has become invalid must not block the others. Drop all pending edits: operators'
-        // commands repeat theirs, and the invalid one is rejected then.
+        // An edit that has become invalid must not block the others. Drop all pending edits. Each operator's
+        // command sends its edits again, and the invalid edit is rejected at that point.
         edit::apply(env.ring, &edits, env.newcomer).map_err(|_| {
             self.edits.clear();
             RingWait::FurtherNewcomers
@@ -251,8 +252,8 @@ impl ChangeLeader {
         }
     }
 
-    /// The reason why the new replicas are not ready: a missing source, or else the first of them that is not
-    /// done.
+    /// The reason why the new replicas are not ready: either an old replica that they must copy from is
+    /// unreachable, or else the reason why the first unfinished new replica is not done.
     fn first_not_done(&self, env: &LeaderEnv<'_>) -> Option<RingWait> {
         let node = env.ring.next_members()?.ids().find(|node| !self.is_done(*node, env))?;
         missing_owner(env).or_else(|| Some(self.why_not_done(node, env, RingWait::Copying)))
@@ -314,8 +315,8 @@ fn has_majorities(env: &LeaderEnv<'_>, meets: impl Fn(NodeId) -> bool) -> bool {
     env.view.changed_slots().iter().all(|slot| has_majority(env.view.next_owners(slot), |node| nodes[&node]))
 }
 
-/// The unreachable replica that prevents the most slots from being copied, because too few of their other
-/// replicas are reachable.
+/// Finds the slots that cannot be copied because too few of their old replicas are reachable, and returns the
+/// unreachable replica that holds up the most of them.
 fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
     let given_up = env.view.given_up();
     let mut missing: BTreeMap<NodeId, u16> = BTreeMap::new();
@@ -332,7 +333,8 @@ fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
     Some(RingWait::MissingOwner { node, slots })
 }
 
-/// Whether any slot has a reachable majority of its old replicas, but not of its new ones.
+/// Whether any slot has a reachable majority of its old replicas, but no reachable majority of its new
+/// replicas.
 fn is_blocked(env: &LeaderEnv<'_>) -> bool {
     let is_up = |node: NodeId| node == env.own || (env.is_reachable)(node);
     let nodes: BTreeMap<NodeId, bool> = env.ring.all_members().map(|node| (node, is_up(node))).collect();

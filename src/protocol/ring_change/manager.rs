@@ -105,8 +105,8 @@ impl RingManager {
         in_ring.chain(self.leader.given_up())
     }
 
-    /// The down nodes that never joined the ring and whose name now belongs to a member. Such a node lost its
-    /// disk and came back with a new id.
+    /// The nodes that are down, never joined the ring, and have a name that now belongs to a ring member.
+    /// This happens when a node loses its disk and comes back with a new id.
     #[must_use]
     pub fn replaced_nodes(&self, membership: &Membership) -> Vec<NodeId> {
         let Some(ring) = self.changed() else { return Vec::new() };

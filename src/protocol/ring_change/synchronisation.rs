@@ -53,7 +53,7 @@ struct Copying {
     began: Moment,
     /// The node's count of received bytes when copying started.
     received_before: u64,
-    /// Whether all slots were copied before the joint stage, which then only compares them.
+    /// Whether all slots were copied before the joint stage. If so, the joint stage only has to compare them.
     is_complete: bool,
 }
 
@@ -169,8 +169,8 @@ impl Synchronisation {
     }
 
     /// Returns a metadata entry to write once this node has finished the joint stage, or has synchronised all
-    /// gained slots. When the entry is durable, so are the records before it in the log; call
-    /// [`saved`](Synchronisation::saved) with its number at that point.
+    /// gained slots. The copied records precede the entry in the log, so they are durable once the entry is.
+    /// At that point, call [`saved`](Synchronisation::saved) with the entry's number.
     pub fn finish(
         &mut self,
         view: &RingView,

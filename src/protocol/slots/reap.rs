@@ -16,8 +16,9 @@ use crate::storage::op::MetaKey;
 /// The GC epochs of every slot that has been through a round: one Generation Clock per slot (*Patterns of
 /// Distributed Systems*).
 ///
-/// Each slot has two states. An epoch may be sent to other nodes only once it is durable, but stale records
-/// must be rejected as soon as the removals have been submitted to the log.
+/// Each slot has two states, the durable one and the newest one, because an epoch may be sent to other nodes
+/// only once it is durable, but stale records must be rejected as soon as the removals have been submitted to
+/// the log.
 #[derive(Clone, Debug, Default)]
 pub struct ReapTable {
     /// The states in the synced log.

@@ -57,8 +57,9 @@ const SEALED_KEPT_BYTES_MAX: usize = 64 << 10;
 /// # Read consistency
 /// A key whose latest entry has not reached the store is found in the memtable, so a read sees every earlier
 /// update. The reply includes the LSN of the latest entry that the record depends on. The node responds to a
-/// client only once that entry is durable, so a crash cannot roll back what was read. Waiting until the key
-/// has *no* pending entries would starve reads of a busy key.
+/// client only once that entry is durable, so a crash cannot roll back what was read. The node does not wait
+/// for later entries: if it waited until the key had *no* pending entries, a read of a busy key might never
+/// finish.
 #[derive(Debug)]
 pub struct Engine<S> {
     store: S,
@@ -414,7 +415,8 @@ impl<S: Store> Engine<S> {
         replies.push(DiskReply::Durable { through });
     }
 
-    /// Advances `flushed` past entries that have no key, since those are never written to the store.
+    /// If the memtable is empty, advances `flushed` to the end of the synced log. The entries in between,
+    /// such as metadata and checkpoints, have no key and are never written to the store.
     fn count_others_as_flushed(&mut self) {
         if self.memtable.is_empty() {
             self.flushed = self.synced;
@@ -424,8 +426,8 @@ impl<S: Store> Engine<S> {
     /// Returns the next flush batch, of at most `entries_max` keys. Returns `None` if there is nothing to
     /// flush, the previous batch is still in flight, or the log is not yet synced to the end of the flush.
     ///
-    /// A flush covers every key that had an entry when it started, even if a newer entry has arrived since.
-    /// This is what allows the log before that point to be freed once the flush ends.
+    /// A flush covers every key that was in the memtable when the flush started, even if the key has been
+    /// written again since. Once the flush ends, the log before its starting point can therefore be freed.
     pub fn take_flush_batch(&mut self, entries_max: usize) -> Option<FlushBatch> {
         if self.is_batch_in_flight {
             return None;

@@ -20,8 +20,8 @@ pub const HISTORY_BYTES: u64 = 32 << 20;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Changes are copied back to back into chunks of this size. If the history kept the records' own allocations
-/// instead, those would be freed only after they had left the CPU cache, and every later allocation would get
-/// cold memory.
+/// instead, that memory would be freed only after it had left the CPU cache, and every later allocation would
+/// cause cache misses.
 const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,8 +127,8 @@ impl ChangeHistory {
         self.shrink();
     }
 
-    /// Returns an empty buffer with room for `bytes`: the rest of the current chunk, or `own` if a change of
-    /// that size would waste much of a chunk.
+    /// Returns an empty buffer with room for `bytes`: normally the rest of the current chunk, but the
+    /// separate buffer `own` if the change is so large that it would waste much of a chunk.
     fn buffer_for<'a>(&'a mut self, bytes: usize, own: &'a mut BytesMut) -> &'a mut BytesMut {
         if bytes > CHUNK_BYTES / 8 {
             own.reserve(bytes);

@@ -8,10 +8,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::slot_map::SlotMap;
 
-/// A slot with more keys has no filter, because it would rule out few keys and be slow to update.
+/// A slot with more keys than this has no filter, because the filter would rule out few keys and be slow to
+/// update.
 const SLOT_KEYS_MAX: usize = 1 << 15;
 
-/// The sorted fingerprints of each slot whose keys are all known. Colliding keys each have their own entry.
+/// The sorted key fingerprints of each slot for which the engine has seen all keys. Colliding keys each have
+/// their own entry.
 #[derive(Debug, Default)]
 pub(super) struct KeyFilter(SlotMap<Vec<u16>>);
 

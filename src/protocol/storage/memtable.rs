@@ -1,9 +1,9 @@
 //! The memtable: the latest record of every key whose last change has not reached the store.
 //!
 //! A *flush* freezes the memtable at some LSN and writes the frozen records to the store in
-//! [batches](super::flush_batch::FlushBatch). A record that is overwritten between two flushes never reaches the store.
-//! Records newer than the freeze wait for the next flush, because they may not be synced yet and the store
-//! must never be ahead of the log.
+//! [batches](super::flush_batch::FlushBatch). If a key is written several times between two flushes, only its
+//! last record reaches the store. Records newer than the freeze wait for the next flush, because they may not
+//! be synced yet and the store must never be ahead of the log.
 
 use std::collections::BTreeMap;
 

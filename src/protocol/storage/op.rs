@@ -49,8 +49,8 @@ pub enum MetaKey {
     /// The GC epoch that all of this node's hints for the slot share: the epoch at which their coordinators
     /// read them.
     HintEpoch(Slot),
-    /// Nodes that may hold hints for this node's slots but are on no hint-holder list, because the lists were
-    /// lost.
+    /// Nodes that may hold hints for this node's slots, but are on no hint-holder list because the lists were
+    /// lost with the disk.
     HintSuspects,
     /// This node's boot record, which changes on every start.
     OwnBootRecord,
@@ -64,8 +64,8 @@ pub enum MetaKey {
     ForgottenVotes,
     /// Slots that the node gained in a ring change and has not synchronised yet.
     GainedSlots,
-    /// Set if the node joined after bootstrap and asks to own slots. Nodes that joined under an earlier
-    /// release do not have it, and wait for an operator's command.
+    /// Set if the node joined after bootstrap and asks to own slots. A node that joined under an earlier
+    /// release does not have this key, and waits for an operator's command before it takes on slots.
     Newcomer,
 }
 

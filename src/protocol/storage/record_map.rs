@@ -23,8 +23,8 @@ const PREFETCH_BYTES_MAX: usize = 2 << 10;
 /// The measured allocator overhead for a small record, from rounding and partly filled pages.
 const ALLOCATION_OVERHEAD_BYTES: usize = 48;
 
-/// A prefetch target: a key's slot and hash, which are the same in every map, and how many bytes of its
-/// record will be read.
+/// A prefetch target: a key's slot and hash, and how many bytes of its record will be read. All maps use the
+/// same slot and hash for a key, so one target works for any map.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Location {
     pub(super) slot: Slot,
@@ -76,8 +76,8 @@ impl KeyValue {
         self.key_hash == other.key_hash && self.key() == other.key()
     }
 
-    /// Replaces the value, reusing the allocation if possible. An update has just read that memory, whereas a
-    /// new allocation would be cold.
+    /// Replaces the value, reusing the allocation if possible. An update has just read that memory, so it is
+    /// in the CPU cache, whereas a new allocation would not be.
     pub(super) fn set_value(&mut self, value: &[u8]) {
         let mut bytes = std::mem::take(&mut self.bytes).into_vec();
         bytes.truncate(self.key_len as usize);
@@ -121,7 +121,7 @@ impl<T> RecordMap<T> {
     }
 
     /// Prefetches the records of these keys into the CPU cache. Each step is a loop of independent loads, so
-    /// their cache misses overlap; ordinary lookups would take them one at a time.
+    /// their cache misses overlap; ordinary lookups would wait for one miss at a time.
     pub(super) fn prefetch(&self, keys: &[Location]) {
         if self.is_empty() {
             return;

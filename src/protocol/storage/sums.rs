@@ -29,9 +29,9 @@ impl SlotSum {
 
 /// The checksums of all slots.
 ///
-/// They equal the checksums in the last checkpoint plus, for each later log entry, the new hash minus the
-/// old. They are never derived from the changes that replay makes to the store, because the store may be
-/// ahead of the checkpoint, in which case replay changes nothing.
+/// They are computed from the log: start with the checksums in the last checkpoint, and for each later entry
+/// add the new hash and subtract the old hash. They are never derived from the changes that replay makes to
+/// the store, because the store may be ahead of the checkpoint, in which case replay changes nothing.
 ///
 /// Empty slots are omitted, so iteration visits only slots that have records.
 #[derive(Clone, Default)]

@@ -10,8 +10,8 @@ use super::engine::{Engine, Verification};
 use super::op::{DamageKind, DiskReply, DiskRequest, Stored, Ticket};
 use super::store::{Store, StoreError};
 
-/// The slots whose contents are not trusted, from when corruption is found until the corrupt records are
-/// dropped.
+/// The slots whose contents are not trusted. A slot is *suspect* from the moment corruption is found in it
+/// until its corrupt records are dropped.
 ///
 /// No record in such a slot is served or reported *absent*, because a record that has vanished looks just
 /// like one that never existed. The whole slot is refused, even though most of its records may be intact.

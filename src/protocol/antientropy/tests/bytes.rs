@@ -1,4 +1,5 @@
-//! Tests of anti-entropy traffic: at most three times the bytes that differ, and one hash for an equal pair.
+//! Tests of anti-entropy traffic. A repair may send at most three times the bytes that differ, and two equal
+//! replicas exchange only one hash.
 
 use starling_core::wire::exchange::EXCHANGE_BYTES_MAX;
 

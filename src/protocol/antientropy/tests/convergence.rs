@@ -69,7 +69,7 @@ fn merged(world: &mut World, key: &Bytes) -> Option<(Bytes, Record)> {
 }
 
 /// While clients are writing, replicas always differ by the writes in flight. Anti-entropy must not resend
-/// those.
+/// those writes.
 #[test]
 fn writes_in_flight_are_not_sent_by_anti_entropy() {
     let config = ExchangeConfig { cycle: Duration::from_secs(1), ..ExchangeConfig::default() };

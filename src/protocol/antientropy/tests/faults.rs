@@ -91,7 +91,7 @@ fn untrusted_slot_is_neither_sent_nor_repaired() {
     for host in [0, 2] {
         assert_eq!(world.hosts[host].holds(&key(7)), Stored::Present(record(1, 7, 20)));
     }
-    // The difference remains. It costs hashes, but no records.
+    // The difference remains. Later sessions exchange hashes because of it, but no records.
     let moved = world.moved();
     world.run(Duration::from_secs(100));
     assert_eq!(world.moved(), moved);

@@ -48,7 +48,8 @@ fn node_without_seeds_or_cluster_size_bootstraps_alone() {
     assert_eq!(network.at(Network::id(1)).ring_members().count(), 1);
 }
 
-/// One node crashes at each of its messages and writes in turn, and restarts from its disk.
+/// For each message and write of one node in turn, crashes the node at that step and restarts it from its
+/// disk.
 #[test]
 fn crash_at_any_step_only_delays_bootstrap() {
     let steps = {

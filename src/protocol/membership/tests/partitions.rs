@@ -115,8 +115,8 @@ fn node_with_seeds_waits_and_never_bootstraps() {
     network.run_for(Duration::from_secs(60));
     assert!(network.at(Network::id(2)).cluster().is_none());
     assert!(network.at(Network::id(2)).waiting_for().unwrap().contains("none of the seeds"));
-    // The node saved its seeds, so it still waits after a restart without any. Then the seed starts with a cluster
-    // of its own.
+    // The node saved its seeds, so it still waits for them after a restart with no seeds configured. Then the
+    // seed starts with a cluster of its own.
     network.hosts.get_mut(&Network::id(2)).unwrap().config.seeds.clear();
     network.restart(Network::id(2));
     network.run_for(Duration::from_secs(10));

@@ -349,8 +349,8 @@ fn a_confirmation_is_sent_only_once_durable() {
     assert_eq!(persists(&effects).len(), 1);
 }
 
-/// Of two proposers that compete for the same candidate, the one with the higher id yields, whichever of them the
-/// candidate is bound to.
+/// When two proposers compete for the same candidate, the proposer with the higher id yields. It does not
+/// matter which of the two the candidate is bound to.
 #[test]
 fn the_proposer_with_the_higher_id_yields() {
     for is_bound_to_the_rival in [true, false] {
@@ -411,8 +411,8 @@ fn a_promise_survives_a_restart() {
     assert!(said(&out).contains(&(PEER, Body::Confirm { ballot: 4, rival: None })));
 }
 
-/// This initial member learned of the cluster before it received the other members' entries. Alone in its
-/// ring, it would commit writes by itself.
+/// This initial member learned of the cluster before it received the other members' entries. If it started
+/// serving now, it would be alone in its ring and would commit writes by itself.
 #[test]
 fn initial_member_does_not_serve_without_the_entries_of_the_others() {
     let mut founder = candidate(Some(3));

@@ -108,7 +108,8 @@ impl<S: Store> Engine<S> {
     /// the dropped records, so the slot fails verification again: a half-repaired slot never looks intact.
     pub(super) fn drop_corrupt(&mut self, slot: Slot) -> Result<(Lsn, u64), StoreError> {
         assert!(!self.is_batch_in_flight, "cannot drop corrupt records during a flush");
-        // The new checksum must reflect the store, and the cache may hold records that the store has lost.
+        // The new checksum must reflect the store, so clear the cache, which may hold records that the store
+        // has lost.
         self.clear_cache();
         self.key_filter.forget_slot(slot);
         let mut stored = BTreeMap::new();
@@ -132,8 +133,8 @@ impl<S: Store> Engine<S> {
     }
 
     /// The checksums that the store alone should have for slots `first` to `last`, excluding unflushed
-    /// entries. Only meaningful when no batch is in flight and replay [has finished](Engine::is_replayed);
-    /// otherwise the store may already hold some of those entries.
+    /// entries. Only meaningful when no batch is in flight and replay [has finished](Engine::is_replayed); at
+    /// other times, the store may already hold some of the unflushed entries.
     #[must_use]
     pub fn sums_in_store(&self, first: Slot, last: Slot) -> Sums {
         let mut sums = self.sums.between(first, last);

@@ -94,8 +94,8 @@ fn lay_over<'a, T>(
             None => found.remove(&key),
         };
     }
-    // The merged page must end where the first of the two sources was cut off, because only the other source
-    // was read beyond that key.
+    // If the store's page or the list of unflushed changes was cut off, the merged page must end at the
+    // earlier cut-off key, because only one of the two sources was read beyond that key.
     let until = match (stored_until, waiting_until.filter(|_| waiting.next().is_some())) {
         (Some(stored), Some(waiting)) => Some(stored.min(waiting)),
         (stored, waiting) => stored.or(waiting),

@@ -208,7 +208,8 @@ impl<S: Store> Engine<S> {
         let in_tables =
             || self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))));
         let excluded = || self.key_filter.excludes(slot, key).then_some((Lsn(0), None));
-        // An unsynced removal could still be undone by a crash, and only the memtable knows its LSN.
+        // While a removal is unsynced, check the memtable before the key filter. A crash could still undo the
+        // removal, so the reply must wait for its LSN, which only the memtable has.
         if expected == Expectation::Present || self.last_removal > self.synced {
             in_tables().or_else(excluded)
         } else {

@@ -174,8 +174,8 @@ fn flush_contains_only_synced_entries() {
     update(&mut engine, b"k", put(2, Some(b"w")));
     engine.synced(group.through(), &mut Vec::new());
     let flushed = engine.take_flush_batch(100).unwrap();
-    // The log may discard entry 1 once the store is flushed that far, so its record must be written even
-    // though a newer one is pending.
+    // The log may discard entry 1 once the store is flushed that far, so that entry's record must be written
+    // to the store even though a newer record is pending.
     assert_eq!((flushed.through, flushed.records.len()), (Lsn(1), 1));
     assert_eq!(flushed.records[0].value, Some(StoredValue::encode(b"k", &record(1, b"v"))));
     flushed.write_to(engine.store_mut()).unwrap();
