@@ -125,7 +125,7 @@ enum Step {
     /// Waiting for the local slot checksums of these ranges.
     ReadingSums { token: Token, ranges: Vec<HashRange> },
     /// Waiting for the peer's reply.
-    AwaitingReply { question: Question, sums: SlotSums },
+    AwaitingReply { request: PendingRequest, sums: SlotSums },
     /// Waiting for writes in flight to arrive.
     Settling { until: Moment },
     /// Listing the keys of a differing slot.
@@ -138,7 +138,7 @@ enum Step {
 
 /// A request to the peer, which is resent until a reply arrives.
 #[derive(Debug)]
-struct Question {
+struct PendingRequest {
     id: QuestionId,
     message: Exchange,
     again_at: Moment,
@@ -217,7 +217,7 @@ impl Initiator {
     pub(super) fn due(&self) -> Moment {
         match &self.step {
             Step::Throttled { until } | Step::Settling { until } => *until,
-            Step::AwaitingReply { question, .. } => question.again_at,
+            Step::AwaitingReply { request, .. } => request.again_at,
             _ => Moment::NEVER,
         }
     }
@@ -238,14 +238,14 @@ impl Initiator {
                 self.queue.extend(std::mem::take(&mut self.suspects));
                 self.advance(env)
             }
-            Step::AwaitingReply { question, .. } => {
-                if question.attempts >= ATTEMPTS_MAX {
+            Step::AwaitingReply { request, .. } => {
+                if request.attempts >= ATTEMPTS_MAX {
                     return Some(ExchangeResult::Failed);
                 }
-                question.attempts += 1;
-                question.pause *= 2;
-                question.again_at = env.now + question.pause;
-                let message = question.message.clone();
+                request.attempts += 1;
+                request.pause *= 2;
+                request.again_at = env.now + request.pause;
+                let message = request.message.clone();
                 env.send(self.peer, message);
                 None
             }
@@ -333,11 +333,11 @@ impl Initiator {
         let hashes = asked.iter().map(|range| (*range, sums.hash(*range, &self.shared, self.salt))).collect();
         let digest = self.shared.digest();
         let salt = self.salt;
-        self.send_question(sums, |id| Exchange::Compare { id, digest, salt, ranges: hashes }, env);
+        self.send_request(sums, |id| Exchange::Compare { id, digest, salt, ranges: hashes }, env);
         None
     }
 
-    fn send_question(
+    fn send_request(
         &mut self,
         sums: SlotSums,
         message: impl FnOnce(QuestionId) -> Exchange,
@@ -347,8 +347,8 @@ impl Initiator {
         let message = message(id);
         let again_at = env.now + RETRY_AFTER;
         env.send(self.peer, message.clone());
-        let question = Question { id, message, again_at, pause: RETRY_AFTER, attempts: 1 };
-        self.step = Step::AwaitingReply { question, sums };
+        let request = PendingRequest { id, message, again_at, pause: RETRY_AFTER, attempts: 1 };
+        self.step = Step::AwaitingReply { request, sums };
     }
 
     /// Handles the peer's reply to a comparison.
@@ -359,9 +359,9 @@ impl Initiator {
         left: Vec<HashRange>,
         env: &mut ExchangeEnv<'_>,
     ) -> Option<ExchangeResult> {
-        let Step::AwaitingReply { question, sums } = &self.step else { return None };
-        let Exchange::Compare { ranges, .. } = &question.message else { return None };
-        if question.id != id {
+        let Step::AwaitingReply { request, sums } = &self.step else { return None };
+        let Exchange::Compare { ranges, .. } = &request.message else { return None };
+        if request.id != id {
             return None;
         }
         let was_asked = |range: &HashRange| ranges.iter().any(|(asked, _)| asked == range);
@@ -482,7 +482,7 @@ impl Initiator {
         }
         let (digest, salt) = (self.shared.digest(), self.salt);
         let message = |id| Exchange::Offer { id, digest, salt, ranges };
-        self.send_question(SlotSums::default(), message, env);
+        self.send_request(SlotSums::default(), message, env);
     }
 
     /// Records that one of the peer's records was submitted to the local disk.
@@ -491,9 +491,9 @@ impl Initiator {
         self.progress.bytes += record.encoded_len() + key.len() as u64;
         self.received.insert(key.clone());
         self.merges.insert(token, (key, record));
-        if let Step::AwaitingReply { question, .. } = &mut self.step {
+        if let Step::AwaitingReply { request, .. } = &mut self.step {
             // The peer is still working on its reply, so postpone the retransmission.
-            question.again_at = question.again_at.max(now + question.pause);
+            request.again_at = request.again_at.max(now + request.pause);
         }
     }
 
@@ -527,8 +527,8 @@ impl Initiator {
         left: Vec<HashRange>,
         env: &mut ExchangeEnv<'_>,
     ) -> Option<ExchangeResult> {
-        let Step::AwaitingReply { question, .. } = &self.step else { return None };
-        if question.id != id || !matches!(question.message, Exchange::Offer { .. }) {
+        let Step::AwaitingReply { request, .. } = &self.step else { return None };
+        if request.id != id || !matches!(request.message, Exchange::Offer { .. }) {
             return None;
         }
         let has_moved = !self.received.is_empty() || !lacking.is_empty();
@@ -576,7 +576,7 @@ impl Initiator {
     /// Handles the peer's refusal.
     pub(super) fn on_refused(&mut self, id: QuestionId, reason: &ExchangeRefusal) -> Option<ExchangeResult> {
         match &self.step {
-            Step::AwaitingReply { question, .. } if question.id == id => match reason {
+            Step::AwaitingReply { request, .. } if request.id == id => match reason {
                 ExchangeRefusal::Busy => Some(ExchangeResult::Busy),
                 ExchangeRefusal::OtherRing(_) => Some(ExchangeResult::Failed),
             },

@@ -430,28 +430,28 @@ impl AntiEntropy {
             || self.initiator.as_ref().is_some_and(Initiator::is_transferring)
     }
 
-    fn on_compare(&mut self, now: Moment, question: RangeComparison, out: &mut Vec<Effect>) {
-        let spans_slots = question.ranges.iter().all(|(range, _)| range.spans_slots());
+    fn on_compare(&mut self, now: Moment, request: RangeComparison, out: &mut Vec<Effect>) {
+        let spans_slots = request.ranges.iter().all(|(range, _)| range.spans_slots());
         let env = &mut self.env(now, out);
         if spans_slots {
-            if let Some(token) = question.ask(env) {
+            if let Some(token) = request.ask(env) {
                 self.range_comparisons
-                    .retain(|_, comparison| comparison.initiator_node != question.initiator_node);
-                self.range_comparisons.insert(token, question);
+                    .retain(|_, comparison| comparison.initiator_node != request.initiator_node);
+                self.range_comparisons.insert(token, request);
             }
             return;
         }
         if self
             .responder
             .as_ref()
-            .is_some_and(|responder| responder.is_answering(question.initiator_node, question.id))
+            .is_some_and(|responder| responder.is_answering(request.initiator_node, request.id))
         {
             return;
         }
-        if self.is_busy_for(now, question.initiator_node) {
-            return self.refuse(now, question.initiator_node, question.id, ExchangeRefusal::Busy, out);
+        if self.is_busy_for(now, request.initiator_node) {
+            return self.refuse(now, request.initiator_node, request.id, ExchangeRefusal::Busy, out);
         }
-        self.responder = Responder::compare(question, &mut self.env(now, out));
+        self.responder = Responder::compare(request, &mut self.env(now, out));
     }
 
     /// Merges records from another replica, whether or not they were requested. Records outside the shared

@@ -373,7 +373,7 @@ impl Rebuild {
     /// views into agreement, so the request is retried.
     pub(super) fn on_refused(&mut self, from: NodeId, id: QuestionId, now: Moment) {
         if let Some(source) = self.sources.get_mut(&from)
-            && source.question().is_some_and(|question| question.id == id)
+            && source.request().is_some_and(|request| request.id == id)
         {
             source.refused(now);
         }

@@ -78,7 +78,7 @@ pub(super) enum Step {
     /// Waiting for the local slot checksums.
     ReadingSums { token: Token, slots: Vec<Slot> },
     /// Waiting for the source's comparison.
-    ComparingSlots { question: Question, slots: Vec<Slot> },
+    ComparingSlots { request: PendingRequest, slots: Vec<Slot> },
     /// Listing the records that this node still has in a slot.
     Listing { listing: Listing },
     /// Pulling the records of a slot.
@@ -91,7 +91,7 @@ pub(super) struct Pulling {
     salt: Salt,
     held: Vec<(Bytes, ContentHash)>,
     /// The request for the next page; `None` while the records of the last page are being merged.
-    question: Option<Question>,
+    request: Option<PendingRequest>,
     pub(super) merges: BTreeSet<Token>,
     /// Where the next page begins.
     next: Option<Bytes>,
@@ -109,7 +109,7 @@ pub(super) struct SlotComparison<'a> {
 
 /// A request to the source, which is resent until a reply arrives.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct PendingRequest {
     pub(super) id: QuestionId,
     message: Exchange,
     again_at: Moment,
@@ -117,12 +117,16 @@ pub(super) struct Question {
     attempts: u32,
 }
 
-impl Question {
-    fn ask(to: NodeId, message: impl FnOnce(QuestionId) -> Exchange, env: &mut ExchangeEnv<'_>) -> Question {
+impl PendingRequest {
+    fn ask(
+        to: NodeId,
+        message: impl FnOnce(QuestionId) -> Exchange,
+        env: &mut ExchangeEnv<'_>,
+    ) -> PendingRequest {
         let id = QuestionId(env.number());
         let message = message(id);
         env.send(to, message.clone());
-        Question { id, message, again_at: env.now + RETRY_AFTER, pause: RETRY_AFTER, attempts: 1 }
+        PendingRequest { id, message, again_at: env.now + RETRY_AFTER, pause: RETRY_AFTER, attempts: 1 }
     }
 }
 
@@ -180,18 +184,18 @@ impl RebuildSource {
         self.is_fenced && (self.compared.contains(slot) || self.copied.contains(slot))
     }
 
-    pub(super) fn question(&self) -> Option<&Question> {
+    pub(super) fn request(&self) -> Option<&PendingRequest> {
         match &self.step {
-            Step::ComparingSlots { question, .. } => Some(question),
-            Step::Pulling(pulling) => pulling.question.as_ref(),
+            Step::ComparingSlots { request, .. } => Some(request),
+            Step::Pulling(pulling) => pulling.request.as_ref(),
             _ => None,
         }
     }
 
-    fn question_mut(&mut self) -> Option<&mut Question> {
+    fn request_mut(&mut self) -> Option<&mut PendingRequest> {
         match &mut self.step {
-            Step::ComparingSlots { question, .. } => Some(question),
-            Step::Pulling(pulling) => pulling.question.as_mut(),
+            Step::ComparingSlots { request, .. } => Some(request),
+            Step::Pulling(pulling) => pulling.request.as_mut(),
             _ => None,
         }
     }
@@ -212,10 +216,10 @@ impl RebuildSource {
     pub(super) fn due(&self) -> Moment {
         match &self.step {
             Step::Idle { until } | Step::Throttled { until } => *until,
-            Step::Pulling(Pulling { question: None, merges, rests_until, .. }) if merges.is_empty() => {
+            Step::Pulling(Pulling { request: None, merges, rests_until, .. }) if merges.is_empty() => {
                 *rests_until
             }
-            _ => self.question().map_or(Moment::NEVER, |question| question.again_at),
+            _ => self.request().map_or(Moment::NEVER, |request| request.again_at),
         }
     }
 
@@ -226,20 +230,20 @@ impl RebuildSource {
                 env.budget.on_wakeup(env.now, *until);
                 return self.advance(context, env);
             }
-            Step::Pulling(pulling) if pulling.question.is_none() => {
+            Step::Pulling(pulling) if pulling.request.is_none() => {
                 env.budget.on_wakeup(env.now, pulling.rests_until);
                 return pulling.ask(context.node, &self.shared, env);
             }
             _ => {}
         }
-        let Some(question) = self.question_mut() else { return };
-        if question.attempts >= ATTEMPTS_MAX {
+        let Some(request) = self.request_mut() else { return };
+        if request.attempts >= ATTEMPTS_MAX {
             return self.abandon_request(env.now + ROUND_PAUSE);
         }
-        question.attempts += 1;
-        question.pause *= 2;
-        question.again_at = env.now + question.pause;
-        let message = question.message.clone();
+        request.attempts += 1;
+        request.pause *= 2;
+        request.again_at = env.now + request.pause;
+        let message = request.message.clone();
         env.send(context.node, message);
     }
 
@@ -307,8 +311,8 @@ impl RebuildSource {
         let hashes = slots.iter().map(hash).collect();
         let digest = self.shared.digest();
         let message = |id| Exchange::CompareSlots { id, digest, salt, slots: hashes };
-        let question = Question::ask(context.node, message, env);
-        self.step = Step::ComparingSlots { question, slots };
+        let request = PendingRequest::ask(context.node, message, env);
+        self.step = Step::ComparingSlots { request, slots };
     }
 
     pub(super) fn on_slots_compared(
@@ -319,7 +323,7 @@ impl RebuildSource {
         env: &mut ExchangeEnv<'_>,
     ) {
         let slots = match &mut self.step {
-            Step::ComparingSlots { question, slots } if question.id == id => std::mem::take(slots),
+            Step::ComparingSlots { request, slots } if request.id == id => std::mem::take(slots),
             _ => return,
         };
         self.is_fenced = true;
@@ -383,7 +387,7 @@ impl RebuildSource {
                     slot: listing.slot(),
                     salt,
                     held,
-                    question: None,
+                    request: None,
                     merges: BTreeSet::new(),
                     next: None,
                     rests_until: env.now,
@@ -405,7 +409,7 @@ impl RebuildSource {
         env: &mut ExchangeEnv<'_>,
     ) -> usize {
         let Step::Pulling(pulling) = &mut self.step else { return 0 };
-        if pulling.question.take_if(|question| question.id == id).is_none() {
+        if pulling.request.take_if(|request| request.id == id).is_none() {
             return 0;
         }
         pulling.has_failed |= !is_whole;
@@ -435,7 +439,7 @@ impl RebuildSource {
         let Step::Pulling(pulling) = &mut self.step else { return };
         pulling.merges.remove(&token);
         pulling.has_failed |= matches!(applied, Applied::Refused(_));
-        if pulling.merges.is_empty() && pulling.question.is_none() {
+        if pulling.merges.is_empty() && pulling.request.is_none() {
             self.page_is_done(context, env);
         }
     }
@@ -468,6 +472,6 @@ impl Pulling {
         let held = self.held.iter().filter(is_ahead).take(HELD_HASHES_MAX).map(|(_, hash)| *hash).collect();
         let (digest, salt, slot) = (shared.digest(), self.salt, self.slot);
         let message = |id| Exchange::PullRecords { id, digest, salt, slot, after, held };
-        self.question = Some(Question::ask(from, message, env));
+        self.request = Some(PendingRequest::ask(from, message, env));
     }
 }

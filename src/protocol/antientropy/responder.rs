@@ -113,9 +113,9 @@ impl Responder {
     }
 
     /// Starts comparing individual slots.
-    pub(super) fn compare(question: RangeComparison, env: &mut ExchangeEnv<'_>) -> Option<Responder> {
-        let token = question.ask(env)?;
-        let RangeComparison { initiator_node, id, salt, shared, ranges } = question;
+    pub(super) fn compare(request: RangeComparison, env: &mut ExchangeEnv<'_>) -> Option<Responder> {
+        let token = request.ask(env)?;
+        let RangeComparison { initiator_node, id, salt, shared, ranges } = request;
         let ranges = ranges.into_iter().filter(|(range, _)| !range.spans_slots()).collect();
         Some(Responder::new(initiator_node, id, salt, shared, Work::ReadingSums { token, ranges }, env.now))
     }

@@ -52,7 +52,7 @@ struct PeerState {
     /// The peer's incarnation if it is reachable.
     incarnation: Option<Incarnation>,
     /// The peer's incarnation, if a session has started since the peer became reachable.
-    begun_with: Option<Incarnation>,
+    started_with: Option<Incarnation>,
     /// The peer's incarnation, if a session has both started and completed since the peer became reachable.
     compared_with: Option<Incarnation>,
     /// Slots with a write that one of the two nodes could not deliver to the other.
@@ -92,7 +92,7 @@ impl ExchangeSchedule {
                     // If the peer is reachable, the next reachability update treats it as having just come
                     // back, and schedules a session soon.
                     incarnation: None,
-                    begun_with: None,
+                    started_with: None,
                     compared_with: None,
                     missed,
                     differing: 0,
@@ -140,7 +140,7 @@ impl ExchangeSchedule {
                 peer.is_requested = true;
             }
             if incarnation != peer.incarnation {
-                (peer.begun_with, peer.compared_with) = (None, None);
+                (peer.started_with, peer.compared_with) = (None, None);
             }
             peer.incarnation = incarnation;
         }
@@ -205,7 +205,7 @@ impl ExchangeSchedule {
     /// Starts a session. Returns the slots shared with the peer, and the slots with undelivered writes.
     pub(super) fn begin(&mut self, node: NodeId) -> Option<(Arc<SharedSlots>, BTreeSet<Slot>)> {
         let peer = self.peers.get_mut(&node)?;
-        peer.begun_with = peer.incarnation;
+        peer.started_with = peer.incarnation;
         peer.is_requested = false;
         Some((Arc::clone(&peer.shared), std::mem::take(&mut peer.missed)))
     }
@@ -224,7 +224,7 @@ impl ExchangeSchedule {
         if matches!(end, ExchangeResult::Failed | ExchangeResult::Busy) {
             peer.dirty.extend(dirty);
         } else {
-            peer.compared_with = peer.begun_with;
+            peer.compared_with = peer.started_with;
             peer.differing = differing;
             peer.dirty = dirty;
             peer.retry = RETRY_MIN;

@@ -382,12 +382,12 @@ impl World {
     /// Runs until all replicas are equal. Returns how long that took; panics after `limit`.
     #[track_caller]
     fn run_until_equal(&mut self, limit: Duration) -> Duration {
-        let begun = self.now;
+        let start = self.now;
         while !self.are_equal() {
-            assert!(self.now.since(begun) < limit, "not converged after {limit:?}");
+            assert!(self.now.since(start) < limit, "not converged after {limit:?}");
             self.run(Duration::from_millis(50));
         }
-        self.now.since(begun)
+        self.now.since(start)
     }
 
     fn are_equal(&self) -> bool {

@@ -319,20 +319,20 @@ mod tests {
         let mut records = records();
         let first = OwnBootRecord::first(Incarnation(1), 11);
         let at = |position| BootRecord { position: Lsn(position), ..first.0.now };
-        let said = |nonce, position| LogProgress { nonce, position: Lsn(position) };
-        assert!(!records.on_progress(MEMBER, said(11, 5)));
+        let progress = |nonce, position| LogProgress { nonce, position: Lsn(position) };
+        assert!(!records.on_progress(MEMBER, progress(11, 5)));
         assert!(
             records.should_request_claim(MEMBER, 11) && !records.should_request_claim(MEMBER, 11),
             "once"
         );
         assert_eq!(records.on_claim(MEMBER, &first.0), None);
-        assert!(records.on_progress(MEMBER, said(11, 5)) && records.on_progress(MEMBER, said(11, 3)));
+        assert!(records.on_progress(MEMBER, progress(11, 5)) && records.on_progress(MEMBER, progress(11, 3)));
         assert_eq!(records.take_unsaved(9), [(MetaKey::BootRecord(MEMBER), Some(write(&at(5))))]);
-        assert!(records.on_progress(MEMBER, said(11, 5)) && !records.has_unsaved());
+        assert!(records.on_progress(MEMBER, progress(11, 5)) && !records.has_unsaved());
         let second = with_vote(&OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(5), 22)).0;
-        assert!(!records.on_progress(MEMBER, said(22, 6)));
+        assert!(!records.on_progress(MEMBER, progress(22, 6)));
         assert_eq!(records.on_claim(MEMBER, &second), None);
-        assert!(!records.on_progress(MEMBER, said(11, 5)), "progress from the previous boot");
+        assert!(!records.on_progress(MEMBER, progress(11, 5)), "progress from the previous boot");
         let copy = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(5), 23).0;
         assert_eq!(records.on_claim(MEMBER, &copy), Some(second.now));
         assert_eq!(records.remove(MEMBER), Some((MetaKey::BootRecord(MEMBER), None)));

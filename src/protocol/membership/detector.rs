@@ -306,26 +306,26 @@ mod tests {
         until: u64,
     ) -> Vec<(u64, DetectorAction)> {
         let watched = BTreeSet::from([PEER]);
-        let mut said = Vec::new();
+        let mut actions = Vec::new();
         for ms in (from..=until).step_by(100) {
             for judgement in detector.evaluate(at(ms), &watched, table, links) {
                 if let DetectorAction::Declare(id, health) = judgement {
                     table.worsen_health(id, health);
                 }
-                said.push((ms, judgement));
+                actions.push((ms, judgement));
             }
         }
-        said
+        actions
     }
 
     #[test]
     fn a_silent_member_is_pinged_indirectly_then_suspected_then_down() {
         let (mut detector, mut table, mut links) = (detector(), table(2), links());
         links.record_ping(at(0), PEER, false);
-        let said = run(&mut detector, &mut table, &links, 0, 10_000);
+        let actions = run(&mut detector, &mut table, &links, 0, 10_000);
         let suspect = DetectorAction::Declare(PEER, Health::Suspect);
         let down = DetectorAction::Declare(PEER, Health::Down);
-        assert_eq!(said, [(1_500, DetectorAction::PingIndirectly(PEER)), (2_500, suspect), (5_500, down)]);
+        assert_eq!(actions, [(1_500, DetectorAction::PingIndirectly(PEER)), (2_500, suspect), (5_500, down)]);
     }
 
     #[test]
@@ -335,9 +335,9 @@ mod tests {
         run(&mut detector, &mut table, &links, 0, 2_000);
         detector.on_indirect_ack(at(2_000), PEER);
         assert_eq!(run(&mut detector, &mut table, &links, 2_000, 3_400), []);
-        let said = run(&mut detector, &mut table, &links, 3_500, 4_500);
+        let actions = run(&mut detector, &mut table, &links, 3_500, 4_500);
         assert_eq!(
-            said,
+            actions,
             [
                 (3_500, DetectorAction::PingIndirectly(PEER)),
                 (4_500, DetectorAction::Declare(PEER, Health::Suspect))
@@ -370,8 +370,8 @@ mod tests {
         let (mut detector, mut table, mut links) = (detector(), table(2), links());
         links.record_ping(at(0), PEER, false);
         detector.on_late_wakeup(Duration::from_millis(700));
-        let said = run(&mut detector, &mut table, &links, 0, 10_000);
-        assert_eq!(said.first(), Some(&(3_000, DetectorAction::PingIndirectly(PEER))));
+        let actions = run(&mut detector, &mut table, &links, 0, 10_000);
+        assert_eq!(actions.first(), Some(&(3_000, DetectorAction::PingIndirectly(PEER))));
     }
 
     #[test]

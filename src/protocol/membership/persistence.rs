@@ -263,7 +263,7 @@ mod tests {
     }
 
     /// Delivers `entry` to the member in gossip from node 2, and returns the writes that follow.
-    fn tell(member: &mut Membership, entry: Entry) -> Vec<(PersistToken, Entry)> {
+    fn deliver(member: &mut Membership, entry: Entry) -> Vec<(PersistToken, Entry)> {
         let body = Body::Items { updates: vec![MemberUpdate { entry, health: Health::Alive }] };
         let mut out = Vec::new();
         member.handle(NOW, NodeId(2), Gossip { cluster: Some(CLUSTER), body }, &mut out);
@@ -285,12 +285,12 @@ mod tests {
     fn writing_an_incarnation_keeps_concurrent_changes() {
         let mut member = member();
         let foreign = Entry { incarnation: Incarnation(9), ..entry_at(NodeId(1)) };
-        let outbid = tell(&mut member, foreign.clone());
+        let outbid = deliver(&mut member, foreign.clone());
         assert_eq!((outbid.len(), outbid[0].1.incarnation), (1, Incarnation(9)));
         let amnesia = forget(&mut member);
         assert_eq!((amnesia[0].1.incarnation, amnesia[0].1.amnesia), (Incarnation(9), 1), "on the disk");
         let phase = Phase { generation: 5, stage: Stage::Active };
-        let facts = tell(&mut member, Entry { phase, ..foreign });
+        let facts = deliver(&mut member, Entry { phase, ..foreign });
         assert_eq!((facts[0].1.incarnation, facts[0].1.amnesia), (Incarnation(9), 1), "on the disk");
         member.persisted(NOW, amnesia[0].0, &mut Vec::new());
         let before = own(&member);
@@ -304,7 +304,7 @@ mod tests {
         let mut member = member();
         let amnesia = forget(&mut member);
         let phase = Phase { generation: 5, stage: Stage::Active };
-        let facts = tell(&mut member, Entry { phase, ..entry_at(NodeId(1)) });
+        let facts = deliver(&mut member, Entry { phase, ..entry_at(NodeId(1)) });
         assert_eq!(facts.len(), 1);
         member.persisted(NOW, amnesia[0].0, &mut Vec::new());
         member.persisted(NOW, facts[0].0, &mut Vec::new());

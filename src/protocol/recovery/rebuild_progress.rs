@@ -43,7 +43,7 @@ pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, 
 /// changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RebuildProgress {
-    begun_at: Moment,
+    started_at: Moment,
     next_report: Moment,
     /// The peak number of slots waiting to be rebuilt.
     slots_max: usize,
@@ -54,7 +54,7 @@ pub(super) struct RebuildProgress {
 impl RebuildProgress {
     pub(super) fn begin(now: Moment, slots: usize, records: u64) -> RebuildProgress {
         let next_report = now + REPORT_EVERY;
-        RebuildProgress { begun_at: now, next_report, slots_max: slots, records_before: records }
+        RebuildProgress { started_at: now, next_report, slots_max: slots, records_before: records }
     }
 
     pub(super) fn next_report(&self) -> Moment {
@@ -70,7 +70,7 @@ impl RebuildProgress {
         }
         self.next_report = now + REPORT_EVERY;
         let (elapsed_ms, records) =
-            (now.since(self.begun_at).as_millis() as u64, records - self.records_before);
+            (now.since(self.started_at).as_millis() as u64, records - self.records_before);
         let slots_done = (self.slots_max - slots_left) as u64;
         // Extrapolate from the number of slots, which are all about the same size.
         let left_ms = elapsed_ms.saturating_mul(slots_left as u64).checked_div(slots_done);
@@ -94,6 +94,6 @@ impl RebuildProgress {
 
     /// The final report.
     pub(super) fn end(self, now: Moment, records: u64) -> Notice {
-        Notice::Rebuilt { records: records - self.records_before, took: now.since(self.begun_at) }
+        Notice::Rebuilt { records: records - self.records_before, took: now.since(self.started_at) }
     }
 }

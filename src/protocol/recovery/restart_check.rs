@@ -53,7 +53,7 @@ pub(super) struct RestartCheck {
     /// The members that have confirmed the directory.
     confirmed_by: BTreeSet<NodeId>,
     /// When the check started, which is as soon as this node had a ring.
-    begun_at: Option<Moment>,
+    started_at: Option<Moment>,
     /// True until `silence_max` has passed. Until then, a majority of a slot's replicas is not enough.
     waits_for_all: bool,
     /// Whether enough members have confirmed for the node to take part in ring changes.
@@ -76,7 +76,7 @@ pub(super) enum Verdict {
 impl Default for RestartCheck {
     fn default() -> RestartCheck {
         let (confirmed_by, ask_at) = (BTreeSet::new(), Moment::default());
-        RestartCheck { confirmed_by, begun_at: None, waits_for_all: true, is_ring_confirmed: false, ask_at }
+        RestartCheck { confirmed_by, started_at: None, waits_for_all: true, is_ring_confirmed: false, ask_at }
     }
 }
 
@@ -100,11 +100,11 @@ impl RestartCheck {
     /// When to call [`evaluate`](RestartCheck::evaluate) and [`ask_if_due`](RestartCheck::ask_if_due) next.
     /// Returns `Moment::NEVER` if the check is over or the node is not serving yet.
     pub(super) fn next_deadline(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> Moment {
-        if !self.is_under_way(slots, env) {
+        if !self.is_in_progress(slots, env) {
             return Moment::NEVER;
         }
-        let begun_at = self.begun_at.filter(|_| self.waits_for_all);
-        begun_at.map_or(self.ask_at, |begun_at| self.ask_at.min(begun_at + env.config.membership.silence_max))
+        let started_at = self.started_at.filter(|_| self.waits_for_all);
+        started_at.map_or(self.ask_at, |start| self.ask_at.min(start + env.config.membership.silence_max))
     }
 
     /// The members to ask now, if a request is due.
@@ -114,7 +114,7 @@ impl RestartCheck {
         slots: &SlotTable,
         env: &RecoveryEnv<'_>,
     ) -> Option<Vec<NodeId>> {
-        if now < self.ask_at || !self.is_under_way(slots, env) {
+        if now < self.ask_at || !self.is_in_progress(slots, env) {
             return None;
         }
         self.ask_at = now + ask_again_after(env);
@@ -123,8 +123,8 @@ impl RestartCheck {
 
     /// Decides what the confirmations received so far permit.
     pub(super) fn evaluate(&mut self, now: Moment, slots: &SlotTable, env: &RecoveryEnv<'_>) -> Verdict {
-        let Some(view) = env.view.filter(|_| self.is_under_way(slots, env)) else { return Verdict::Wait };
-        let waited = now.since(*self.begun_at.get_or_insert(now));
+        let Some(view) = env.view.filter(|_| self.is_in_progress(slots, env)) else { return Verdict::Wait };
+        let waited = now.since(*self.started_at.get_or_insert(now));
         self.waits_for_all &= waited < env.config.membership.silence_max;
         let silent = self.silent_members(env);
         self.is_ring_confirmed |= env.membership.claim().votes
@@ -160,7 +160,7 @@ impl RestartCheck {
 
     /// Whether the check still needs replies: to open a slot, to confirm this run, or to let the node take
     /// part in ring changes.
-    fn is_under_way(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> bool {
+    fn is_in_progress(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> bool {
         env.is_serving && !(self.is_ring_confirmed(env.membership) && slots.unconfirmed().is_empty())
     }
 

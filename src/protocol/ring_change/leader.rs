@@ -153,12 +153,12 @@ impl ChangeLeader {
             self.leading = Some(version);
             (self.silent_since, self.complete_since, self.blocked_since) = (None, None, None);
         }
-        let is_given_up_anew =
+        let is_newly_given_up =
             |node: NodeId| env.ring.members().contains(node) && !env.ring.given_up().contains(&node);
         let next = match env.ring.stage() {
             RingStage::Stable => self.begin(env),
             // The current change cannot complete without the members that are now being force-removed.
-            _ if self.given_up().any(is_given_up_anew) => env.ring.cancel(),
+            _ if self.given_up().any(is_newly_given_up) => env.ring.cancel(),
             RingStage::Preparing { .. } => self.prepare(env),
             RingStage::Joint { .. } => self.complete(env),
         };

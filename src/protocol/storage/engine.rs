@@ -33,7 +33,7 @@ use super::sums::Sums;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The encoding buffer is shrunk to this size after a large record has grown it.
-const SEALED_KEPT_BYTES_MAX: usize = 64 << 10;
+const ENCODED_KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// A node's storage engine. It is synchronous and does no I/O of its own, so the real disk and the simulated
 /// one can both drive it.
@@ -286,7 +286,7 @@ impl<S: Store> Engine<S> {
         self.history.push(lsn, slot, &key, stored, Some(&value));
         self.count_and_keep(slot, &key, Some(&value), state, Version { lsn, old: current.hash });
         value.clear();
-        value.shrink_to(SEALED_KEPT_BYTES_MAX);
+        value.shrink_to(ENCODED_KEPT_BYTES_MAX);
         self.encoded = value;
         Ok((lsn, applied))
     }

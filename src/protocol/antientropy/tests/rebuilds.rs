@@ -28,13 +28,13 @@ impl World {
 
     #[track_caller]
     fn run_until_rebuilt(&mut self, host: usize, limit: Duration) -> Duration {
-        let begun = self.now;
+        let start = self.now;
         while self.hosts[host].exchanges.rebuilding().0 > 0 {
             let left = self.hosts[host].exchanges.rebuilding();
-            assert!(self.now.since(begun) < limit, "not rebuilt after {limit:?}: {left:?}");
+            assert!(self.now.since(start) < limit, "not rebuilt after {limit:?}: {left:?}");
             self.run(Duration::from_millis(20));
         }
-        self.now.since(begun)
+        self.now.since(start)
     }
 }
 
@@ -101,9 +101,9 @@ fn all_slots_are_compared_and_fenced_before_any_is_pulled() {
         world.put(&[0, 1, 2], &key(number), &record(1, number as u64, 20));
     }
     world.lose_disk(0, &[1, 2]);
-    let (begun, mut counts) = (world.now, BTreeSet::new());
+    let (start, mut counts) = (world.now, BTreeSet::new());
     while world.hosts[0].fenced.len() < usize::from(SLOTS) {
-        assert!(world.now.since(begun) < Duration::from_secs(5));
+        assert!(world.now.since(start) < Duration::from_secs(5));
         counts.insert(world.hosts[0].fenced.len());
         world.run(Duration::from_millis(1));
     }

@@ -13,7 +13,7 @@ fn address(network: &Network, id: NodeId) -> SocketAddr {
 }
 
 /// Gives a node its current address and those of its seeds, as a fresh DNS lookup would.
-fn tell_names(network: &mut Network, id: NodeId) {
+fn resolve_names(network: &mut Network, id: NodeId) {
     let seeds: Vec<_> = ids([1, 2]).into_iter().map(|seed| address(network, seed)).collect();
     let own = vec![address(network, id)];
     network.with(id, |membership, now, out| membership.relocate(now, own, seeds, out));
@@ -31,7 +31,7 @@ fn a_cluster_reconnects_after_all_addresses_changed() {
     all.iter().for_each(|&id| network.relocate(id));
     network.run_for(Duration::from_secs(120));
     assert!(all.iter().all(|&a| all.iter().all(|&b| a == b || !network.at(a).is_reachable(b))));
-    all.iter().for_each(|&id| tell_names(&mut network, id));
+    all.iter().for_each(|&id| resolve_names(&mut network, id));
     let healed = network.run_until(30, |network| network.all_agree() && all_reach_each_other(network));
     println!("views converged {healed} ms after the DNS lookup");
     // The new addresses survive a restart.
@@ -45,13 +45,13 @@ fn all_members_learn_a_changed_address() {
     let mut network = Network::founded(4, 32);
     let moved = Network::id(4);
     network.relocate(moved);
-    tell_names(&mut network, moved);
+    resolve_names(&mut network, moved);
     let version = network.at(moved).own().version;
     network.run_until(10, |network| network.all_agree() && all_reach_each_other(network));
     for id in ids(1..=4) {
         assert_eq!(network.at(id).addresses(moved), [address(&network, moved)]);
     }
-    tell_names(&mut network, moved);
+    resolve_names(&mut network, moved);
     assert_eq!(network.at(moved).own().version, version, "the same addresses do not change the entry");
 }
 
@@ -61,7 +61,7 @@ fn candidates_with_changed_addresses_bootstrap_a_cluster() {
     (1..=2).for_each(|number| network.add(number, Network::config(number, Some(3), &[1, 2])));
     network.run_for(Duration::from_secs(5));
     ids(1..=2).into_iter().for_each(|id| network.relocate(id));
-    ids(1..=2).into_iter().for_each(|id| tell_names(&mut network, id));
+    ids(1..=2).into_iter().for_each(|id| resolve_names(&mut network, id));
     let mut late = Network::config(3, Some(3), &[]);
     late.seeds = vec![address(&network, Network::id(1))];
     network.add(3, late);
@@ -81,6 +81,6 @@ fn node_with_unresolved_seeds_does_not_bootstrap() {
         network.at(late).waiting_for().as_deref(),
         Some("no cluster to join: the seed host names have not resolved yet")
     );
-    tell_names(&mut network, late);
+    resolve_names(&mut network, late);
     network.run_until(30, |network| network.at(late).cluster().is_some() && network.all_agree());
 }

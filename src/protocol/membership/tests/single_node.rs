@@ -77,18 +77,18 @@ fn candidate(found: Option<u16>) -> Membership {
     candidate
 }
 
-fn say(to: &mut Membership, from: NodeId, cluster: Option<ClusterId>, body: Body) -> Vec<Effect> {
+fn deliver_from(to: &mut Membership, from: NodeId, cluster: Option<ClusterId>, body: Body) -> Vec<Effect> {
     let mut out = Vec::new();
     to.handle(now(10), from, Gossip { cluster, body }, &mut out);
     out
 }
 
-fn tell(to: &mut Membership, body: Body) -> Vec<Effect> {
-    say(to, PEER, Some(ClusterId(77)), body)
+fn deliver(to: &mut Membership, body: Body) -> Vec<Effect> {
+    deliver_from(to, PEER, Some(ClusterId(77)), body)
 }
 
 /// The messages that were sent to nodes, with their receivers.
-fn said(effects: &[Effect]) -> Vec<(NodeId, Body)> {
+fn sent(effects: &[Effect]) -> Vec<(NodeId, Body)> {
     effects
         .iter()
         .filter_map(|effect| match effect {
@@ -120,7 +120,7 @@ fn has_trouble(effects: &[Effect], words: &str) -> bool {
 fn messages_are_neither_sent_nor_handled_before_startup() {
     let recovered = Recovered { cluster: Some(cluster()), ..Recovered::default() };
     let mut member = Membership::new(&config(None), entry(1), boot_record(), recovered, Rng::from_number(1));
-    assert_eq!(tell(&mut member, Body::Digest { hash: 0 }), []);
+    assert_eq!(deliver(&mut member, Body::Digest { hash: 0 }), []);
     let mut out = Vec::new();
     member.tick(now(5_000), &mut out);
     assert_eq!(out, []);
@@ -132,8 +132,8 @@ fn up_to_date_ping_gets_only_an_ack() {
     let mut member = member();
     let (incarnation, version) = member.own().age();
     let ping = Body::Ping { number: 9, incarnation, version, health: Health::Alive };
-    let effects = tell(&mut member, ping);
-    let acks: Vec<_> = said(&effects);
+    let effects = deliver(&mut member, ping);
+    let acks: Vec<_> = sent(&effects);
     assert_eq!(
         acks,
         [(PEER, Body::Ack { number: 9, wall: WallTime(1_000_010), progress: progress(NONCE, 0) })]
@@ -145,17 +145,17 @@ fn a_ping_with_an_old_entry_or_a_suspicion_is_answered_with_the_current_entry() 
     let mut member = member();
     let (incarnation, version) = member.own().age();
     let old = Body::Ping { number: 9, incarnation: Incarnation(1), version: 0, health: Health::Down };
-    let effects = tell(&mut member, old);
+    let effects = deliver(&mut member, old);
     assert!(
-        matches!(&said(&effects)[1], (PEER, Body::Items { updates }) if updates[0].entry == *member.own())
+        matches!(&sent(&effects)[1], (PEER, Body::Items { updates }) if updates[0].entry == *member.own())
     );
     assert_eq!(member.own().version, version, "a report about an older entry needs no refutation");
 
     let suspicion = Body::Ping { number: 10, incarnation, version, health: Health::Suspect };
-    let effects = tell(&mut member, suspicion);
+    let effects = deliver(&mut member, suspicion);
     assert_eq!(member.own().version, version + 1);
     assert!(
-        matches!(&said(&effects)[1], (PEER, Body::Items { updates }) if updates[0].entry.version == version + 1)
+        matches!(&sent(&effects)[1], (PEER, Body::Items { updates }) if updates[0].entry.version == version + 1)
     );
 }
 
@@ -163,9 +163,9 @@ fn a_ping_with_an_old_entry_or_a_suspicion_is_answered_with_the_current_entry() 
 fn a_digest_is_answered_with_a_listing_only_if_tables_differ() {
     let mut member = member();
     let hash = member.table.hash();
-    assert_eq!(said(&tell(&mut member, Body::Digest { hash })), []);
-    let effects = tell(&mut member, Body::Digest { hash: hash ^ 1 });
-    assert!(matches!(&said(&effects)[..], [(PEER, Body::Listing { members, .. })] if members.len() == 3));
+    assert_eq!(sent(&deliver(&mut member, Body::Digest { hash })), []);
+    let effects = deliver(&mut member, Body::Digest { hash: hash ^ 1 });
+    assert!(matches!(&sent(&effects)[..], [(PEER, Body::Listing { members, .. })] if members.len() == 3));
 }
 
 #[test]
@@ -173,18 +173,18 @@ fn an_outdated_update_is_corrected_and_a_correction_is_not_answered() {
     let mut member = member();
     let mut newer = update(3, Health::Alive);
     newer.entry.version = 4;
-    tell(&mut member, Body::Items { updates: vec![newer.clone()] });
-    let effects = tell(&mut member, Body::Items { updates: vec![update(3, Health::Down)] });
-    let Some((PEER, Body::Correction { updates: better })) = said(&effects).pop() else {
+    deliver(&mut member, Body::Items { updates: vec![newer.clone()] });
+    let effects = deliver(&mut member, Body::Items { updates: vec![update(3, Health::Down)] });
+    let Some((PEER, Body::Correction { updates: better })) = sent(&effects).pop() else {
         panic!("{effects:?}")
     };
     assert_eq!(better[0].entry.version, 4);
     assert_eq!(better[0].health, Health::Alive);
     // A correction is never answered: corrections of corrections would multiply without end.
     let late = Body::Correction { updates: vec![update(3, Health::Down)] };
-    assert_eq!(said(&tell(&mut member, late)), []);
+    assert_eq!(sent(&deliver(&mut member, late)), []);
     newer.entry.version = 5;
-    tell(&mut member, Body::Correction { updates: vec![newer] });
+    deliver(&mut member, Body::Correction { updates: vec![newer] });
     assert_eq!(member.entry(NodeId(3)).unwrap().version, 5, "a correction is learned");
 }
 
@@ -192,10 +192,10 @@ fn an_outdated_update_is_corrected_and_a_correction_is_not_answered() {
 fn a_message_from_another_cluster_is_ignored_with_a_warning() {
     let mut member = member();
     let foreign = Body::Items { updates: vec![update(9, Health::Alive)] };
-    let effects = say(&mut member, NodeId(9), Some(ClusterId(78)), foreign.clone());
+    let effects = deliver_from(&mut member, NodeId(9), Some(ClusterId(78)), foreign.clone());
     assert!(has_trouble(&effects, &ClusterId(78).to_string()) && has_trouble(&effects, "000000000000004d"));
     assert!(member.entry(NodeId(9)).is_none());
-    let again = say(&mut member, NodeId(9), Some(ClusterId(78)), foreign);
+    let again = deliver_from(&mut member, NodeId(9), Some(ClusterId(78)), foreign);
     assert!(!has_trouble(&again, "cluster"), "the warning is limited to once a minute");
 }
 
@@ -205,7 +205,7 @@ fn ring_entries_take_effect_once_durable() {
     let mut recovered_without_data = update(3, Health::Alive);
     recovered_without_data.entry.incarnation = Incarnation(2);
     recovered_without_data.entry.amnesia = 1;
-    let effects = tell(&mut member, Body::Items { updates: vec![recovered_without_data] });
+    let effects = deliver(&mut member, Body::Items { updates: vec![recovered_without_data] });
     let (token, keys) = persists(&effects).remove(0);
     assert_eq!(keys, [MetaKey::Member(NodeId(3))]);
     let amnesia = |member: &Membership| member.ring_members().map(|entry| entry.amnesia).sum::<u32>();
@@ -224,7 +224,7 @@ fn updates_outside_the_ring_are_written_in_batches() {
     for version in 1..50 {
         let mut newer = update(3, Health::Alive);
         newer.entry.version = version;
-        assert_eq!(persists(&tell(&mut member, Body::Items { updates: vec![newer] })), []);
+        assert_eq!(persists(&deliver(&mut member, Body::Items { updates: vec![newer] })), []);
     }
     let mut count = 0;
     let mut out = Vec::new();
@@ -242,7 +242,7 @@ fn updates_outside_the_ring_are_written_in_batches() {
 fn a_change_of_health_does_not_change_the_ring() {
     let mut member = member();
     let before: Vec<_> = member.ring_members().cloned().collect();
-    let effects = tell(&mut member, Body::Items { updates: vec![update(3, Health::Down)] });
+    let effects = deliver(&mut member, Body::Items { updates: vec![update(3, Health::Down)] });
     assert!(effects.contains(&Effect::Notice(Notice::Health { member: NodeId(3), health: Health::Down })));
     assert!(!effects.contains(&Effect::Changed) && persists(&effects).is_empty());
     assert_eq!(member.ring_members().cloned().collect::<Vec<_>>(), before);
@@ -251,13 +251,13 @@ fn a_change_of_health_does_not_change_the_ring() {
 #[test]
 fn only_pings_sent_by_this_node_make_a_member_reachable() {
     let mut member = member();
-    tell(&mut member, Body::Items { updates: vec![update(3, Health::Alive)] });
-    tell(&mut member, Body::IndirectAck { target: NodeId(3) });
+    deliver(&mut member, Body::Items { updates: vec![update(3, Health::Alive)] });
+    deliver(&mut member, Body::IndirectAck { target: NodeId(3) });
     member.on_message(now(20), NodeId(3));
     assert!(!member.is_reachable(NodeId(3)));
     let mut out = Vec::new();
     member.tick(now(2_000), &mut out);
-    let number = said(&out).into_iter().find_map(|(to, body)| match body {
+    let number = sent(&out).into_iter().find_map(|(to, body)| match body {
         Body::Ping { number, .. } if to == NodeId(3) => Some(number),
         _ => None,
     });
@@ -272,13 +272,13 @@ fn only_pings_sent_by_this_node_make_a_member_reachable() {
 #[test]
 fn a_helper_pings_the_target_and_reports_its_ack() {
     let mut member = member();
-    let effects = tell(&mut member, Body::PingRequest { target: NodeId(3) });
-    let Some((NodeId(3), Body::Ping { number, .. })) = said(&effects).first().cloned() else {
+    let effects = deliver(&mut member, Body::PingRequest { target: NodeId(3) });
+    let Some((NodeId(3), Body::Ping { number, .. })) = sent(&effects).first().cloned() else {
         panic!("{effects:?}")
     };
     let ack = Body::Ack { number, wall: WallTime(5), progress: progress(3, 0) };
-    let effects = say(&mut member, NodeId(3), Some(ClusterId(77)), ack);
-    assert!(said(&effects).contains(&(PEER, Body::IndirectAck { target: NodeId(3) })));
+    let effects = deliver_from(&mut member, NodeId(3), Some(ClusterId(77)), ack);
+    assert!(sent(&effects).contains(&(PEER, Body::IndirectAck { target: NodeId(3) })));
 }
 
 #[test]
@@ -286,16 +286,16 @@ fn a_stopping_node_announces_it_and_sends_nothing_more() {
     let mut member = member();
     let mut out = Vec::new();
     member.announce_stop(now(100), &mut out);
-    let told: Vec<NodeId> = said(&out)
+    let notified: Vec<NodeId> = sent(&out)
         .into_iter()
         .filter(|(_, body)| {
             matches!(body, Body::Items { updates } if updates[0].entry.id == OWN && updates[0].health == Health::Stopped)
         })
         .map(|(to, _)| to)
         .collect();
-    assert_eq!(told.len(), 2);
+    assert_eq!(notified.len(), 2);
     assert_eq!(member.next_deadline(), Moment::NEVER);
-    assert_eq!(tell(&mut member, Body::Digest { hash: 1 }), []);
+    assert_eq!(deliver(&mut member, Body::Digest { hash: 1 }), []);
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn second_process_with_the_same_identity_causes_a_warning() {
         other.entry.version += 1;
         other.entry.addresses = vec![address_of(NodeId(9))];
         seen |= has_trouble(
-            &tell(&mut member, Body::Items { updates: vec![other] }),
+            &deliver(&mut member, Body::Items { updates: vec![other] }),
             "another process is running as n1",
         );
     }
@@ -319,7 +319,7 @@ fn a_higher_incarnation_is_sent_only_once_durable() {
     let mut member = member();
     let mut other: MemberUpdate = member.table.get(OWN).cloned().unwrap();
     other.entry.incarnation = Incarnation(9);
-    let effects = tell(&mut member, Body::Items { updates: vec![other] });
+    let effects = deliver(&mut member, Body::Items { updates: vec![other] });
     let (token, keys) = persists(&effects).remove(0);
     assert_eq!(keys, [MetaKey::Member(OWN)]);
     assert_eq!(member.own().incarnation, Incarnation(5));
@@ -332,20 +332,22 @@ fn a_confirmation_is_sent_only_once_durable() {
     let mut candidate = candidate(Some(3));
     let founders = cluster().founders;
     let propose = Body::Propose { ballot: 4, replicas: Replicas::THREE, founders: founders.clone() };
-    let effects = say(&mut candidate, PEER, None, propose.clone());
-    assert!(said(&effects).is_empty());
+    let effects = deliver_from(&mut candidate, PEER, None, propose.clone());
+    assert!(sent(&effects).is_empty());
     let (token, keys) = persists(&effects).remove(0);
     assert_eq!(keys, [MetaKey::Founding]);
     let mut out = Vec::new();
     candidate.persisted(now(20), token, &mut out);
-    assert_eq!(said(&out), [(PEER, Body::Confirm { ballot: 4, rival: None })]);
+    assert_eq!(sent(&out), [(PEER, Body::Confirm { ballot: 4, rival: None })]);
 
     // The candidate stays bound to that proposer, whatever other nodes send, even across a restart.
-    let effects = say(&mut candidate, NodeId(3), None, propose);
-    assert_eq!(said(&effects), [(NodeId(3), Body::Bound { ballot: 4, proposer: PEER })]);
-    assert!(persists(&say(&mut candidate, NodeId(3), None, Body::Released { ballot: 4 })).is_empty());
-    assert!(persists(&say(&mut candidate, PEER, None, Body::Released { ballot: 3 })).is_empty());
-    let effects = say(&mut candidate, PEER, None, Body::Released { ballot: 4 });
+    let effects = deliver_from(&mut candidate, NodeId(3), None, propose);
+    assert_eq!(sent(&effects), [(NodeId(3), Body::Bound { ballot: 4, proposer: PEER })]);
+    assert!(
+        persists(&deliver_from(&mut candidate, NodeId(3), None, Body::Released { ballot: 4 })).is_empty()
+    );
+    assert!(persists(&deliver_from(&mut candidate, PEER, None, Body::Released { ballot: 3 })).is_empty());
+    let effects = deliver_from(&mut candidate, PEER, None, Body::Released { ballot: 4 });
     assert_eq!(persists(&effects).len(), 1);
 }
 
@@ -360,11 +362,11 @@ fn the_proposer_with_the_higher_id_yields() {
         proposer.start(now(0), &mut Vec::new());
         let hail =
             |id: u64| Body::Candidate { found: Some(3), replicas: Replicas::THREE, entries: vec![entry(id)] };
-        say(&mut proposer, NodeId(6), None, hail(6));
-        let effects = say(&mut proposer, NodeId(7), None, hail(7));
+        deliver_from(&mut proposer, NodeId(6), None, hail(6));
+        let effects = deliver_from(&mut proposer, NodeId(7), None, hail(7));
         let mut out = Vec::new();
         proposer.persisted(now(20), persists(&effects)[0].0, &mut out);
-        let proposals = said(&out).into_iter().filter(|(_, body)| matches!(body, Body::Propose { .. }));
+        let proposals = sent(&out).into_iter().filter(|(_, body)| matches!(body, Body::Propose { .. }));
         assert_eq!(proposals.map(|(to, _)| to).collect::<Vec<_>>(), [NodeId(6), NodeId(7)]);
 
         let (higher, lower) = if is_bound_to_the_rival {
@@ -374,13 +376,13 @@ fn the_proposer_with_the_higher_id_yields() {
             let confirm = |rival| Body::Confirm { ballot: 1, rival: Some(NodeId(rival)) };
             (confirm(6), confirm(3))
         };
-        assert!(persists(&say(&mut proposer, NodeId(6), None, higher)).is_empty());
-        let effects = say(&mut proposer, NodeId(6), None, lower);
+        assert!(persists(&deliver_from(&mut proposer, NodeId(6), None, higher)).is_empty());
+        let effects = deliver_from(&mut proposer, NodeId(6), None, lower);
         let (token, keys) = persists(&effects).remove(0);
         assert_eq!(keys, [MetaKey::Founding]);
         proposer.persisted(now(30), token, &mut Vec::new());
-        let effects = say(&mut proposer, NodeId(7), None, Body::Confirm { ballot: 1, rival: None });
-        assert_eq!(said(&effects), [(NodeId(7), Body::Released { ballot: 1 })]);
+        let effects = deliver_from(&mut proposer, NodeId(7), None, Body::Confirm { ballot: 1, rival: None });
+        assert_eq!(sent(&effects), [(NodeId(7), Body::Released { ballot: 1 })]);
         assert!(persists(&effects).is_empty(), "it does not propose again at once");
     }
 }
@@ -389,7 +391,7 @@ fn the_proposer_with_the_higher_id_yields() {
 fn a_promise_survives_a_restart() {
     let mut candidate = candidate(Some(3));
     let propose = Body::Propose { ballot: 4, replicas: Replicas::THREE, founders: cluster().founders };
-    let effects = say(&mut candidate, PEER, None, propose);
+    let effects = deliver_from(&mut candidate, PEER, None, propose);
     let Some(Effect::Persist { entries, .. }) =
         effects.iter().find(|effect| matches!(effect, Effect::Persist { .. }))
     else {
@@ -408,7 +410,7 @@ fn a_promise_survives_a_restart() {
     }
     assert!(persists(&out).is_empty());
     assert!(again.waiting_for().unwrap().contains("has confirmed the proposal of"));
-    assert!(said(&out).contains(&(PEER, Body::Confirm { ballot: 4, rival: None })));
+    assert!(sent(&out).contains(&(PEER, Body::Confirm { ballot: 4, rival: None })));
 }
 
 /// This initial member learned of the cluster before it received the other members' entries. If it started
@@ -416,7 +418,7 @@ fn a_promise_survives_a_restart() {
 #[test]
 fn initial_member_does_not_serve_without_the_entries_of_the_others() {
     let mut founder = candidate(Some(3));
-    let effects = say(&mut founder, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
+    let effects = deliver_from(&mut founder, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
     let (token, _) = persists(&effects).remove(0);
     let mut out = Vec::new();
     founder.persisted(now(20), token, &mut out);
@@ -436,7 +438,7 @@ fn a_member_is_pinged_soon_after_a_request_timed_out() {
     let deadline = member.next_deadline();
     assert!(deadline <= now(1_400).monotonic + Duration::from_millis(250));
     member.tick(Now { monotonic: deadline, wall: WallTime(0) }, &mut out);
-    assert!(said(&out).iter().any(|(to, body)| *to == PEER && matches!(body, Body::Ping { .. })));
+    assert!(sent(&out).iter().any(|(to, body)| *to == PEER && matches!(body, Body::Ping { .. })));
 }
 
 fn progress(nonce: u64, position: u64) -> LogProgress {
@@ -445,8 +447,8 @@ fn progress(nonce: u64, position: u64) -> LogProgress {
 
 /// The node's reply to a boot claim from its peer.
 fn answer_to(member: &mut Membership, claim: &BootClaim) -> Option<BootRecord> {
-    let said = said(&tell(member, Body::BootClaim(claim.clone())));
-    match &said[..] {
+    let replies = sent(&deliver(member, Body::BootClaim(claim.clone())));
+    match &replies[..] {
         [(PEER, Body::Known { nonce, boot_record: known })] if *nonce == claim.now.nonce => *known,
         other => panic!("{other:?}"),
     }
@@ -457,10 +459,10 @@ fn a_claim_that_does_not_follow_the_remembered_boot_record_is_contradicted() {
     let mut member = member();
     let ack =
         |nonce, position| Body::Ack { number: 0, wall: WallTime(1), progress: progress(nonce, position) };
-    assert_eq!(said(&tell(&mut member, ack(21, 1))), [(PEER, Body::Unknown { nonce: 21 })]);
+    assert_eq!(sent(&deliver(&mut member, ack(21, 1))), [(PEER, Body::Unknown { nonce: 21 })]);
     let first = OwnBootRecord::first(Incarnation(1), 21);
     assert_eq!(answer_to(&mut member, first.claim()), None);
-    assert_eq!(said(&tell(&mut member, ack(21, 40))), []);
+    assert_eq!(sent(&deliver(&mut member, ack(21, 40))), []);
     let far = BootRecord { position: Lsn(40), ..first.claim().now };
     let copy = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(30), 22);
     assert_eq!(answer_to(&mut member, copy.claim()), Some(far));
@@ -475,7 +477,7 @@ fn a_claim_that_does_not_follow_the_remembered_boot_record_is_contradicted() {
     assert_eq!(answer_to(&mut member, &second), None);
     let clone = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(45), 24);
     assert_eq!(answer_to(&mut member, clone.claim()), Some(second.now));
-    assert_eq!(said(&tell(&mut member, ack(24, 50))), [(PEER, Body::Unknown { nonce: 24 })]);
+    assert_eq!(sent(&deliver(&mut member, ack(24, 50))), [(PEER, Body::Unknown { nonce: 24 })]);
 
     let mut out = Vec::new();
     member.tick(now(60_000), &mut out);
@@ -497,7 +499,7 @@ fn log_progress_in_acknowledgements_is_remembered_without_a_write() {
         out
     };
     let unknown = [(PEER, Body::Unknown { nonce: 21 })];
-    assert_eq!(said(&acknowledge(&mut member, progress(21, 7))), unknown);
+    assert_eq!(sent(&acknowledge(&mut member, progress(21, 7))), unknown);
     assert_eq!(acknowledge(&mut member, progress(21, 8)), [], "a burst causes only one request");
     let first = OwnBootRecord::first(Incarnation(1), 21);
     assert_eq!(answer_to(&mut member, first.claim()), None);
@@ -519,20 +521,20 @@ fn log_progress_in_acknowledgements_is_remembered_without_a_write() {
 fn a_start_is_denied_if_a_member_remembers_a_later_boot_record() {
     let mut member = member();
     let claim = member.claim().clone();
-    let effects = tell(&mut member, Body::Unknown { nonce: NONCE });
-    assert_eq!(said(&effects), [(PEER, Body::BootClaim(claim.clone()))]);
-    assert_eq!(tell(&mut member, Body::Unknown { nonce: 1 }), [], "the nonce of an earlier boot");
+    let effects = deliver(&mut member, Body::Unknown { nonce: NONCE });
+    assert_eq!(sent(&effects), [(PEER, Body::BootClaim(claim.clone()))]);
+    assert_eq!(deliver(&mut member, Body::Unknown { nonce: 1 }), [], "the nonce of an earlier boot");
     let believed = Effect::ClaimConfirmed(PEER);
     assert_eq!(
-        tell(&mut member, Body::Known { nonce: NONCE, boot_record: None }),
+        deliver(&mut member, Body::Known { nonce: NONCE, boot_record: None }),
         std::slice::from_ref(&believed)
     );
     let remembers = BootRecord { directory: Incarnation(6), ..claim.now };
-    assert_eq!(tell(&mut member, Body::Known { nonce: 1, boot_record: Some(remembers) }), []);
+    assert_eq!(deliver(&mut member, Body::Known { nonce: 1, boot_record: Some(remembers) }), []);
     let less = BootRecord { directory: Incarnation(4), ..claim.now };
-    assert_eq!(tell(&mut member, Body::Known { nonce: NONCE, boot_record: Some(less) }), [believed]);
+    assert_eq!(deliver(&mut member, Body::Known { nonce: NONCE, boot_record: Some(less) }), [believed]);
     let denied = Effect::Denied { by: PEER, remembers };
-    assert_eq!(tell(&mut member, Body::Known { nonce: NONCE, boot_record: Some(remembers) }), [denied]);
+    assert_eq!(deliver(&mut member, Body::Known { nonce: NONCE, boot_record: Some(remembers) }), [denied]);
 }
 
 #[test]
@@ -542,13 +544,13 @@ fn updates_about_this_node_are_not_answered_while_a_higher_incarnation_is_writte
     foreign.incarnation = Incarnation(9);
     let update = |entry: &Entry| vec![MemberUpdate { entry: entry.clone(), health: Health::Alive }];
     let items = |entry: &Entry| Body::Items { updates: update(entry) };
-    let effects = tell(&mut member, items(&foreign));
+    let effects = deliver(&mut member, items(&foreign));
     let kept = persists(&effects);
     let [(token, _)] = &kept[..] else { panic!("{effects:?}") };
-    assert_eq!(said(&effects), []);
-    assert_eq!(tell(&mut member, items(&foreign)), [], "a repeated message changes nothing either");
+    assert_eq!(sent(&effects), []);
+    assert_eq!(deliver(&mut member, items(&foreign)), [], "a repeated message changes nothing either");
     member.persisted(now(20), *token, &mut Vec::new());
     assert!(member.own().age() > foreign.age());
-    let answer = said(&tell(&mut member, items(&foreign)));
+    let answer = sent(&deliver(&mut member, items(&foreign)));
     assert_eq!(answer, [(PEER, Body::Correction { updates: update(member.own()) })]);
 }

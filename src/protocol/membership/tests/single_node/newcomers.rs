@@ -3,8 +3,8 @@
 use super::*;
 
 /// Tells a new node about the cluster, then answers its name check.
-fn say_founded_and_names(newcomer: &mut Membership) -> Vec<Effect> {
-    let effects = say(newcomer, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
+fn announce_cluster_and_names(newcomer: &mut Membership) -> Vec<Effect> {
+    let effects = deliver_from(newcomer, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
     let all = Body::Listing { low: NodeId(0), high: NodeId(u64::MAX), members: Vec::new() };
     let founders = Body::Request { members: vec![NodeId(1), NodeId(2), NodeId(3)] };
     let asked = [all, founders].map(|body| Effect::Send {
@@ -13,7 +13,7 @@ fn say_founded_and_names(newcomer: &mut Membership) -> Vec<Effect> {
     });
     assert_eq!(effects, asked);
     let updates = [1, 2, 3].map(|id| update(id, Health::Alive)).to_vec();
-    say(newcomer, PEER, Some(ClusterId(77)), Body::Items { updates })
+    deliver_from(newcomer, PEER, Some(ClusterId(77)), Body::Items { updates })
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn joining_node_serves_once_it_knows_all_initial_members() {
     assert!(matches!(&out[..], [.., Effect::Send { to: Destination::Address(seed), message }]
         if *seed == address_of(PEER) && matches!(message.body, Body::Candidate { found: None, .. })));
 
-    let effects = say_founded_and_names(&mut learner);
+    let effects = announce_cluster_and_names(&mut learner);
     let (token, keys) = persists(&effects).remove(0);
     assert_eq!(keys, [MetaKey::Cluster, MetaKey::Founding, MetaKey::Member(NodeId(9)), MetaKey::Newcomer]);
     assert!(learner.cluster().is_none());
@@ -38,7 +38,7 @@ fn joining_node_serves_once_it_knows_all_initial_members() {
     assert!(learner.waiting_for().unwrap().contains("0 of 3"));
 
     let founders = vec![update(1, Health::Alive), update(2, Health::Alive), update(3, Health::Down)];
-    let effects = tell(&mut learner, Body::Items { updates: founders });
+    let effects = deliver(&mut learner, Body::Items { updates: founders });
     let (token, _) = persists(&effects).remove(0);
     let mut out = Vec::new();
     learner.persisted(now(30), token, &mut out);
@@ -52,7 +52,7 @@ fn a_candidate_left_out_of_the_cluster_is_warned() {
     let mut surplus =
         Membership::new(&config(Some(3)), entry(9), boot_record(), Recovered::default(), Rng::from_number(1));
     surplus.start(now(0), &mut Vec::new());
-    let effects = say_founded_and_names(&mut surplus);
+    let effects = announce_cluster_and_names(&mut surplus);
     assert!(has_trouble(&effects, "bootstrapped without this node; restart it without --found"));
     assert!(persists(&effects).is_empty());
 }

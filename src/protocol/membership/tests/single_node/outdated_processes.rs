@@ -9,15 +9,15 @@ fn a_rejected_clone_cannot_confirm_this_nodes_directory() {
     let original = OwnBootRecord::first(Incarnation(1), 21);
     let ack = || Body::Ack { number: 0, wall: WallTime(1), progress: progress(21, 40) };
     assert_eq!(answer_to(&mut member, original.claim()), None);
-    tell(&mut member, ack());
+    deliver(&mut member, ack());
 
     let clone = OwnBootRecord::next(Some(&original), Incarnation(2), Lsn(30), 22);
     assert!(answer_to(&mut member, clone.claim()).is_some());
     let confirmation = || Body::Known { nonce: NONCE, boot_record: None };
-    assert_eq!(tell(&mut member, confirmation()), []);
+    assert_eq!(deliver(&mut member, confirmation()), []);
 
-    tell(&mut member, ack());
-    assert_eq!(tell(&mut member, confirmation()), [Effect::ClaimConfirmed(PEER)], "the original is back");
+    deliver(&mut member, ack());
+    assert_eq!(deliver(&mut member, confirmation()), [Effect::ClaimConfirmed(PEER)], "the original is back");
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn old_process_is_fenced_before_the_recovered_process_sends_its_claim() {
     let mut announce = |incarnation, amnesia| {
         let mut announced = update(2, Health::Alive);
         (announced.entry.incarnation, announced.entry.amnesia) = (Incarnation(incarnation), amnesia);
-        tell(&mut member, Body::Items { updates: vec![announced] });
+        deliver(&mut member, Body::Items { updates: vec![announced] });
         [old, Incarnation(incarnation)].map(|process| member.later_process(PEER, process).is_some())
     };
     assert_eq!(announce(old.0 + 1, 0), [false, false], "a restart or a clone");
