@@ -87,7 +87,7 @@ pub struct Node {
     ring: RingManager,
     /// This node's share of the work in a ring change.
     synchronisation: Synchronisation,
-    /// The replicas of every slot; `None` until the node knows a bootstrapped cluster.
+    /// The replicas of every slot; `None` until the node has learned that its cluster is bootstrapped.
     view: Option<RingView>,
     /// The client operations in flight that this node coordinates.
     coordinator: Coordinator,
@@ -144,8 +144,8 @@ impl Node {
         self.end_batch(now);
     }
 
-    /// Like [`handle`](Node::handle), for one of several inputs with the same `now`. [`end_batch`](Node::end_batch) must
-    /// follow the last one.
+    /// Like [`handle`](Node::handle), for one of several inputs with the same `now`. Call
+    /// [`end_batch`](Node::end_batch) after the last of these inputs.
     pub fn handle_in_batch(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         self.pause_detector.on_input(now.monotonic);
         match input {
@@ -185,7 +185,8 @@ impl Node {
 
     /// Ends a batch of inputs by recomputing the next deadline across all components.
     pub fn end_batch(&mut self, now: Now) {
-        // Even an empty batch must not hide a process pause from the inputs that follow.
+        // Check for a process pause even if the batch was empty. `on_idle` below overwrites the time at which
+        // an input was due, so later inputs could no longer detect the pause.
         self.pause_detector.on_input(now.monotonic);
         self.next_deadline = self.earliest_deadline();
         self.pause_detector.on_idle(now.monotonic, self.next_deadline);
@@ -243,7 +244,7 @@ impl Node {
         &self.membership
     }
 
-    /// The node's view of the ring; `None` until it knows a bootstrapped cluster.
+    /// The node's view of the ring; `None` until it has learned that its cluster is bootstrapped.
     #[must_use]
     pub fn ring_view(&self) -> Option<&RingView> {
         self.view.as_ref()
@@ -267,7 +268,8 @@ impl Node {
         self.run_state == RunState::Running && self.view.is_some()
     }
 
-    /// The first message on every connection to a peer; `None` while the node may not send anything.
+    /// The first message on every connection to a peer; `None` while the node is not allowed to send
+    /// anything.
     #[must_use]
     pub fn hello(&self) -> Option<Hello> {
         matches!(self.run_state, RunState::Running | RunState::Stopping).then(|| Hello {
@@ -403,8 +405,8 @@ impl Node {
         Some((&mut self.coordinator, env))
     }
 
-    /// Like `replication`, but for starting an operation or serving another coordinator. Also returns `None`
-    /// during startup and shutdown.
+    /// Like `replication`, but for starting an operation or serving another coordinator. Unlike
+    /// `replication`, it also returns `None` during startup and shutdown.
     fn replication_if_running<'a>(
         &'a mut self,
         now: Now,

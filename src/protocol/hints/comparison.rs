@@ -1,7 +1,8 @@
 //! Hands over leftover records after a ring change, sending only those that the new replicas are missing.
 //!
 //! After a ring change, a node still has whole slots that it no longer owns, and the new replicas have
-//! usually copied them already. So it first *offers* the records by sending their hashes in batches.
+//! usually copied them already. To avoid sending those records again, the node first *offers* them: it sends
+//! only their hashes, in batches.
 //!
 //! ```text
 //!                 ┌── all replicas have it ─────▶ remove the record
@@ -25,8 +26,8 @@ use super::env::HintsEnv;
 use super::replay;
 use super::store::HintKey;
 
-/// The maximum number of records per offer. A replica reads them all in one disk request, which delays its
-/// other requests.
+/// The maximum number of records per offer. It is limited because a replica reads all the offered records in
+/// one disk request, and its other disk requests wait meanwhile.
 const RECORDS_MAX: usize = 256;
 
 /// The maximum total size of the keys in an offer. A single key may exceed it.
@@ -44,7 +45,7 @@ pub struct Comparison {
     /// Records that have been listed and are waiting to be offered.
     listed: Vec<(HintKey, RecordHash)>,
     offer: Option<Offer>,
-    /// Slots with records that could not be compared.
+    /// The *postponed* slots: some of their records could not be compared, so the scan will list them again.
     postponed: BTreeSet<Slot>,
     retry_at: Moment,
 }

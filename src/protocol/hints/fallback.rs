@@ -62,12 +62,14 @@ pub struct HintedWrite<'a> {
 }
 
 impl HintedWrite<'_> {
-    /// Returns whether the replicas would accept this record from a hint holder. If not, either leaves the
-    /// write to anti-entropy or rereads the record from the local store.
+    /// Returns whether the replicas would accept this record from a hint holder. If they would not, this
+    /// method also reacts: it either leaves the write to anti-entropy, or starts rereading the record from
+    /// the local store.
     pub fn prepare(&self, node: &mut LocalNode<'_>) -> bool {
         if node.slots.status_of(self.key) != SlotStatus::Readable {
-            // While this node cannot serve reads for the slot, it may not know the latest GC epochs. Replicas
-            // would refuse the hint as garbage-collected, even though they never had the record.
+            // While this node cannot serve reads for the slot, it may not know the latest GC epochs. If the
+            // hint carried an outdated epoch, replicas would refuse it as garbage-collected, even though they
+            // never had the record.
             self.unreachable.iter().for_each(|owner| node.report_missed_write(*owner, self.key));
             return false;
         }
@@ -156,7 +158,8 @@ impl FallbackNodes {
         self.assign(write, holders, node);
     }
 
-    /// Stops waiting for outstanding hints, and reports their replicas to anti-entropy.
+    /// Stops waiting for outstanding hints, and reports to anti-entropy that the replicas they were meant for
+    /// have missed the write.
     pub fn abandon(&self, key: &[u8], node: &mut LocalNode<'_>) {
         for assignment in self.assignments.iter().filter(|assignment| assignment.is_open()) {
             node.report_missed_write(assignment.owner, key);
@@ -182,8 +185,8 @@ impl FallbackNodes {
     }
 
     /// Assigns the first node in the preference list that is reachable, is not a replica, and has no
-    /// assignment yet. Returns whether there was one. A node stands in for only one replica, so the number of
-    /// copies reported to the client is accurate.
+    /// assignment yet. Returns whether there was such a node. Each fallback node stands in for only one
+    /// replica, so that the number of copies reported to the client is accurate.
     fn assign_next(
         &mut self,
         owner: NodeId,

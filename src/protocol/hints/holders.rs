@@ -29,8 +29,9 @@ const SLOTS_PER_QUESTION_MAX: usize = 1_024;
 /// slot. Tombstone GC consults this list instead of asking every member, so a dead node that never received a
 /// hint does not block it.
 ///
-/// A holder is removed only when it reports that it has no hints for the slot, in reply to a poll sent after
-/// the latest hint. An earlier reply says nothing about that hint.
+/// A holder is removed only when it reports that it has no hints for the slot, and only if it is replying to
+/// a poll that was sent after the latest hint. A reply to an earlier poll may have been written before that
+/// hint arrived.
 ///
 /// A replica that loses its disk also loses this list. It then *suspects* every non-replica of holding hints
 /// for a slot, until that member reports otherwise.
@@ -54,8 +55,8 @@ struct Holder {
     is_durable: bool,
     /// When a write last chose this node for a hint, or received its acknowledgement.
     used_at: Moment,
-    /// The id of the latest poll as of `used_at`. The holder may have replied to that poll before receiving
-    /// the hint.
+    /// The id of the latest poll that had been sent at `used_at`. Replies to polls up to this id do not
+    /// remove the holder, because it may have sent them before it received the hint.
     last_question: RequestId,
 }
 
@@ -81,8 +82,8 @@ impl HintHolders {
         Ok(register)
     }
 
-    /// Sets the starting point for poll ids. It is random at each start, so that replies from before a
-    /// restart cannot match a new poll.
+    /// Sets the starting point for poll ids. The caller picks a random `number` each time the node starts, so
+    /// that replies from before a restart cannot match a new poll.
     pub fn number_from(&mut self, number: u64) {
         // Leave room to count up.
         self.last_question = RequestId(number >> 2);
@@ -109,12 +110,12 @@ impl HintHolders {
         self.by_slot.is_empty() && self.suspects.is_empty()
     }
 
-    /// Suspects every member of holding hints for these slots, unless it is a replica both before and after
-    /// the current ring change. Call this when the list was lost with the disk, or when the slots get
-    /// different replicas.
+    /// Marks every member as a suspect (a possible hint holder) for these slots. A member is exempt for a
+    /// slot if it is a replica of that slot both before and after the current ring change. Call this when the
+    /// list was lost with the disk, or when the slots get different replicas.
     ///
-    /// Returns the entry that the disk must write *before* this node serves reads for any of the slots. The
-    /// log preserves request order.
+    /// Returns the entry that the disk must write *before* this node serves reads for any of the slots.
+    /// Submitting the entry first is enough, because the log preserves the order of requests.
     #[must_use]
     pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> (MetaKey, Option<Bytes>) {
         for member in view.members() {
@@ -162,7 +163,8 @@ impl HintHolders {
     }
 
     /// Adds `holder` to the slot's list on behalf of the operation `request`. Returns whether the entry is
-    /// already durable. If not, the operation is notified when it is, and may send the hint then.
+    /// already durable. If it is not, the operation must wait with the hint until it is notified that the
+    /// entry has become durable.
     pub(super) fn register(
         &mut self,
         slot: Slot,
@@ -183,8 +185,9 @@ impl HintHolders {
         false
     }
 
-    /// Handles a node's acknowledgement of a hint. Returns whether the node is still listed. If it is not,
-    /// tombstone GC would not know about the hint, so the hint must not count towards the write quorum.
+    /// Handles a node's acknowledgement of a hint. Returns whether that node is still in the hint-holder
+    /// list. A hint on an unlisted node must not count towards the write quorum, because tombstone GC would
+    /// not know about it.
     pub fn on_hinted(&mut self, slot: Slot, holder: NodeId, now: Moment) -> bool {
         let last_question = self.last_question;
         // Replies to earlier polls may predate the hint.
@@ -210,7 +213,8 @@ impl HintHolders {
                 }
             }
         }
-        // Skip suspects during a ring change, when their replies would be stale immediately.
+        // Do not poll suspects during a ring change. Nodes are gaining and losing records then, so a reply
+        // could be out of date by the time it arrives.
         let suspects = self.suspects.iter().filter(|_| !node.slots.view.is_changing());
         for (suspect, suspected) in suspects {
             if node.can_reach(*suspect) {
@@ -256,7 +260,7 @@ impl HintHolders {
         self.by_slot.get_mut(&slot).and_then(|holders| holders.get_mut(&node))
     }
 
-    /// Whether a write has used the holder within the last 10 s, so that a hint may be in flight.
+    /// Whether a write has used the holder within the last 10 s, in which case a hint may still be in flight.
     fn is_in_use(&self, slot: Slot, node: NodeId, now: Moment) -> bool {
         let holder = self.by_slot.get(&slot).and_then(|holders| holders.get(&node));
         holder.is_some_and(|holder| holder.used_at >= now - ASK_EVERY)

@@ -14,9 +14,10 @@
 //!                  ◀──NoHints────  once all replicas have the record and the hint is removed
 //! ```
 //!
-//! An old hint could resurrect a deleted value, so coordinators keep a list of [`holders`], and tombstone GC
-//! waits until a slot has none. The same machinery hands over the records that a node has left after a ring
-//! change; see [`scan`] and [`comparison`].
+//! An old hint could resurrect a deleted value, so coordinators keep a list of the nodes that may hold hints
+//! ([`holders`]), and tombstone GC waits until no such node is listed for the slot. The same machinery hands
+//! over leftover records, which a node still stores for slots that it lost in a ring change; see [`scan`] and
+//! [`comparison`].
 
 pub mod comparison;
 pub mod env;
@@ -79,8 +80,8 @@ impl HintedHandoff {
         self.holders.ignore_earlier_answers();
         if view.is_changing() {
             // Nodes gain and lose copies of these slots during the change. Treat every member as a hint
-            // holder, so that no tombstone is collected until each has confirmed that it holds no leftover
-            // records.
+            // holder, so that no tombstone is garbage-collected until each member has confirmed that it holds
+            // no leftover records.
             let mut slots = view.changed_slots();
             slots.retain(|slot| view.ring().owns(own, slot) || view.next_owners(slot).contains(&own));
             entries.push(self.holders.suspect_members(&slots, view));

@@ -21,8 +21,8 @@ const RESEND_AFTER: Duration = Duration::from_secs(1);
 /// The number of doublings, which caps the delay at 32 s.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// How many hints a tick may examine for each one that it may replay. It examines more than it replays,
-/// because the replicas of many hints may still be unreachable.
+/// A tick may examine this many times `replay_batch` hints. It has to examine more hints than it replays,
+/// because it skips every hint whose replicas are still unreachable.
 const CHECKS_PER_REPLAY: usize = 8;
 
 /// Replays hints whose replicas are reachable, up to `replay_batch` per tick and within the repair budget.
@@ -33,7 +33,8 @@ pub fn tick(env: &mut HintsEnv<'_>) {
         return;
     }
     if std::mem::replace(&mut env.store.is_replay_scheduled, true) {
-        // A late tick means that the node is busy, so the budget slows down all repair.
+        // Let the repair budget see how late this tick is. A late tick means that the node is busy, and the
+        // budget then slows down all repair.
         env.repair_budget.on_wakeup(now, env.store.next_replay_at);
     }
     let after = env.store.replay_cursor.clone().map_or(Bound::Unbounded, Bound::Excluded);
@@ -65,8 +66,8 @@ pub fn tick(env: &mut HintsEnv<'_>) {
     };
 }
 
-/// Starts reading a hint from disk if any reachable replica has yet to acknowledge it. Returns whether it
-/// did.
+/// Starts reading a hint from disk if any reachable replica has yet to acknowledge it. Returns whether a read
+/// was started.
 fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     let now = env.node.now.monotonic;
     let slot = env.node.slots.view.slot(hint_key.0);
@@ -79,7 +80,8 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
     let Some(hint) = env.store.hints.get_mut(hint_key) else { return false };
     if hint.digest != Some(slot.digest) {
         // The slot's configuration has changed. A replica that acknowledged the hint before the change may
-        // have lost it since, and the same goes for acknowledgements still in flight.
+        // have lost it since. So discard the acknowledgements received so far, and ignore any that are still
+        // in flight.
         hint.digest = Some(slot.digest);
         hint.acked_by.clear();
         if let Delivery::Sent { request, .. } = hint.delivery {
@@ -162,8 +164,8 @@ fn send(owner: NodeId, request: RequestId, hint_key: &HintKey, record: &Record, 
     env.node.send(owner, message);
 }
 
-/// Handles a replica that has stored a replayed hint, or refused it as already garbage-collected. Both count
-/// as delivered.
+/// Handles a replica's reply that it has stored a replayed hint, or that it refuses the hint as already
+/// garbage-collected. In both cases the hint counts as delivered to that replica.
 pub fn on_delivered(from: NodeId, request: RequestId, env: &mut HintsEnv<'_>) {
     let Some(hint_key) = env.store.replays.get(&request).cloned() else { return };
     let Some(hint) = env.store.hints.get_mut(&hint_key) else { return };

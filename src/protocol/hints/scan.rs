@@ -24,12 +24,13 @@ const KEYS_PER_REQUEST: usize = 256;
 /// A soft limit on the bytes read per disk request. The request stops after the record that exceeds it.
 const BYTES_PER_REQUEST: u64 = 256 << 10;
 
-/// The maximum number of disk requests in flight. Slots often have few keys, and the disk handles many
-/// requests at once.
+/// The maximum number of disk requests in flight. Several are allowed because a request for one slot often
+/// covers only a few keys, and the disk can handle many requests at once.
 const REQUESTS_MAX: usize = 16;
 
-/// The scan pauses while the size of the known hints exceeds this multiple of `bytes_max`, the limit for new
-/// hints. After a ring change, a node may have far more leftover records than that.
+/// The scan pauses while the total size of the hints that the node is tracking exceeds this multiple of
+/// `bytes_max`, the limit for new hints. Without the pause, a ring change could leave the node tracking far
+/// more leftover records than that limit allows.
 const SCANNED_PER_LIMIT: u64 = 2;
 
 /// The delay before retrying a slot that the disk could not list or read, because of corruption.
@@ -42,11 +43,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 ///                                                                  └──comparison──┘
 /// ```
 ///
-/// After any ring change, most of these keys belong to slots that this node used to own, and the new replicas
-/// have already copied them. A record then becomes a hint only if a replica is missing it; see
-/// [`comparison`].
+/// Once the ring has changed at least once, most of the keys that the scan finds belong to slots that this
+/// node used to own, and the new replicas have already copied them. A record then becomes a hint only if a
+/// replica is missing it; see [`comparison`].
 ///
-/// Until the scan is complete, the node refuses new hints and never reports that it holds no hints.
+/// Until the scan is complete, the node refuses new hints and does not confirm to anyone that it is free of
+/// hints.
 #[derive(Debug, Default)]
 pub struct HintScan {
     /// The remaining steps, in order.

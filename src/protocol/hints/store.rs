@@ -22,7 +22,8 @@ use crate::storage::op::{DiskRequest, MetaKey};
 /// The approximate memory overhead of one hint, in addition to its key and record.
 const MEMORY_OVERHEAD_BYTES: u64 = 400;
 
-/// Set in the request ids of hint replays, and clear in those of operations that this node coordinates.
+/// This bit is 1 in the request ids of hint replays, and 0 in the request ids of operations that this node
+/// coordinates.
 const REQUEST_BIT: u64 = 1 << 63;
 
 /// Whether a request id belongs to a hint replay.
@@ -47,7 +48,8 @@ pub struct HintStore {
     being_stored: BTreeMap<Slot, usize>,
     /// See [`bytes`](HintStore::bytes).
     bytes: u64,
-    /// The same total for each target replica. A hint for two replicas counts for both.
+    /// The total size of the hints held for each target replica. A hint with two targets counts towards both
+    /// totals.
     bytes_by_target: BTreeMap<NodeId, u64>,
     /// See [`epoch`](HintStore::epoch).
     epochs: BTreeMap<Slot, ReapEpoch>,
@@ -56,8 +58,8 @@ pub struct HintStore {
     /// The last hint examined by the previous replay tick, or `None` to start from the beginning.
     pub(super) replay_cursor: Option<HintKey>,
     pub(super) next_replay_at: Moment,
-    /// Whether the node's timer was set for `next_replay_at`. Only then does a late tick show that the node
-    /// is busy.
+    /// Whether the node's timer was set for `next_replay_at`. A late tick shows that the node is busy only if
+    /// the timer was set.
     pub(super) is_replay_scheduled: bool,
     /// The latest request id, without `REQUEST_BIT`.
     last_request: u64,
@@ -121,8 +123,8 @@ impl HintStore {
         Ok(store)
     }
 
-    /// Sets the starting point for request ids. It is random at each start, so that replies from before a
-    /// restart cannot match a new request.
+    /// Sets the starting point for request ids. The caller picks a random `number` each time the node starts,
+    /// so that replies from before a restart cannot match a new request.
     pub fn number_from(&mut self, number: u64) {
         // Drop two bits: one for `REQUEST_BIT`, and one to leave room to count up.
         self.last_request = number >> 2;
@@ -139,14 +141,14 @@ impl HintStore {
         self.hints.len()
     }
 
-    /// Whether there are no known hints.
+    /// Whether the store is tracking no hints. The scan may still find some on disk.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hints.is_empty()
     }
 
-    /// Whether the node definitely has no hints: none known, none being stored, and none left for the scan to
-    /// find.
+    /// Whether the node definitely has no hints: it is not tracking any, the disk is not storing any, and the
+    /// scan has nothing left to find.
     #[must_use]
     pub fn has_none(&self) -> bool {
         self.is_scan_complete()
@@ -155,8 +157,8 @@ impl HintStore {
             && self.being_stored.is_empty()
     }
 
-    /// Whether this node has a known hint for the key, is storing a hint for its slot, or has postponed the
-    /// slot's comparison.
+    /// Whether this node is tracking a hint for the key, is storing a hint for the key's slot, or has yet to
+    /// compare the slot's leftover records with the replicas because the comparison was postponed.
     #[must_use]
     pub fn keeps(&self, slot: Slot, key: &Bytes) -> bool {
         self.being_stored.contains_key(&slot)
@@ -242,7 +244,8 @@ impl HintStore {
         if !is_scan_complete {
             return false;
         }
-        // An existing hint for the same key, held for other targets, will now count for this target too.
+        // If a hint for this key is already held for other targets, the two will merge, so the existing
+        // hint's size will count towards this target's limit too.
         let shared = self.hints.get(key).filter(|hint| !hint.targets.contains(&target));
         let of_target = self.bytes_by_target.get(&target).copied().unwrap_or_default();
         let added_to_target = bytes + shared.map_or(0, |hint| hint.bytes);
@@ -306,7 +309,8 @@ impl HintStore {
     }
 
     /// Whether this node has a hint for the slot, is storing one, or may have one that the scan has not
-    /// found. Always true for a slot that this node is acquiring, because the scan skips those.
+    /// found. Always true for a slot that this node is acquiring in a ring change, because the scan skips
+    /// such slots.
     fn may_hold_any_of(&self, slot: Slot, node: &LocalNode<'_>) -> bool {
         let is_copied = node.is_holder(slot) && !node.slots.view.slot(slot).is_owner(node.id);
         is_copied
@@ -317,14 +321,15 @@ impl HintStore {
     }
 
     /// Whether a hint read at `epoch` can join the slot's other hints, which all share one epoch. Two epochs
-    /// cannot be combined. With the lower one, replicas would refuse the newer hint as garbage-collected
-    /// although they never had it. With the higher one, the older hint could resurrect a deleted value.
+    /// cannot be combined. If the slot kept the lower epoch, replicas would refuse the newer hint as
+    /// garbage-collected although they never had it. If it kept the higher epoch, the older hint could
+    /// resurrect a deleted value.
     fn accepts_epoch(&self, slot: Slot, epoch: ReapEpoch, node: &LocalNode<'_>) -> bool {
         self.epoch(slot, &node.slots) == epoch || !self.may_hold_any_of(slot, node)
     }
 
-    /// Sets the epoch of a slot's hints. Returns the entry that the disk must write *before* the hint. The
-    /// log preserves request order.
+    /// Sets the epoch of a slot's hints. Returns the entry that the disk must write *before* the hint.
+    /// Submitting the entry first is enough, because the log preserves the order of requests.
     fn set_epoch(
         &mut self,
         slot: Slot,

@@ -27,8 +27,10 @@ impl Node {
                 membership.merge_entries(now, entries.clone(), effects);
             });
         }
-        // A peer that is synchronising slots relies on this node's data, and on this node no longer acting
-        // under an earlier ring version. A stale copy of the data directory could guarantee neither.
+        // A peer that synchronises slots during a ring change relies on two things: that this node's data is
+        // complete, and that this node no longer acts under an earlier ring version. A node that started from
+        // a stale copy of its data directory could guarantee neither, so refuse until the other members have
+        // confirmed the directory.
         if let Exchange::CompareSlots { id, .. } = &message
             && !self.is_ring_confirmed()
             && self.view.as_ref().is_some_and(RingView::is_joint)

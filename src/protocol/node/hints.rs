@@ -21,8 +21,9 @@ impl Node {
         self.handoff.next_deadline()
     }
 
-    /// Whether the node may accept hints and report which ones it holds. The members must confirm its data
-    /// directory first, because a stale copy would be missing hints.
+    /// Whether the node may accept hints and report which ones it holds. The other members must first confirm
+    /// that its data directory is not a stale copy, such as a restored backup, because a stale copy would be
+    /// missing hints.
     fn may_keep_hints(&self) -> bool {
         self.membership.claim().votes && self.recovery.is_directory_confirmed()
     }

@@ -53,8 +53,8 @@ impl Node {
             Effect::NameTaken(member) => self.stop_with(Notice::NameTaken { member: member.id }, out),
             Effect::ClaimConfirmed(member) => self.tell_recovery(now, Event::DirectoryConfirmed(member), out),
             Effect::VoteDurable => self.tell_recovery(now, Event::VoteDurable, out),
-            // Until bootstrap completes, some members may be unknown, and a ring built without them would be
-            // wrong.
+            // Until bootstrap completes, this node may not have heard of all members, and a ring built
+            // without them would be wrong.
             Effect::Changed if self.view.is_none() => {}
             Effect::Changed | Effect::Founded => self.update_ring(now, out),
         }
@@ -67,7 +67,8 @@ impl Node {
         // If no view can be built, keep the current one: operations in flight need it to finish.
         let Some(view) = self.ring.build_view(&self.membership) else { return };
         if self.view.as_ref() == Some(&view) {
-            // Most entry changes, such as new addresses, affect neither placement nor the slot digests.
+            // Most changes to a member's gossip entry, such as new addresses, affect neither placement nor
+            // the slot digests.
             return self.tell_recovery(now, Event::MembersChanged, out);
         }
         let was_serving = self.is_serving();

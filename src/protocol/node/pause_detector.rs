@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_core::time::Moment;
 
 /// An input that arrives this long after the node's deadline means that the process was paused or starved of
-/// CPU. A running node always has an earlier deadline.
+/// CPU. A running node always has a deadline coming up, so a long pause is always detected.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Requests that arrive within this time after a pause may have been queued during it.
@@ -15,8 +15,9 @@ const BACKLOG: Duration = Duration::from_secs(1);
 ///
 /// A request carries its client's timeout *as of when it was sent*. After a pause, the requests in the node's
 /// queues would look new, although their clients may have given up long ago and retried through another node.
-/// Tombstone GC may since have removed the key, and with it the marks that would identify the duplicate. So a
-/// request that arrives just after a pause is assumed to have been queued for the whole pause.
+/// Tombstone GC may since have removed the key, and with it the operation marks (the record's list of recent
+/// operations) that would identify the queued request as a duplicate. So a request that arrives just after a
+/// pause is assumed to have been queued for the whole pause.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PauseDetector {
     /// When the next input was due, as of the previous input.
@@ -34,8 +35,8 @@ impl PauseDetector {
         }
     }
 
-    /// Records that the input has been handled and that the next one is due by `deadline`, or now if that has
-    /// passed.
+    /// Records that the input has been handled. The next input is due by `deadline`, or immediately if
+    /// `deadline` has already passed.
     pub(super) fn on_idle(&mut self, now: Moment, deadline: Moment) {
         self.due_at = Some(deadline.max(now));
     }

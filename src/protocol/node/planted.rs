@@ -5,7 +5,7 @@ use starling_core::wire::client::Health;
 
 use crate::membership::Membership;
 
-/// Trusts what other members report, although this node's own link may be down.
+/// Treats a node as reachable if gossip says that it is alive, even if this node's own link to it is down.
 pub(super) fn is_alive_by_gossip(membership: &Membership, node: NodeId) -> bool {
     membership.health(node) == Some(Health::Alive)
 }

@@ -16,7 +16,7 @@ use crate::replication::env::DrivenReapRounds;
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskReply, Stored};
 
-/// The maximum number of hint holders listed when declining a round.
+/// The maximum number of hint holders that this node names as the reason when it declines a GC round.
 const HOLDERS_NAMED_MAX: usize = 8;
 
 impl DrivenReapRounds for Reaper {

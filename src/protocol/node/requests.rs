@@ -83,8 +83,8 @@ impl Node {
                     None => self.refuse(from, request, out),
                 }
             }
-            // A replica answers a replayed hint with `Fetched` if the key has become a register there, which
-            // no longer accepts plain values. The hint counts as delivered.
+            // A replica answers a replayed hint with `Fetched` if the key has become a register on that
+            // replica. A register never accepts plain values, so the hint counts as delivered.
             PeerMessage::Fetched { request, .. } if is_replay(request) => {
                 self.on_replay_stored(now, from, request, out);
             }
@@ -262,8 +262,8 @@ impl Node {
         }
     }
 
-    /// Refuses a peer's request with `NotReady`: the node is stopping, has no ring yet, or may not hold hints
-    /// yet.
+    /// Refuses a peer's request with `NotReady`: the node is stopping, has no ring yet, or is not yet allowed
+    /// to hold hints.
     pub(super) fn refuse(&self, to: NodeId, request: RequestId, out: &mut Vec<Output>) {
         let message = PeerMessage::Refused { request, reason: PeerRefusal::NotReady };
         self.send(to, message, out);

@@ -34,7 +34,7 @@ impl Node {
     }
 
     /// Whether this node may take part in ring changes. The other members must first confirm that its data
-    /// directory is not a stale copy, which would be missing recent promises.
+    /// directory is not a stale copy, because a stale copy would be missing recent Paxos promises.
     #[must_use]
     pub fn is_ring_confirmed(&self) -> bool {
         planted!(OldCopiesChangeTheRing => return true);
@@ -69,9 +69,9 @@ impl Node {
             self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
         }
         self.antientropy.synchronise(now.monotonic, to_synchronise);
-        // If this node was a replica of a gained slot before, it may have written to that slot and since
-        // dropped the records. Under the same actor, its next write would supersede those earlier writes and
-        // erase them on the other replicas.
+        // This node may be regaining a slot that it once owned, wrote to, and then dropped. If it kept the
+        // same actor, its next write to a key would supersede its earlier writes to that key, and erase them
+        // on the other replicas. So it switches to a new actor.
         let is_copying =
             before.is_some_and(|before| before.is_changing() && before.version().next() == view.version());
         if view.is_changing()
@@ -135,7 +135,8 @@ impl Node {
         }
     }
 
-    /// Retires the nodes that a member with the same name has replaced.
+    /// Retires each node that is down, never joined the ring, and has been replaced by a member with the same
+    /// name.
     pub(super) fn retire_namesakes(&mut self, now: Now, out: &mut Vec<Output>) {
         let replaced = self.ring.replaced_nodes(&self.membership);
         if !replaced.is_empty() {
@@ -159,7 +160,7 @@ impl Node {
                     let message = RingMessage::Progress { version, is_done, progress };
                     self.send(from, PeerMessage::Ring(message), out);
                 }
-                // Either node may have missed ring versions.
+                // Compare ring versions too, because either the sender or this node may have missed some.
                 let message = RingMessage::Newest { version: asked };
                 self.with_ring(now, out, |ring, env, effects| ring.handle(from, message, env, effects));
             }
@@ -195,8 +196,8 @@ impl Node {
         }
     }
 
-    /// Sends this node's ring version to a peer whose request was refused because the slot digests differed,
-    /// since either node may have missed versions.
+    /// Sends this node's ring version to a peer, if this node has just refused the peer's request because
+    /// their slot digests differ. The cause may be that one of the two nodes has missed ring versions.
     pub(super) fn tell_ring_version(&self, to: NodeId, answers_from: usize, out: &mut Vec<Output>) {
         let is_other_ring = |output: &Output| {
             let Output::Send { message: PeerMessage::Refused { reason, .. }, .. } = output else {
@@ -211,8 +212,8 @@ impl Node {
         }
     }
 
-    /// Sends this node's ring version to a removed node that has come back. Members do not otherwise contact
-    /// it, so it would never learn of its removal.
+    /// Sends this node's ring version to a removed node that has come back. Members no longer contact a
+    /// removed node, so without this message it would never learn of its removal.
     pub(super) fn tell_removed_node(&self, from: NodeId, out: &mut Vec<Output>) {
         if let Some(ring) = self.ring().filter(|ring| ring.is_released(from)) {
             self.send(from, PeerMessage::Ring(RingMessage::Newest { version: ring.version() }), out);

@@ -29,8 +29,8 @@ use crate::slots::reap::ReapTable;
 use crate::slots::table::SlotTable;
 use crate::storage::op::{DiskRequest, MetaKey};
 
-/// Recovery from a lost disk raises the incarnation by at least this much above the one that the members
-/// know. No node is expected to restart this often without any member noticing.
+/// A node that recovers from a lost disk picks an incarnation at least this far above the last one that the
+/// other members have seen from it. No node is expected to restart this often without any member noticing.
 const UNHEARD_STARTS_MAX: u64 = 1_000;
 
 /// Recovery from a lost disk raises the amnesia generation by a random step from 1 up to this.
@@ -90,11 +90,11 @@ struct DurableState {
 impl Node {
     /// Starts a node from the durable state `meta` (empty on the first start) and a log that ends at `end`.
     ///
-    /// Outputs are appended to `out`. Until the new incarnation and actor are durable, they consist only of
-    /// one disk request and notices. The incarnation and actor change at *every* start, so that no crash,
-    /// restored backup or cloned directory can cause a dot to be issued twice. After a restart, the node
-    /// refuses requests for all its slots until the other members confirm that the directory is not a stale
-    /// copy.
+    /// Outputs are appended to `out`. The only outputs are one disk request and notices, until the new
+    /// incarnation and actor are durable. The incarnation and actor change at *every* start, so that no
+    /// crash, restored backup or cloned directory can cause a dot to be issued twice. After a restart, the
+    /// node refuses requests for all its slots until the other members confirm that the directory is not a
+    /// stale copy.
     pub fn start(
         config: NodeConfig,
         meta: &BTreeMap<MetaKey, Bytes>,
@@ -114,8 +114,8 @@ impl Node {
         let previous: Option<Start> = read(meta, &MetaKey::Start)?;
         let recovered = Recovered::parse(meta).map_err(|error| StartError::Unreadable(error.to_string()))?;
         let start = Start {
-            // The previous run may have raised its incarnation to supersede a gossiped entry with a higher
-            // one.
+            // The previous run may have raised its incarnation after it started, to supersede a gossip entry
+            // about this node that had a higher incarnation. So check the node's stored entry too.
             incarnation: previous
                 .map_or(Incarnation::default(), |start| start.incarnation)
                 .max(recovered.incarnation_of(identity.node).unwrap_or_default())
@@ -160,10 +160,10 @@ impl Node {
     /// Starts a node that has lost its disk, under its old id. `known` is the entry that the other members
     /// have for it.
     ///
-    /// The new incarnation and amnesia generation exceed the known ones, so the other nodes will reject
-    /// requests and acknowledgements from any older process with this identity. The node serves no reads for
-    /// a slot until the slot has been rebuilt from the other replicas; see [`SlotTable`]. All of this is
-    /// durable before the node sends anything.
+    /// The new incarnation and amnesia generation (a number that increases whenever a node loses records)
+    /// exceed those in `known`, so the other nodes will reject requests and acknowledgements from any older
+    /// process with this identity. The node serves no reads for a slot until the slot has been rebuilt from
+    /// the other replicas; see [`SlotTable`]. The node makes this new state durable before it sends anything.
     ///
     /// The caller must ensure that the disk is empty and that no process is running under this identity.
     pub fn recover(
@@ -180,15 +180,17 @@ impl Node {
         // The node already belongs to a cluster, and learns about it from the first member it hears from.
         config.found = None;
         let identity = Identity { node: known.id, name: known.name.clone() };
-        // There may have been starts, even recoveries, that no member heard of. Using the wall clock in
-        // milliseconds as a lower bound puts the new incarnation above theirs too.
+        // This node may have restarted, or even recovered, without any member hearing of it. Using the wall
+        // clock in milliseconds as a lower bound puts the new incarnation above the incarnations of those
+        // runs too.
         let least = known.incarnation.0.saturating_add(UNHEARD_STARTS_MAX).max(now.wall.0);
         // The random offset distinguishes two recoveries if the clock was set back between them.
         let incarnation = Incarnation(least.saturating_add(rng.below(UNHEARD_STARTS_MAX)));
         let start = Start { incarnation, actor: Actor(rng.bits()) };
         let mut own = own_entry(&config, &identity, start.incarnation, Some(known), out);
-        // Two recoveries from the same known entry must not share a generation, or each one's
-        // acknowledgements would count for the other. The random step distinguishes them.
+        // Two recoveries may start from the same `known` entry. If they chose the same generation,
+        // acknowledgements from the first would still count after the second had lost that data. The random
+        // step makes it unlikely that they do.
         own.amnesia = known.amnesia.saturating_add(rng.between(1, GENERATION_STEP_MAX) as u32);
         let boot_record = OwnBootRecord::first(incarnation, rng.bits());
         let mut slots = SlotTable::lost();
@@ -252,8 +254,9 @@ impl Node {
     }
 }
 
-/// Builds the entry that this node gossips about itself. A member's stored place, zone and weight override
-/// the configuration: changing placement in one step could let a read quorum miss a committed write.
+/// Builds the entry that this node gossips about itself. A member's stored place (the value that determines
+/// which slots it gets), zone and weight override the configuration, because changing placement in one step
+/// could let a read quorum miss a committed write.
 fn own_entry(
     config: &NodeConfig,
     identity: &Identity,

@@ -21,7 +21,7 @@ pub struct ResourceUsage {
     pub requests: usize,
     /// Disk requests in flight, plus those waiting for a log sync.
     pub disk_waiters: usize,
-    /// Known members, including this node.
+    /// The members that this node has a gossip entry for, including itself.
     pub members: usize,
     /// The bytes of the hints that the node holds, including their memory overhead.
     pub hint_bytes: u64,
@@ -78,8 +78,8 @@ impl Node {
                  replicas"
             ));
         }
-        // Stay unready until the Paxos state is recovered too: an orchestrator replaces the next machine as
-        // soon as this one is ready.
+        // Stay unready until this node has also recovered its Paxos state for ring changes, because an
+        // orchestrator that is replacing machines one by one moves on as soon as this node reports ready.
         self.has_forgotten_votes().then(|| RING_VOTE_LOST.to_owned())
     }
 
@@ -191,8 +191,8 @@ impl Node {
         };
         status.add_dirty(self.antientropy.dirty());
         if let Some(view) = &self.view {
-            // The set also contains slots that this node is not a replica of, until their corrupt records
-            // have been dropped.
+            // Report only this node's own slots. A slot that it is not a replica of can be unreadable too,
+            // until the corrupt records in that slot have been dropped.
             let unreadable = slots.unreadable();
             status.add_dirty(unreadable.iter().filter(|slot| view.slot(*slot).is_owner(self.id())));
         }

@@ -445,8 +445,9 @@ fn gc_states_of_peers_are_adopted_only_for_unreadable_slots() {
         ReapState::default(),
         "it is not reported before it is durable"
     );
-    // A slot that is not being rebuilt keeps the epochs of the rounds that this node agreed to. It must not
-    // adopt the others' epochs, since it may be missing records that they had.
+    // A slot that is not being rebuilt keeps the epochs of the rounds that this node agreed to. This node
+    // must not adopt the other replicas' epochs for the slot, because it may be missing records that those
+    // replicas had.
     assert_eq!(harness.node.reap_table.newest(whole), ReapState::default());
     harness.run_disk();
     assert_eq!(harness.node.reap_table.durable(lost), of_others);

@@ -3,7 +3,8 @@
 //! If two replicas applied the same increment, it would count twice, and there would be no way to detect that
 //! later. All attempts of an increment therefore go to the same replica, which recognises retries with this
 //! in-memory table (Idempotent Receiver, *Patterns of Distributed Systems*). Other writes are deduplicated by
-//! marks in their records, but a busy counter would need thousands of marks.
+//! *marks*: each record lists the operations that recently changed it. That does not suit increments, because
+//! a busy counter would need thousands of marks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::receiver::STARTED_AHEAD_MAX;
 /// How long an increment is remembered: [`OPERATION_LIFETIME`], plus a margin for clock skew.
 const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(STARTED_AHEAD_MAX);
 
-/// The maximum number of increments remembered, which take about 20 MB.
+/// The maximum number of increments remembered. A full table takes about 20 MB.
 const REMEMBERED_MAX: usize = 1 << 18;
 
 /// The increments that this process has recently executed or forwarded.
@@ -78,8 +79,9 @@ impl RecentAdditions {
     }
 
     /// Whether the increment is old enough that a peer may have forwarded it to this node before the last
-    /// restart. An operation's start is in node time, which the process does not yet know when it starts. The
-    /// process's start time is therefore computed as the current node time minus its uptime.
+    /// restart. This compares the operation's start time with the process's start time, both in node time
+    /// (the median of the nodes' clocks). A process does not yet know node time when it starts, so its start
+    /// time is computed as the current node time minus its uptime.
     pub(super) fn may_be_older(&self, operation: OperationId, now: Moment, node_time: WallTime) -> bool {
         operation.started < node_time.minus(now.since(self.started)).plus(CLOCK_SKEW_MAX)
     }

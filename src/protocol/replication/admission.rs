@@ -13,14 +13,14 @@ use starling_core::wire::client::{Insert, Write};
 /// This much work is always admitted, so that an idle node can accept a burst.
 const WORK_MIN: u64 = 512;
 
-/// A request counts as one unit of work, plus one for every this many bytes of its value.
+/// A request counts as one unit of work, and each `BYTES_PER_UNIT` bytes of its value add another unit.
 const BYTES_PER_UNIT: usize = 64 << 10;
 
 /// This many entries of a bulk insert cost about as much as one put.
 const INSERTS_PER_UNIT: usize = 3;
 
-/// An operation that has run for this many times `resend_after` is assumed to be waiting for a faulty
-/// replica, not queueing.
+/// An operation counts as *stuck* once it has run for `resend_after` multiplied by this number. It is then
+/// assumed to be waiting for a faulty replica, rather than delayed by load.
 pub(super) const STUCK_AFTER_RESENDS: u32 = 3;
 
 /// Tracks a coordinator's work in flight and its recent throughput.
@@ -61,8 +61,8 @@ impl Admission {
         self.work_under_way += work;
     }
 
-    /// Stops counting work that is [stuck](STUCK_AFTER_RESENDS), so that it does not block requests for other
-    /// replicas.
+    /// Stops counting work that is [stuck](STUCK_AFTER_RESENDS), so that one faulty replica does not block
+    /// the admission of requests that need only healthy replicas.
     pub(super) fn write_off(&mut self, work: u64) {
         self.work_under_way -= work;
     }

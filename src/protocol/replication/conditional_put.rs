@@ -1,8 +1,9 @@
 //! Conditional writes (compare-and-set, CAS), from the coordinator's side.
 //!
 //! A conditional write is decided by a Paxos round among the key's replicas; see
-//! [`register`](super::register). The first round also turns a plain key into a register. So the coordinator
-//! reads the key first, and refuses without a round if it can prove that the condition fails.
+//! [`register`](super::register). The first round also turns a plain key into a register, whether or not the
+//! condition holds. To avoid that side effect, the coordinator reads the key first, and refuses without a
+//! round if it can prove that the condition fails.
 
 use starling_core::causality::{ConditionalWrite, Decision, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
@@ -58,7 +59,8 @@ pub(super) struct ConditionalPut {
 enum State {
     /// Waiting for its [turn](super::turns).
     Queued,
-    /// Reading the local replica. Falls back to a majority read at this time if the disk is slow.
+    /// Reading the local replica. If the disk has not replied by the given time, the write falls back to a
+    /// majority read.
     Looking(Moment),
     Reading(Box<QuorumRead>),
     /// Waiting until this time to read again.
@@ -115,9 +117,9 @@ impl ConditionalPut {
             return self.propose(&record, env);
         }
         // The condition fails on the state that the previous write left. That justifies a refusal only if
-        // this write was already waiting when that state was voted on; otherwise another node may have
-        // changed the register before this write arrived. A retry always needs a Paxos round, because the
-        // replicas must record its refusal.
+        // this write was already queued when the replicas voted on that state. If this write arrived later,
+        // another node may have changed the register in between. A retry always needs a Paxos round, because
+        // the replicas must record its refusal.
         let is_decided = self.arrived < after && !self.change.is_retry;
         planted!(RefusedByOlderStates => let is_decided = true);
         if !is_decided {
@@ -138,10 +140,10 @@ impl ConditionalPut {
         Progress::Pending
     }
 
-    /// Handles the local read. A stale record is harmless, because Paxos decides based on a majority. If the
-    /// local record satisfies the condition, the majority read is skipped, but only if the record has a
-    /// value. A deleted register may have become a plain key again, and a Paxos round would turn it back into
-    /// a register.
+    /// Handles the local read. A stale record is harmless, because Paxos decides based on a majority. The
+    /// majority read is skipped if the local record is a register that satisfies the condition and has a
+    /// value. The value is required because a deleted register may have become a plain key again on the other
+    /// replicas, and a Paxos round would turn it back into a register.
     fn on_own_copy(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
         let holds = |record: &Record| {
             let shown = record.shown_at(env.node.node_time());
@@ -154,7 +156,8 @@ impl ConditionalPut {
     }
 
     fn read(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        // After `Looking`, keep the earlier time: a slow disk may still reply to the earlier read.
+        // When coming from `Looking`, leave `asked` unchanged. A slow disk may still reply to the local read
+        // that started then, and that reply would count towards this quorum.
         if !matches!(self.state, State::Looking(_)) {
             self.asked = env.node.now.monotonic;
         }
@@ -189,7 +192,8 @@ impl ConditionalPut {
         }
     }
 
-    /// Handles the majority read. Refuses the write if that needs no Paxos round, and otherwise proposes it.
+    /// Handles the majority read. Refuses the write if the replies alone justify a refusal, and otherwise
+    /// proposes it in a Paxos round.
     fn on_read(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
         let record = replies.record.unwrap_or_default();
         let shown = record.shown_at(env.node.node_time());
@@ -218,8 +222,9 @@ impl ConditionalPut {
             if is_same && (!record.is_register() || record.is_settled() && !self.change.is_retry) {
                 return self.refuse(Outcome::NotApplied, record, env);
             }
-            // A refusal reports the current value, so that value must be on a majority first, or a later read
-            // could miss it. If another proposal is in progress, let it finish; our ballot would pre-empt it.
+            // A refusal reports the current value, so that value must be on a majority first. If it were not,
+            // a later read could miss a value that the client has already seen. If another proposal is in
+            // progress, wait for it to finish, because our ballot would pre-empt it.
             if !record.is_register() && self.rereads == REPAIRS_MAX {
                 let message = "could not repair a replica that is missing the key's current value; try \
                                again through another node";
@@ -251,7 +256,8 @@ impl ConditionalPut {
                     _ => Vec::new(),
                 };
                 // If an earlier attempt succeeded, the register may by now hold a newer value that the client
-                // has not read. Its context must not be returned.
+                // has not read. Do not return that value's context, because the client could then overwrite
+                // the value without having read it.
                 let is_newest = matches!(record.siblings(), [only] if only.dot == dot);
                 planted!(ContextOfLaterStates => let is_newest = true);
                 let context = is_newest.then(|| env.keyring.sign(record.context(), &self.write.key));
@@ -268,9 +274,10 @@ impl ConditionalPut {
                 self.leave(record);
                 self.finish(written, env)
             }
-            // The refusal is final for all attempts, and such a refusal is reported with the outcome
-            // *committed*. Do that only for an explicit condition: the client of a plain write would take
-            // *committed* to mean that its write was applied.
+            // The replicas have recorded the refusal of this retry, so it is final for all attempts. A final
+            // refusal is reported with the outcome *committed*, but only if the client sent an explicit
+            // condition. The client of a plain write would take *committed* to mean that its write was
+            // applied.
             Step::Chosen(record, Some(Decision::Refused))
                 if self.change.is_retry && self.write.mutation.is_conditional() =>
             {

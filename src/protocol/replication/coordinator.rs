@@ -77,9 +77,9 @@ pub enum Event {
     Applied(Applied),
     /// The local write is durable.
     Logged,
-    /// This fallback node's entry in the hint-holder list is durable.
+    /// The given fallback node's entry in the hint-holder list is durable.
     Registered(NodeId),
-    /// This fallback node has stored its hint durably.
+    /// The given fallback node has stored its hint durably.
     Hinted(NodeId),
     /// A replica responded to a request that this node forwarded.
     Forwarded {
@@ -197,8 +197,8 @@ fn digest_of(slot: Option<Slot>, view: &RingView) -> SlotDigest {
     slot.map_or_else(|| view.digest(), |slot| view.slot(slot).digest)
 }
 
-/// The upper limit on a client's timeout. Operations in flight use memory, and a retry of an older write
-/// could no longer be deduplicated.
+/// The upper limit on a client's timeout. There is a limit because operations in flight use memory, and
+/// because retries of a write that is older than this can no longer be deduplicated.
 const TIMEOUT_MAX: Duration = OPERATION_LIFETIME;
 
 impl Coordinator {
@@ -259,8 +259,8 @@ impl Coordinator {
         }
     }
 
-    /// Coordinates an operation on one key, or forwards it to a replica. A request forwarded by another node is
-    /// never forwarded again.
+    /// Coordinates an operation on one key, or forwards it to a replica. A request that another node has
+    /// forwarded is never forwarded again.
     fn start_on_key(
         &mut self,
         origin: Origin,
@@ -296,8 +296,8 @@ impl Coordinator {
         if is_owner && let Err(problem) = check_disk_queue(env) {
             return env.answer(origin, operation.refusal(problem));
         }
-        // A new replica must not coordinate writes until it has copied the slot. Its records would appear to
-        // predate the slot's last GC round, and the other replicas would refuse them.
+        // A new replica must not coordinate writes until it has copied the slot. If it did, its records would
+        // appear to predate the slot's last GC round, and the other replicas would refuse them.
         let is_new = write.is_some() && env.node.slots.gained.contains(slot);
         let is_closed = is_owner && (is_new || env.node.slots.status_of(key) == SlotStatus::Closed);
         let is_from_client = matches!(origin, Origin::Client { .. });
@@ -564,8 +564,9 @@ fn check_disk_queue(env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     Err(Problem::new(Code::Overloaded, message))
 }
 
-/// Whether a replica should forward a write instead of coordinating it. It does so when its clock is off and
-/// another replica is reachable, because its dots would carry wrong timestamps.
+/// Whether a replica should forward a write instead of coordinating it. A replica whose clock is too far from
+/// the other nodes' clocks would issue dots with wrong timestamps, so it forwards the write if another
+/// replica is reachable. Increments are exempt.
 fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
     !write.mutation.is_increment()
         && env.is_clock_off()

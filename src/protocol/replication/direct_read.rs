@@ -46,7 +46,8 @@ pub fn on_read(
     env: &mut ReplicationEnv<'_>,
 ) {
     // Decline if the record is corrupt. Also decline for a register, which must be read through a
-    // coordinator. Only the replica that returns the values decodes the record, so only it checks that.
+    // coordinator. Only the replica that returns the values decodes the record, so only that replica can
+    // detect a register.
     let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(Record::is_register)) else {
         return respond(pending.session, pending.id, None, env);
     };

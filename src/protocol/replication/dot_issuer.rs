@@ -8,7 +8,7 @@ use starling_core::time::{HybridClock, Timestamp, WallTime};
 /// The number of earlier actors to remember. Writes that started under them may still be acknowledged.
 const FORMER_MAX: usize = 8;
 
-/// The number of actor bits used as a per-actor timestamp offset, which is at most 1/64 ms.
+/// How many bits of the actor id are used as that actor's timestamp offset. The offset is at most 1/64 ms.
 const OFFSET_BITS: u32 = 10;
 
 /// The node's current actor and its hybrid clock.
@@ -88,9 +88,10 @@ impl DotIssuer {
             return None;
         }
         let mut at = self.clock.issue(wall);
-        // The clock jumped to a new millisecond or to an observed timestamp, and other nodes may have jumped
-        // to the same one. Conditional writes use a plain value's timestamp as its version, so add a
-        // per-actor offset to keep concurrent writes from having the same version.
+        // The clock jumped to a new millisecond, or to a timestamp received from another node, and other
+        // nodes' clocks may have jumped to the same timestamp. Conditional writes use a plain value's
+        // timestamp as its version, so add a per-actor offset to keep concurrent writes from having the same
+        // version.
         if at.0 > self.issued.0 + 1 {
             at = self.clock.skip(self.actor.0 >> (u64::BITS - OFFSET_BITS));
         }
@@ -101,8 +102,9 @@ impl DotIssuer {
     /// Advances the clock towards a timestamp issued by another node, so that later writes get later
     /// timestamps.
     ///
-    /// The clock follows only up to half the allowed skew. At the full skew the next dot would exceed the
-    /// limit, and a peer with a fast clock would make this node replace its actor repeatedly.
+    /// The clock moves ahead of the wall clock by at most half the allowed skew. If it moved by the full
+    /// skew, the next dot would exceed the limit, and a peer with a fast clock would make this node replace
+    /// its actor repeatedly.
     pub fn observe(&mut self, seen: Timestamp, wall: WallTime) {
         self.clock.observe(seen, wall, CLOCK_SKEW_MAX / 2);
     }
@@ -111,9 +113,10 @@ impl DotIssuer {
     /// context entry for the dot's actor. Two cases are rejected:
     ///
     /// * The entry is below the dot. Merging never lowers an entry, so the record was not merged.
-    /// * The actor is one of this node's, and the entry is above everything that it has issued. Either this
-    ///   node has lost writes, or a second process is using its identity, and the replica may have discarded
-    ///   the write as already superseded. This cannot be checked for other nodes' actors.
+    /// * The actor is one of this node's, and the entry is above every timestamp that the actor has issued.
+    ///   Either this node has lost writes, or a second process is using its identity. In both cases the
+    ///   replica may have discarded the write as already superseded. This cannot be checked for other nodes'
+    ///   actors.
     pub fn accepts_ack(&mut self, dot: Dot, entry: Timestamp) -> bool {
         if entry < dot.at {
             return false;

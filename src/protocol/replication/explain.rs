@@ -20,8 +20,9 @@ const REPLIES_WITHIN: Duration = Duration::from_millis(1_500);
 /// The maximum total size of the records in one response, leaving room for the other fields.
 pub(super) const RECORDS_BYTES_MAX: u64 = RESPONSE_BYTES_MAX as u64 - (64 << 10);
 
-/// Reads the record from every replica without repairing anything. If one has a tombstone, also asks the
-/// slot's GC driver (its first replica) why the tombstone has not been removed yet.
+/// Reads the record from every replica without repairing anything. If any replica has a tombstone, also asks
+/// the slot's GC driver (the slot's first replica, which runs its tombstone GC) why the tombstone has not
+/// been removed yet.
 #[derive(Debug)]
 pub(super) struct Explain {
     request: RequestId,

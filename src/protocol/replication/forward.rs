@@ -14,9 +14,9 @@ use super::key_request::KeyRequest;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
-/// If a replica does not respond, the next one is tried, wrapping around after the last. Each such request
-/// counts as a new attempt of a write, so that the replicas check for earlier attempts. A write is reported
-/// as *not applied* only if every replica that was asked has said so.
+/// If a replica does not respond, the next one is tried, wrapping around after the last. For a write, each
+/// further request carries a higher attempt number, which makes the replica check whether an earlier attempt
+/// was applied. A write is reported as *not applied* only if every replica that was asked has said so.
 ///
 /// An increment goes to a second replica only after the first has refused it; see
 /// [`additions`](super::additions).
@@ -87,7 +87,7 @@ impl Forward {
         (owners, required)
     }
 
-    /// Fails an operation that a replica may still execute, so a write's outcome is *unknown*.
+    /// Fails the operation. A replica may still execute it, so the outcome of a write is *unknown*.
     fn give_up(&mut self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
         let answer = self.operation.failure(Outcome::Unknown, problem);
         self.finish(answer, env)
@@ -152,7 +152,8 @@ impl Forward {
             self.send(next, env);
             return Progress::Pending;
         }
-        // One replica's refusal says nothing about the others that were asked.
+        // Pass the refusal on only if no other request is outstanding, because another replica that was asked
+        // may still execute the operation.
         if self.is_fully_answered() { self.finish(answer, env) } else { Progress::Pending }
     }
 

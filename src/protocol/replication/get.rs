@@ -128,8 +128,8 @@ impl Get {
         self.read.atomic || self.read.r.of(owners) >= Level::Majority.of(owners)
     }
 
-    /// Handles a register state that may not be chosen yet. Gives a proposal in progress time to finish, then
-    /// confirms the state with a majority.
+    /// Handles a register state that Paxos might not have chosen yet. If a proposal is in progress, waits a
+    /// while for it to finish. Then confirms the state with a majority.
     fn settle(
         &mut self,
         record: Record,
@@ -183,8 +183,8 @@ impl Get {
             env.node.merge(DiskPurpose::Operation(self.request), &self.read.key, record);
         }
         let pause = env.config.resend_after;
-        // Use the newest sibling's dot rather than the context: compaction may remove dead dots from a
-        // context, but never the dot of a live sibling.
+        // Use the newest sibling's dot rather than the context: compaction may remove the dots of superseded
+        // writes from a context, but never the dot of a live sibling.
         let dots = record.siblings().iter().map(|sibling| sibling.dot);
         let none = Dot { actor: env.node.actor, at: Timestamp::default() };
         self.state = State::WritingBack {

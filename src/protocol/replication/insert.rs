@@ -39,12 +39,13 @@ pub(super) struct BulkInsert {
     deadline: Moment,
     /// The outcome of each key so far.
     outcomes: Vec<Insertion>,
-    /// The entries that have reached the current state.
+    /// The entries that are still being processed. An entry that fails one state does not move on to the
+    /// next.
     entries: Vec<Entry>,
     /// For each replica that has yet to reply, the indices in `entries` of the keys that it was sent.
     asked: BTreeMap<NodeId, Vec<usize>>,
     state: State,
-    /// The number of local writes that are applied but not yet known to be durable.
+    /// The number of local writes that the disk has applied but has not yet reported as durable.
     unlogged: usize,
 }
 
@@ -268,8 +269,8 @@ impl Operation for BulkInsert {
                     .for_each(|owner| env.node.report_unresponsive(*owner));
                 return self.answer(env);
             }
-            // Quorums that are already complete were reached entirely before the ring change, so they still
-            // count.
+            // Respond now. A key whose quorum is already complete still counts as committed, because all its
+            // acknowledgements arrived before the ring change.
             Event::RingChanged { .. } => return self.answer(env),
             _ => {}
         }

@@ -161,8 +161,8 @@ impl Operation for Listing {
     }
 }
 
-/// Merges pages into one. The result stops at the lowest key at which any page ends, because the pages that
-/// go beyond that key may not form a quorum.
+/// Merges pages into one. The result ends where the page that ends first does. Beyond that key, the remaining
+/// pages might come from too few replicas to form a quorum.
 fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
     let mut through: Option<Bytes> = pages.iter().filter_map(|page| page.through.clone()).min();
     planted!(ListingBehindAPage => through = pages.iter().map(|page| page.through.clone()).max().flatten());

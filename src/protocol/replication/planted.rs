@@ -12,7 +12,7 @@ pub(super) fn keep_acks(mut new: Quorum, old: &Quorum) -> Quorum {
     new
 }
 
-/// Recognises a register only if the sender of the write holds its promise.
+/// Treats a record as a register only if its promised ballot belongs to the sender of the write.
 pub(super) fn is_own_register(record: &Record, sender: Actor) -> bool {
     record.is_register() && record.promised().is_some_and(|ballot| ballot.actor == sender)
 }

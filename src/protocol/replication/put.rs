@@ -58,8 +58,8 @@ pub(super) struct Put {
     is_answered: bool,
     /// Whether this is a retry of an increment that was already applied.
     is_repetition: bool,
-    /// Set once another replica reports that the partial sum which this increment was added to has been
-    /// deleted.
+    /// An increment is added to its actor's partial sum in the counter. This field is set once another
+    /// replica reports that the partial sum has been deleted.
     withdrawal: Option<Box<addition::Withdrawal>>,
     /// The CAS operation that takes over when the key is a register.
     replacement: Option<ConditionalPut>,
@@ -146,9 +146,10 @@ impl Put {
     ) -> Progress {
         let MergedReplies { record, epoch, .. } = replies;
         if self.write.mutation.is_blind_delete() {
-            // Write a tombstone even if the key is absent, because the tombstone carries the operation's
-            // mark. Without it, a delayed attempt of the same delete would not be recognised, and would
-            // remove values written after the client got its response.
+            // Write a tombstone even if the key is absent, because the tombstone carries the operation's mark
+            // (its entry in the record's list of recent operations). Without the mark, a delayed attempt of
+            // the same delete would not be recognised, and would remove values written after the client got
+            // its response.
             context = record.as_ref().map(|record| record.context().clone()).unwrap_or_default();
         }
         self.apply(context, record, epoch, env)
@@ -176,7 +177,8 @@ impl Put {
     }
 
     /// Reads from a majority, because the client's context covers writes that the local replica is missing.
-    /// If no majority is available, applies the write anyway, since the client asked for only W replicas.
+    /// If no majority is available, applies the write anyway, because the client's consistency level requires
+    /// only W replicas, not a majority.
     fn catch_up(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let token = self.write.mutation.context();
         let context =
@@ -269,8 +271,8 @@ impl Put {
     /// Handles a fallback node's acknowledgement of a hint.
     fn on_hinted(&mut self, from: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let Some(owner) = self.fallbacks.on_hinted(from) else { return Progress::Pending };
-        // Ignore a node that is no longer in the hint-holder list. It may have delivered the hint already, or
-        // may be holding it without tombstone GC knowing.
+        // Ignore a node that is no longer in the hint-holder list. Either it has delivered the hint already,
+        // or it holds a hint that tombstone GC does not know about.
         if !env.hint_holders.on_hinted(Slot::of_key(&self.write.key), from, env.node.now.monotonic) {
             return Progress::Pending;
         }
@@ -459,8 +461,8 @@ impl Operation for Put {
             // The replica has completed a GC round since the record was read, so reread it from the local
             // store.
             (State::Replicating { epoch, .. }, Event::Refused { reason: PeerRefusal::Reaped, .. }) => {
-                // Rereading only helps if this node has agreed to that GC round too. Otherwise the next
-                // resend tries again.
+                // Rereading only helps if this node has agreed to that GC round too. If it has not agreed
+                // yet, do nothing: the replica will refuse the next resend, and this check will run again.
                 if *epoch < env.node.slots.read_epoch(Slot::of_key(&self.write.key)) {
                     env.node.read_for_operation(self.request, &self.write.key);
                 }

@@ -45,8 +45,8 @@ impl Quorum {
         Quorum::over(slot.quorum_sets(), level)
     }
 
-    /// A read quorum for a slot. Below a majority, only the old replica set is used, because replicas that a
-    /// ring change is adding may not have the data yet.
+    /// A read quorum for a slot. During a ring change, a read at a consistency level below a majority uses
+    /// only the old replica set, because the new replicas might not have the data yet.
     #[must_use]
     pub fn of_reads(slot: &SlotView<'_>, level: Level) -> Quorum {
         let is_below_majority = |owners: &[NodeId]| level.of(owners.len()) < Level::Majority.of(owners.len());
@@ -112,8 +112,8 @@ impl Quorum {
         }
     }
 
-    /// Whether a quorum can still be reached, assuming that all replicas will agree except those that have
-    /// declined or for which `can_agree` is false.
+    /// Whether a quorum can still be reached, assuming that every remaining replica will agree, unless it has
+    /// declined or `can_agree` returns false for it.
     pub fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool {
         let could_agree =
             |node: NodeId| self.has_agreed(node) || (!self.declined.contains(&node) && can_agree(node));

@@ -30,8 +30,8 @@ pub(super) struct QuorumRead {
     /// In a digest read, the local record and the hash that was sent to the other replicas.
     known: Option<(RecordHash, Record)>,
     replies: SmallVec<[(NodeId, Reply); 2]>,
-    /// Replicas that were asked again because their first reply predated a GC round that another replica has
-    /// completed.
+    /// Replicas that were asked again because their first reply was outdated: it came from before a GC round
+    /// that another replica has completed.
     outdated: Vec<NodeId>,
     /// When to ask all remaining replicas.
     hedge_at: Moment,

@@ -22,7 +22,8 @@ use super::quorum::{Quorum, QuorumStatus};
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
 
-/// The maximum backoff after the first pre-empted ballot. It doubles with each further one.
+/// The initial limit on the random backoff after a ballot is pre-empted. The limit doubles with each further
+/// pre-empted ballot.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
 
 /// The upper limit for the backoff between ballots.
@@ -31,8 +32,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A state must be proposed within this time of the start of its ballot.
 const BALLOT_LIFETIME: Duration = Duration::from_secs(20);
 
-/// The ballots of other registers may follow a register whose ballot is ahead of node time, but only up to
-/// this far ahead. See `BallotIssuer::issue_from`.
+/// A node issues the ballots of all registers from one counter, so one register whose ballot is ahead of node
+/// time also raises the ballots of the others. If the counter gets further ahead than this, it is reset. See
+/// `BallotIssuer::issue_from`.
 const AHEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Advances a register to its next state, or confirms the current one.
@@ -62,7 +64,7 @@ pub(super) struct RegisterProposer {
     quorum: Quorum,
     /// Local replies that are waiting for the log to be synced.
     unsynced: VecDeque<Reply>,
-    /// The highest ballot that any replica is known to have promised.
+    /// The highest promised ballot that this proposer has seen in any replica's record.
     highest_seen: Option<Ballot>,
     /// Whether a state that includes the write has been proposed.
     may_be_done: bool,
@@ -154,8 +156,8 @@ impl RegisterProposer {
         RegisterProposer { w, ..self }
     }
 
-    /// Whether the write has been proposed, and so may take effect even if no majority is known to have
-    /// accepted it.
+    /// Whether the write has been proposed. A proposed write may take effect even if this proposer never
+    /// hears that a majority accepted it.
     pub(super) fn may_be_done(&self) -> bool {
         self.may_be_done
     }
@@ -269,7 +271,7 @@ impl RegisterProposer {
     }
 
     /// Discards promises that predate a GC round which another replica has completed, and schedules a new
-    /// ballot. Their records may contain data that the round removed.
+    /// ballot. The records sent with those promises may contain data that the GC round removed.
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let Phase::Preparing { replies } = &mut self.phase else { return };
         let committed = replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
@@ -300,8 +302,8 @@ impl RegisterProposer {
                     return Step::Pending;
                 }
                 // A value's version is its timestamp, and the new value gets this ballot's round as its
-                // version. Versions must increase, but plain values got their timestamps from other clocks,
-                // so retry with a higher ballot if necessary.
+                // version. Versions must increase, but a value from a plain write got its timestamp from
+                // another clock, which may be ahead of this ballot. In that case, retry with a higher ballot.
                 let newest =
                     merged.siblings().iter().map(|sibling| sibling.dot.at.0).max().unwrap_or_default();
                 if newest >= self.ballot.round {
@@ -319,8 +321,8 @@ impl RegisterProposer {
         }
     }
 
-    /// Schedules a new ballot after a random backoff. Without it, two proposers could pre-empt each other
-    /// forever.
+    /// Schedules a new ballot after a random backoff. Without the backoff, two proposers could pre-empt each
+    /// other forever.
     fn restart_soon(&mut self, env: &ReplicationEnv<'_>) {
         if self.restart_at == Moment::NEVER {
             let seed = [self.ballot.round, self.ballot.actor.0].map(u64::to_le_bytes).concat();

@@ -91,9 +91,10 @@ pub fn on_replicated(
         planted!(AdditionsToTheDead => let gone = None);
         let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
         let stored = SyncWaiter::Stored { to: from, request, entry };
-        // The counter was deleted or replaced here, so later increments to that partial sum are lost even
-        // though the context now covers them. Also send the record, so that the coordinator learns of the
-        // deletion. It must do so before the increment can be retried.
+        // If `gone` is set, the counter was deleted or replaced on this replica, and the actor's partial sum
+        // with it. Later increments to that partial sum are lost, even though the context now covers them. So
+        // also send the record: the coordinator must learn of the deletion before the increment can be
+        // retried.
         let fetched = gone.map(|_| {
             let reply = env.node.slots.reply(slot, Some(record));
             SyncWaiter::Fetched { to: from, request, reply }
@@ -183,8 +184,8 @@ pub fn on_fetch(
     }
 }
 
-/// Handles the disk's hash comparison for a digest read. A match is confirmed once the record is durable.
-/// Otherwise the request is handled again as a full read.
+/// Handles the disk's hash comparison for a digest read. If the hashes match, this node confirms the match
+/// once its record is durable. If they differ, the request is handled again as a full read.
 pub fn on_fetch_compared(
     from: NodeId,
     FetchUnlessEqual { request, digest, key, known }: FetchUnlessEqual,
@@ -262,7 +263,8 @@ pub(super) fn check_request(
     let is_same_ring = slot.digest == digest;
     planted!(AnyDigestServed => let is_same_ring = true);
     if is_same_ring && is_owner {
-        // Queued disk requests hold whole records, and coordinators cannot see how long the queue is.
+        // The replica has to limit its own disk queue, because each queued request keeps a whole record in
+        // memory, and coordinators cannot see how long the queue is.
         return if node.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) };
     }
     let entries: Vec<Entry> = slot.read_set().iter().filter_map(|owner| node.peers.entry(*owner)).collect();

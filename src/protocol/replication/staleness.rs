@@ -17,7 +17,7 @@ use super::quorum_read::QuorumRead;
 pub struct Staleness {
     /// Reads that were compared with a majority.
     pub compared: u64,
-    /// Compared reads that missed a write which started before them.
+    /// The compared reads that were stale: they missed a write that had started before the read did.
     pub stale: u64,
     /// Sampled reads for which no majority replied. These are the most likely to be stale.
     pub unanswered: u64,
@@ -55,8 +55,9 @@ impl StalenessCheck {
     }
 
     fn lacked_write_of(&self, record: &Record) -> bool {
-        // Check the dots of the operation marks too: the context has only each actor's newest write, which
-        // may be later than the read.
+        // Check the dots in the record's list of recent operations too. The context has only each actor's
+        // newest write, and if that write started after the read, it hides earlier writes that the read
+        // missed.
         let mut dots = record.context().iter().chain(record.operations().iter().map(|mark| mark.dot));
         dots.any(|dot| dot.at.millis() < self.started && !self.shown.context().covers(dot))
             && self.shown.values() != record.values()

@@ -1,4 +1,5 @@
-//! Tests of the stale-directory check, from the side of both the starting node and the member that it asks.
+//! Tests of the check in which a starting node asks the other members whether its data directory is a stale
+//! copy. They cover both the starting node and the member that it asks.
 
 use starling_core::causality::ClusterSecret;
 use starling_core::id::{Incarnation, Place};
@@ -102,7 +103,8 @@ impl Harness {
         asked
     }
 
-    /// Delivers a member's reply to the boot claim.
+    /// Delivers a member's reply to the boot claim, the message in which a starting node describes its data
+    /// directory.
     fn answer(&mut self, from: NodeId, boot_record: Option<BootRecord>) -> Vec<Output> {
         let nonce = self.node.membership().claim().now.nonce;
         let gossip = Gossip { cluster: Some(CLUSTER), body: Body::Known { nonce, boot_record } };
@@ -258,7 +260,7 @@ fn silent_member_blocks_ring_changes_longer_than_it_keeps_slots_closed() {
     assert!(harness.node.is_ring_confirmed());
 }
 
-/// A member whose own directory is confirmed, and that knows a peer's boot record.
+/// A member that has passed the check itself, and that remembers a peer's boot record.
 fn confirmed_with_peer_of(peer: &OwnBootRecord) -> Harness {
     let mut harness = Harness::checking();
     harness.pass_time(Duration::from_millis(100));

@@ -189,7 +189,7 @@ pub(crate) fn get() -> Read {
     Read { key: key(), r: Level::Majority, atomic: false }
 }
 
-/// The record after another replica's actor has written without a context.
+/// The record that results when another replica writes to the key without a context.
 pub(crate) fn written(at: u64, value: Option<&'static str>) -> Record {
     write_on(None, at, value)
 }
@@ -217,7 +217,7 @@ fn write_on(before: Option<&Record>, at: u64, value: Option<&'static str>) -> Re
     }
 }
 
-/// The mark of an operation in a record, if it has one.
+/// An operation's mark (its entry in the record's list of recent operations), if the record has one.
 pub(crate) fn mark(record: &Record, operation: OperationId) -> Option<OperationMark> {
     record.operations().iter().copied().find(|mark| mark.operation == operation)
 }

@@ -14,9 +14,9 @@ use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::get::bring_up_to_date;
 use crate::replication::quorum::{Quorum, QuorumStatus};
 
-/// Tracks an increment that was added to a partial sum which another replica has deleted. The client may
-/// retry only once that deletion is durable on a majority. Until then, a read could count both this attempt
-/// and the retry.
+/// Tracks an increment that raced with a deletion: this node added it to a partial sum (one actor's total in
+/// the counter) that another replica had already deleted. The client may retry only once that deletion is
+/// durable on a majority. If it retried sooner, a read could count both this attempt and the retry.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
     /// The replicas that have the deletion.
@@ -63,7 +63,7 @@ pub(super) fn start(
 }
 
 /// Whether the record still has the partial sum that this increment was added to. If that sum has been
-/// deleted, the increment may have come before or after the deletion.
+/// deleted, there is no way to tell whether the increment came before or after the deletion.
 fn includes(record: &Record, increment: Dot) -> bool {
     record.context().covers(increment)
         && record.subtotal_of(increment.actor).is_some_and(|first| first <= increment)
@@ -101,8 +101,8 @@ impl Put {
     }
 
     /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
-    /// register there, or this increment's partial sum has been deleted. The record is merged into the local
-    /// replica.
+    /// register on that replica, or this increment's partial sum has been deleted. The record is merged into
+    /// the local replica.
     pub(super) fn on_owner_disagrees(
         &mut self,
         from: NodeId,
@@ -143,8 +143,9 @@ impl Put {
         self.on_deletion_stored(from, env)
     }
 
-    /// Sends the deletion, followed by the increment, to all replicas except `source`. Like `source`, each
-    /// replies to the increment with its record once that is durable.
+    /// Sends the deletion, followed by the increment, to all replicas except `source`, the replica that
+    /// reported the deletion. Each of them answers the increment as `source` did, by sending its record once
+    /// that record is durable. That reply proves that the replica has the deletion.
     fn start_withdrawal(&mut self, source: NodeId, deletion: &RecordAtEpoch, env: &mut ReplicationEnv<'_>) {
         let State::Replicating { record, epoch, dot, .. } = &self.state else { return };
         let (key, slot) = (&self.write.key, env.node.slots.of_key(&self.write.key));

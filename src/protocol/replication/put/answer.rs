@@ -30,9 +30,10 @@ impl Put {
                 others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
             written.acks = quorum.accepted().to_vec();
             written.hinted = self.fallbacks.holding();
-            // Return the record's context only if there is no other value. Otherwise it would cover values
-            // that this client has not read, and the client's next write would erase them. The response to an
-            // increment never includes the record's context, because the client has not seen the sum.
+            // Return the record's context only if there is no other value. If there are other values, the
+            // context covers them although this client has not read them, and the client's next write would
+            // erase them. The response to an increment never includes the record's context, because the
+            // client has not seen the sum.
             let is_only_value = others == Some(0) && !self.write.mutation.is_increment();
             planted!(ContextOfSiblings => let is_only_value = true);
             written.context = if is_only_value {

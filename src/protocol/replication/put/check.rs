@@ -90,8 +90,9 @@ pub(super) fn check_operation_is_remembered(
     Ok(())
 }
 
-/// The precondition of a write when the key is a register, or `None` if registers refuse the write.
-/// A put without a context would add a sibling, so it requires the key to be absent.
+/// The precondition of a write when the key is a register, or `None` if registers refuse the write. A put
+/// without a context would add a sibling to an existing value, which a register does not allow, so its
+/// precondition is that the key is absent.
 pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard> {
     match &write.mutation {
         Mutation::Put { context: Some(token), .. } | Mutation::Delete { context: Some(token) } => {

@@ -335,7 +335,8 @@ fn delete_without_context_deletes_the_values_that_a_majority_holds() {
     assert_eq!(out, [harness.respond(Answer::Written(committed(&harness, dot, &[OWN, B])))]);
 }
 
-/// Without the mark, a delayed attempt of the same delete would delete what was written since.
+/// The tombstone carries the operation's mark (its entry in the record's list of recent operations). Without
+/// the mark, a delayed attempt of the same delete would remove values written in the meantime.
 #[test]
 fn delete_of_an_absent_key_writes_a_tombstone_with_its_mark() {
     let tombstone = overwritten(&written(5, Some("v1")), 6, None);
@@ -371,8 +372,9 @@ fn losing_the_key_makes_a_put_unknown_if_logged_and_not_applied_otherwise() {
     assert!(harness.coordinator.is_empty());
 }
 
-/// B acknowledges the write, loses its disk, and returns with a higher generation, rebuilt from C before C
-/// had the write. Counting both B's and C's acknowledgements would commit the write with one copy too few.
+/// B acknowledges the write and loses its disk. It returns with a higher amnesia generation, and is rebuilt
+/// from C before C has received the write. Counting both B's and C's acknowledgements would commit the write
+/// with one copy too few.
 #[test]
 fn acks_under_an_old_digest_do_not_count_under_a_new_one() {
     let mut harness = Harness::new();

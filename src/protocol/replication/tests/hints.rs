@@ -124,8 +124,8 @@ fn second_fallback_node_is_asked_when_the_first_refuses() {
     assert!(harness.coordinator.is_empty(), "no third fallback node is tried");
 }
 
-/// A node that is not a replica of the key and can hold hints for it. [`STRANGER`] is an unreachable replica
-/// here.
+/// A node that is not a replica of the key and can hold hints for it. In these tests, [`STRANGER`] is one of
+/// the key's replicas, and is unreachable.
 fn hint_holder() -> Harness {
     let mut harness = Harness::with_members(&[B, C, STRANGER]);
     harness.peers.unreachable = vec![STRANGER];

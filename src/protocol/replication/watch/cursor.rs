@@ -1,7 +1,8 @@
 //! Advances a watch's cursor, and detects when changes may have been lost.
 //!
 //! A committed write is in the logs of a majority of its replicas. So no change is lost as long as the watch
-//! reads a majority of every slot's replicas without a gap.
+//! reads the logs of a majority of every slot's replicas without a *gap*, that is, without skipping any part
+//! of them.
 
 use std::collections::BTreeMap;
 
@@ -56,9 +57,9 @@ pub(super) fn advance(
         return None;
     }
     // When a member leaves or loses its disk, its records are copied to another node and so reappear in that
-    // node's log. Tombstones that were garbage-collected do not reappear, but no tombstone is removed within
-    // the lifetime of its operation. So a watch can miss a delete only if it last caught up longer ago than
-    // that.
+    // node's log. Tombstones that were garbage-collected do not reappear, but a tombstone is kept until at
+    // least `OPERATION_LIFETIME` after its delete started. So a watch can miss a delete only if more than
+    // that lifetime has passed since it last caught up.
     let is_long_ago = |time: WallTime| time.plus(OPERATION_LIFETIME) < now;
     let is_unreadable = |(member, was): &(&NodeId, &LogCursor)| {
         !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)

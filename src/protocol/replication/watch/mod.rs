@@ -1,10 +1,10 @@
 //! Watches: a stream of changes to keys, merged from the replicas' logs (change data capture).
 //!
 //! Without a leader, there is no single log to follow. A watch's cursor instead holds a position in every
-//! member's log. The client polls any node, which reads the logs from those positions, filters out entries
-//! that only repeat old states, such as repairs, and returns the remaining changes with a new cursor. If the
-//! logs do not determine a key's state, the key is *undecided*, and the client reads it from a majority. This
-//! module is the coordinator's side; the client's side is [`starling_core::watch`].
+//! member's log. The client polls any node. That node reads the logs from those positions, filters out
+//! entries that only repeat old states (repairs, for example), and returns the remaining changes with a new
+//! cursor. If the logs do not determine a key's state, the key is *undecided*, and the client reads it from a
+//! majority. This module is the coordinator's side; the client's side is [`starling_core::watch`].
 //!
 //! | file | purpose |
 //! | --- | --- |

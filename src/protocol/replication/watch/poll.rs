@@ -1,5 +1,5 @@
-//! One poll of a watch, in two rounds. The first reads each member's log after the cursor. The second reads
-//! the records that the changed keys had at the cursor.
+//! One poll of a watch, in two rounds. The first reads each member's log after the cursor. The second reads,
+//! for each key that changed, the record that each replica held at the cursor's position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,8 @@ use super::versions::{KeyVersions, written_at};
 /// The maximum number of changes that one member returns per poll.
 const CHANGES_MAX: usize = 256;
 
-/// The maximum for all members together. A client cannot checkpoint in the middle of a page.
+/// The maximum number of changes per poll from all members together. Pages are kept small because a client
+/// can save its cursor only between pages.
 const ALL_CHANGES_MAX: usize = 12 * CHANGES_MAX;
 
 /// The size limit of a response. Keys whose states do not fit are left for the client to read.
@@ -157,8 +158,9 @@ impl Poll {
         if let Some(next) = self.next.take() {
             return self.report(next, env);
         }
-        // Complete pages from a majority contain every committed write. Skip `align` in that case. Otherwise
-        // a new member, whose log is full of old copied records, would make it truncate the complete pages.
+        // If a majority of every slot's replicas returned complete pages, those pages contain every committed
+        // write, so skip `align`. Calling it could do harm: a new member's log is full of old copied records,
+        // and `align` would truncate the complete pages to match that member's page.
         let is_complete = |member| {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
                 && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
@@ -185,8 +187,9 @@ impl Poll {
             self.collected.extend(page.collected.drain(..).filter(is_owner));
             for (_, key, value) in page.changes.drain(..) {
                 let record = value.open(&key);
-                // Tombstone GC first closes a deleted register, leaving a record without siblings, and
-                // removes that record in a later round. Treat both steps as a removal.
+                // Tombstone GC removes a deleted register in two steps. It first *closes* the register, which
+                // leaves a record without siblings, and it removes that record in a later round. Treat both
+                // steps as a removal.
                 if record
                     .as_ref()
                     .is_ok_and(|record| record.closed().is_some() && record.siblings().is_empty())
@@ -292,8 +295,9 @@ impl Operation for Poll {
     }
 }
 
-/// Truncates all pages at the timestamp where the earliest incomplete page ends. Otherwise the short log of a
-/// replica that was down could report a key's final state before the other logs reach its earlier states.
+/// Truncates all pages at the timestamp where the earliest incomplete page ends. A replica that was down has
+/// a short log, so without the truncation its page could report a key's final state before the pages from the
+/// other logs reach that key's earlier states.
 fn align(pages: &mut Pages) {
     let time =
         |(_, key, value): &(Lsn, Bytes, StoredValue)| value.open(key).ok().map(|record| written_at(&record));

@@ -27,7 +27,7 @@ fn ballot(round: u64) -> Ballot {
     Ballot { round, actor: Actor(1) }
 }
 
-/// The register's state after ballot `round` has written its own number.
+/// The register's state after the ballot with this `round` has written the number `round` as the value.
 fn swap(old: &Record, round: u64) -> Record {
     let operation = OperationId { started: WallTime(round), nonce: round };
     let value = Some(round.to_string().into());

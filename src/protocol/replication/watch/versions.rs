@@ -31,8 +31,8 @@ pub(super) struct Report {
 }
 
 impl KeyVersions {
-    /// Decides what to report. `has_gap` returns whether the watch has skipped part of a replica's log, and
-    /// so may not have reported what that replica held.
+    /// Decides what to report. `has_gap` returns whether the watch has skipped part of a replica's log. If it
+    /// has, the client might never have seen the record that this replica held at the cursor.
     pub(super) fn report(
         mut self,
         owners: &[NodeId],
@@ -51,8 +51,9 @@ impl KeyVersions {
         };
         let is_news = |record: &&Record| match record.accepted() {
             None => held_before(&|held| covers(held, record)) < majority,
-            // A register state that a majority held at the cursor may still be news: those replicas may not
-            // have been a majority when they logged it, in which case it was not reported.
+            // A register state may be news even if a majority held it at the cursor. The poll that read it
+            // from their logs might not have seen a majority of votes for it, in which case that poll did not
+            // report it.
             ballot => {
                 held_before(&|held| held.accepted() > ballot) < majority
                     && held_before(&|held| covers(held, record)) < owners.len()
@@ -178,8 +179,9 @@ fn absorb(state: &mut Record, record: &Record) {
     }
 }
 
-/// Whether `later` proves that `earlier` was never chosen: `later` has a higher ballot, but has no mark for a
-/// write of `earlier` that is too recent to have been forgotten.
+/// Whether `later` proves that `earlier` was never chosen. It does if it has a higher ballot, but its marks
+/// (its list of recent operations) omit one of the writes in `earlier`. That write must be recent enough that
+/// `later` cannot simply have forgotten it.
 fn discards(later: &Record, earlier: &Record) -> bool {
     let is_missing = |dot| {
         earlier.operations().of(dot).is_some_and(|operation| {
@@ -189,8 +191,8 @@ fn discards(later: &Record, earlier: &Record) -> bool {
     later.accepted() > earlier.accepted() && earlier.siblings().iter().any(|sibling| is_missing(sibling.dot))
 }
 
-/// Whether the register state `later` descends from `earlier`, meaning that its marks include the writes of
-/// `earlier`.
+/// Whether the register state `later` descends from `earlier`, meaning that the recent operations listed in
+/// `later` include all the writes in `earlier`.
 fn descends_from(later: &Record, earlier: &Record) -> bool {
     let is_marked = |dot| later.operations().iter().any(|mark| mark.dot == dot);
     !earlier.siblings().is_empty() && earlier.siblings().iter().all(|sibling| is_marked(sibling.dot))

@@ -31,7 +31,7 @@ fn retry_is_unknown_if_an_earlier_process_may_have_applied_it() {
     let out = harness.send_request(Request::Write(Write { attempt: 2, ..increment(5) }));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
-    // By then, any increment from before the restart is too old to be retried.
+    // After this wait, any increment from before the restart is too old to be retried.
     harness.wait_for(Duration::from_secs(71));
     let operation = OperationId { started: harness.now.wall, ..increment(5).operation };
     start_put(&mut harness, Write { attempt: 2, operation, ..increment(5) });

@@ -15,7 +15,8 @@ fn retry_reads_a_majority_and_adopts_the_dot_of_an_earlier_attempt() {
     assert_eq!(harness.run_disk(), []);
     assert!(harness.records.is_empty());
     harness.fetched_from(B, Some(&earlier));
-    // The replicas are asked for their entry for the actor that issued the dot, not for this node's actor.
+    // The replicas are asked to acknowledge with their version-vector entry for the actor that issued the
+    // dot, rather than for this node's actor.
     assert_eq!(harness.run_disk(), [harness.replicate(B, &earlier), harness.replicate(C, &earlier)]);
     assert_eq!(harness.stored(), earlier);
     harness.sync_disk();
