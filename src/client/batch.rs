@@ -44,8 +44,8 @@ impl<I: Iterator<Item = R>, R: IntoFuture> Batch<I, R> {
                 }
                 Poll::Pending => true,
             });
-            // If any request finished, loop again: its replacement must be polled once before it can wake the
-            // task.
+            // If any request finished, loop again: the request that takes its place must be polled once, or
+            // it could never wake this task.
             if self.in_flight.len() == count {
                 return Poll::Pending;
             }

@@ -12,12 +12,12 @@ use starling_transport::{Endpoint, Link, Protocol};
 use super::clock;
 use super::error::{ConnectError, SeedError};
 
-/// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). Long enough that we do not
-/// contact every seed each time, short enough that a dead seed costs little.
+/// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). It is long enough that a
+/// healthy first seed is usually the only one contacted, and short enough that a dead seed costs little.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
 
-/// The timeout for resolving host names. It allows for failover: a resolver waits 5 s for a dead name server
-/// before it tries the next one.
+/// The timeout for resolving host names. It is long enough to survive dead name servers: a resolver waits 5 s
+/// for each one before it tries the next.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A node that responded. Its link can be reused for further requests.
@@ -113,7 +113,7 @@ async fn ask_for_topology(
 ) -> Result<ContactedNode, String> {
     let mut link = endpoint.connect(seed, Protocol::Client).await.map_err(|error| error.to_string())?;
     let asked = clock::now();
-    // A `Connection` numbers its requests from 1, so 0 does not collide when it takes over this link.
+    // Use request id 0. A `Connection` may take over this link later, and it numbers its requests from 1.
     let frame =
         ClientFrame { id: 0, deadline_ms: clock::remaining_ms(asked, until), request: Request::Topology };
     let version = link.sender.version();

@@ -26,7 +26,7 @@ pub fn uptime() -> Option<Duration> {
     nix::time::ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW).now().ok().map(Duration::from)
 }
 
-/// Not needed on Windows, where `Instant` keeps running during a suspend.
+/// Always `None`. Windows needs no second clock, because its `Instant` keeps running during a suspend.
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 #[must_use]
 pub fn uptime() -> Option<Duration> {
@@ -39,12 +39,12 @@ pub(super) fn asleep() -> Duration {
     let uptime = uptime().unwrap_or_default();
     let (at, first) = FIRST.get_or_init(|| (now(), uptime));
     let asleep = uptime.saturating_sub(*first).saturating_sub(now().saturating_duration_since(*at));
-    // The two clocks are not read at the same instant.
+    // Ignore small differences, which arise because the two clocks are not read at the same instant.
     if asleep < Duration::from_millis(50) { Duration::ZERO } else { asleep }
 }
 
-/// An estimate of the nodes' wall clock. Operation ids carry this time, so a wrong clock on the client does
-/// no harm.
+/// An estimate of the nodes' wall clock. Operation ids carry this estimate instead of the client's own wall
+/// time, so a wrong clock on the client does no harm.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeTime {
     /// The wall-clock time that a node reported.
@@ -64,7 +64,8 @@ impl NodeTime {
         NodeTime { reported, at, asleep: asleep() }
     }
 
-    /// How far [`at`](NodeTime::at) lags because this machine has been suspended since the estimate was made.
+    /// How far [`at`](NodeTime::at) is behind the nodes' real clock. This is the time that this machine has
+    /// spent suspended since the estimate was made.
     pub(super) fn lag(self) -> Duration {
         asleep().saturating_sub(self.asleep)
     }

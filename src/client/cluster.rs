@@ -36,8 +36,8 @@ const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Connections that have been idle for this long are closed. Otherwise a client that once sent a request to
-/// every node of a large cluster would hold a thousand connections.
+/// Connections that have been idle for this long are closed. If they stayed open, a client that once sent a
+/// request to every node of a large cluster would hold a thousand connections.
 const UNUSED_MAX: Duration = Duration::from_secs(120);
 
 /// The state that all clones of a client share.
@@ -95,7 +95,7 @@ enum NodeConnection {
     None,
     Dialling {
         since: Instant,
-        /// Attempts to send once the dial succeeds.
+        /// The queued attempts, which are sent once the dial succeeds.
         waiting: Vec<Attempt>,
         /// The stale connection that this dial replaces. It stays open until the dial finishes, because its
         /// requests may still get responses.
@@ -177,7 +177,7 @@ impl Cluster {
         self.refresh_requested.swap(false, Ordering::SeqCst)
     }
 
-    /// The nodes that could serve a request for `key`, or a request without a key if it is `None`.
+    /// The nodes that could serve a request for `key`. `key` is `None` for a request that has no key.
     /// `attempted` lists the target of each earlier attempt of the operation.
     pub(super) fn candidates(&self, key: Option<&[u8]>, attempted: &[NodeId], now: Instant) -> Candidates {
         let state = self.state();
@@ -339,8 +339,8 @@ impl Cluster {
         }
     }
 
-    /// Connects to the first of the node's addresses at which the peer's certificate has the node's name.
-    /// Starts on another address every [`NEXT_ADDRESS_AFTER`].
+    /// Dials the node's addresses in order, starting the next dial every [`NEXT_ADDRESS_AFTER`]. Returns the
+    /// first link whose peer presents a certificate with the node's name.
     async fn connect(&self, node: NodeId) -> Result<Link, Problem> {
         let (view, mut addresses) = {
             let state = self.state();
@@ -435,10 +435,11 @@ impl Cluster {
         self.request_refresh();
     }
 
-    /// Reuses the link that delivered the topology for requests, unless the node already has a connection.
+    /// Keeps the link on which the topology was fetched, and uses it for later requests to `node`. Does
+    /// nothing if the node already has a connection.
     pub(super) fn add_link(self: &Arc<Cluster>, node: NodeId, link: Link) {
         if self.state().connection(node).is_none() {
-            // The link's credentials may be outdated by now, so give it the lowest version.
+            // The link's credentials may be outdated by now, so give it the lowest credentials version.
             self.use_link(node, link, 0);
         }
     }
@@ -487,7 +488,8 @@ impl State {
         }
     }
 
-    /// How well this client can reach `node`. The caller checks separately whether the connection is silent.
+    /// How well this client can reach `node`. The caller checks separately whether an open connection has
+    /// stopped responding.
     fn reachability(&self, node: NodeId, now: Instant) -> Reachability {
         let reported_reachability =
             if self.view.is_reachable(node) { Reachability::Good } else { Reachability::Doubtful };
@@ -516,7 +518,8 @@ impl NodeConnection {
     }
 
     /// Disposes of the node's previous connection state after a dial, successful or not, and returns the
-    /// queued attempts. A stale connection is closed at once; a working one is drained first.
+    /// queued attempts. If the dial replaces a stale connection, that connection is closed at once. If it
+    /// replaces a working one, the pending requests are allowed to finish first.
     fn end_dial(self) -> Vec<Attempt> {
         match self {
             NodeConnection::Dialling { waiting, replaces, .. } => {

@@ -29,8 +29,8 @@ pub(super) struct ClusterView {
 
 impl ClusterView {
     /// Builds a view from a topology requested at `asked` and received at `answered`. Reuses the ring of
-    /// `previous` if the members are unchanged, because placing the slots of a thousand nodes takes a quarter
-    /// of a second.
+    /// `previous` if the members are unchanged, because computing the ring for a thousand nodes takes a
+    /// quarter of a second.
     pub(super) fn new(
         topology: Topology,
         asked: Instant,
@@ -67,7 +67,7 @@ impl ClusterView {
         self.time.at(moment)
     }
 
-    /// How far `time_at` lags because this machine has been suspended.
+    /// How far `time_at` is behind the nodes' real clock as a result of this machine having been suspended.
     pub(super) fn time_lag(&self) -> Duration {
         self.time.lag()
     }
@@ -76,8 +76,8 @@ impl ClusterView {
         self.topology.members.iter().find(|member| member.entry.id == node)
     }
 
-    /// Looks up a node by name. After a machine is reinstalled, two members share a name: prefers the
-    /// healthier one, then the one with the higher incarnation.
+    /// Looks up a node by name. Two members can share a name after a machine is reinstalled. In that case
+    /// this prefers the healthier member, and then the one with the higher incarnation.
     pub(super) fn node_named(&self, name: &Name) -> Option<NodeId> {
         let same_name = self.topology.members.iter().filter(|member| member.entry.name == *name);
         let best = same_name.min_by_key(|member| {
@@ -112,8 +112,8 @@ fn is_alive(member: &MemberView) -> bool {
     member.reachable && member.health == Health::Alive
 }
 
-/// Returns the ring for these members. The most recent ring is shared by all clients in the process, since a
-/// lab runs one or two clients per node.
+/// Returns the ring for these members. All clients in the process share the most recently computed ring. This
+/// matters for `starling lab`, which runs one or two clients per node in a single process.
 fn shared_ring(members: &[RingMember], replicas: Replicas) -> Arc<Ring> {
     static LATEST: Mutex<Weak<Ring>> = Mutex::new(Weak::new());
     let latest = || LATEST.lock().unwrap_or_else(PoisonError::into_inner);

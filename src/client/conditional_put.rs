@@ -30,8 +30,8 @@ pub enum Decided {
 /// The state of a key at the time a condition on it failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The current value; empty if the key is absent. There can be several if they were written concurrently
-    /// before the key's first conditional write.
+    /// The key's current values; empty if the key is absent. There is more than one only if values were
+    /// written concurrently before the key's first conditional write.
     pub values: Vec<Bytes>,
     /// The version of the newest value, for [`Condition::Version`](super::Condition::Version).
     pub version: Option<u64>,

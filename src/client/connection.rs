@@ -24,13 +24,14 @@ const REQUEST_OVERHEAD_BYTES: usize = 256;
 /// connection.
 const SILENT_AFTER: Duration = Duration::from_millis(300);
 
-/// A connection stops counting as silent after this long, so that it gets tried again. Otherwise it could
-/// stay silent for ever once its callers have abandoned all of its requests.
+/// A connection stops counting as silent after this long, so that it gets tried again. Only a response ends
+/// the silence, so without this limit a connection whose requests have all been abandoned could stay silent
+/// for ever.
 const SILENCE_FORGIVEN_AFTER: Duration = Duration::from_secs(3);
 
 /// A connection is *stale* if no datagram, not even an acknowledgement, has arrived for this long after a
-/// request was sent. We replace it: the node may have lost the connection state, for example in a restart,
-/// and QUIC would only keep probing at ever longer intervals.
+/// request was sent. We replace a stale connection, because the node may have lost the connection state, for
+/// example in a restart. QUIC on its own would only keep probing at ever longer intervals.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
 /// Routing prefers a connection that has queued requests, so that they share datagrams, until the queue
@@ -58,8 +59,9 @@ struct State {
     ended: Option<Problem>,
     /// Since when requests have been waiting without any response arriving.
     unanswered_since: Option<Instant>,
-    /// When a request was sent after which no datagram is known to have arrived, and the number of datagrams
-    /// received up to that time. See [`Connection::is_stale`].
+    /// The time at which we began to wait for any datagram from the node, and the link's count of received
+    /// datagrams at that time. Set when a request is sent, and cleared when a response arrives. See
+    /// [`Connection::is_stale`].
     unacknowledged_since: Option<(Instant, u64)>,
     /// When the last request was sent, or the connection was opened.
     used_at: Instant,
@@ -195,8 +197,8 @@ impl Connection {
             request: attempt.request,
         };
         if let Err(error) = self.sender.push(|out| frame.encode(self.sender.version(), out)) {
-            // Whichever side removes the pending request replies to it: this function, or the reader task if
-            // it exited first.
+            // The code that removes a request from `pending` must reply to it. If the reader task has already
+            // exited, it has done both.
             let request = self.state().pending.remove(&id);
             if let Some(request) = request {
                 request.reply(Reply::NotSent(push_problem(error)));
@@ -343,8 +345,8 @@ impl fmt::Debug for Connection {
     }
 }
 
-/// Rejects a request locally if its deadline has passed, or if it is so large that the node would close the
-/// connection.
+/// Rejects a request locally if its deadline has passed, or if the request is so large that the node would
+/// close the connection.
 fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
     if deadline_ms == 0 {
         return Some(Problem::new(Code::Timeout, "the deadline passed before the request could be sent"));

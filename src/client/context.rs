@@ -28,8 +28,8 @@ pub struct Context {
 pub struct BadContext(codec::DecodeError);
 
 impl Context {
-    /// Builds a context from a key and the token that a node returned for it. `None` means that nothing was
-    /// seen.
+    /// Builds a context from a key and the token that a node returned for it. A `token` of `None` gives an
+    /// empty context, which covers no writes.
     ///
     /// This is for programs that store keys and tokens separately, as the command line does. If the token
     /// belongs to a different key, the node rejects the write with `context_of_another_key` and changes
@@ -49,7 +49,7 @@ impl Context {
         &self.key
     }
 
-    /// Returns the opaque token issued by the cluster, or `None` if nothing was seen.
+    /// Returns the opaque token issued by the cluster, or `None` if the context is empty.
     #[must_use]
     pub fn token(&self) -> Option<&ContextToken> {
         self.token.as_ref()

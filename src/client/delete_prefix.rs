@@ -36,7 +36,7 @@ pub struct DeletePrefix {
 pub struct PrefixDeletion {
     /// The number of deleted keys.
     pub deleted: u64,
-    /// The number of keys that were skipped because they are held leases.
+    /// The number of keys that were skipped because they store a lease that is currently held.
     pub leases_kept: u64,
     /// The key to pass to [`after`](DeletePrefix::after) to continue, if the [limit](DeletePrefix::limit) was
     /// reached; `None` if no keys remain.
@@ -48,7 +48,7 @@ pub struct PrefixDeletion {
 #[error("stopped after deleting {deleted} keys: {problem}")]
 #[non_exhaustive]
 pub struct DeletePrefixError {
-    /// The number of keys that are known to be deleted.
+    /// The number of keys whose deletion the cluster has confirmed.
     pub deleted: u64,
     /// The number of deletes whose outcome is unknown. They may take effect, now or later.
     pub unknown: u64,
@@ -64,8 +64,9 @@ enum KeyOutcome {
 }
 
 impl Client {
-    /// Deletes every key that begins with `prefix`, including counters and compare-and-set keys. Held leases
-    /// are kept, because deleting one would let a second holder acquire it.
+    /// Deletes every key that begins with `prefix`, including counters and compare-and-set keys. A key that
+    /// stores a currently held lease is kept, because deleting it would let a second client acquire the
+    /// lease.
     ///
     /// The keys are deleted one by one, not atomically. A key that is written during the deletion may survive
     /// it. An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].
@@ -200,8 +201,8 @@ impl DeletePrefix {
         if reading.may_be_held_lease() {
             return Ok(KeyOutcome::Lease);
         }
-        // Do not pass the read's context: a counter or register that has changed since would reject the
-        // delete.
+        // Do not pass the read's context. If the key is a counter or a CAS register and has changed since the
+        // read, a delete with that context would be rejected.
         let delete = self.client.delete(&key).w(self.w);
         delete.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
         Ok(KeyOutcome::Deleted)

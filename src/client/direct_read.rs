@@ -1,5 +1,5 @@
-//! The client side of a direct read, which queries the replicas without a coordinator: sends the requests and
-//! collects the responses. See `docs/design/quorums.md`.
+//! Direct reads, in which the client queries the replicas itself instead of using a coordinator. This module
+//! sends the requests and collects the responses. See `docs/design/quorums.md`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,8 +51,8 @@ pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instan
         return None;
     }
     candidates.retain(|owner| owner.reachability == Reachability::Good);
-    // Direct reads use only connected replicas, so they would never dial a missing one. Use coordinated reads
-    // until one of them has dialled it.
+    // Direct reads use only replicas that are already connected, and never open a connection. If a replica is
+    // not connected yet, keep using coordinated reads, which will eventually dial it.
     if candidates.iter().any(|owner| !owner.is_connected) {
         return None;
     }

@@ -60,7 +60,7 @@ pub enum ReadError {
     Refused(Problem),
 }
 
-/// A write that is not known to be committed.
+/// A write for which the client received no confirmation that it was committed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WriteError {
     /// The write had no effect and never will: every attempt was either rejected before any node logged it,
@@ -70,7 +70,8 @@ pub enum WriteError {
         /// Why the write was not applied.
         problem: Problem,
     },
-    /// The outcome is unknown. Some replica may have the write, so it may become visible now, later or never.
+    /// The outcome is unknown. Some replica may have stored the write, so the write may become visible now,
+    /// later or never.
     ///
     /// To check, read the key and look for the write's value or dot. To be sure that the value is stored,
     /// write it again with the context of a fresh read. Repeating a blind put may store the value twice.
@@ -85,7 +86,8 @@ pub struct UnknownOutcome {
     pub problem: Problem,
     /// The write's dot (its unique id), if a node reported one.
     pub dot: Option<Dot>,
-    /// The replicas known to have the write on disk. They are not known to form the requested quorum.
+    /// The replicas that a coordinator reported as having the write on disk. No coordinator confirmed that
+    /// the requested quorum was reached.
     pub acks: Vec<NodeId>,
     /// The number of attempts made.
     pub attempts: u32,
@@ -162,7 +164,7 @@ pub enum AskError {
     NoSuchNode(Name),
 }
 
-/// An administrative request that is not known to have been executed.
+/// An administrative request for which the client received no confirmation that it was executed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AdminError {
     /// The request was not executed. Nothing was changed.

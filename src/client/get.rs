@@ -96,8 +96,8 @@ impl Get {
         Ok(Reading::new(self.key, answer, node))
     }
 
-    /// Starts a direct read if this request qualifies. It needs a spare attempt for falling back to a
-    /// coordinator, and a latency estimate to decide when to fall back.
+    /// Starts a direct read if this request qualifies. The request must allow a second attempt, for falling
+    /// back to a coordinator, and the client must have a latency estimate, to decide when to fall back.
     fn start_directly(&self, started: Instant) -> Option<DirectAttempt> {
         let Get { cluster, key, options } = self;
         let may_hedge = cluster.options.hedge && cluster.options.via.is_none() && options.common.attempts > 1;

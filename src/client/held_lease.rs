@@ -6,8 +6,9 @@ impl Reading {
     /// Whether the key may be a held lease: it has a single, expiring value that ends in a space and a nonce
     /// of 16 hex digits.
     ///
-    /// Leases written by 0.2.0 clients have no other marker. Ordinary data of the same shape matches too,
-    /// which is the safer mistake: releasing a lease would let two holders run.
+    /// Leases written by 0.2.0 clients have no other marker. Ordinary data of the same shape matches too.
+    /// That is safer than missing a lease, because releasing a lease by accident would let two clients hold
+    /// it at once.
     #[doc(hidden)]
     pub fn may_be_held_lease(&self) -> bool {
         self.expires().is_some() && matches!(self.values(), [value] if before_nonce(value).is_some())

@@ -44,8 +44,9 @@ impl Client {
     }
 }
 
-/// Greedily groups the entries' indices by replica: the best replica of the first key gets every entry that
-/// it stores, and so on.
+/// Groups the entries by the node that they are sent to, and returns each node with the indices of its
+/// entries. The grouping is greedy: an entry joins the first group whose node is a replica of its key. If
+/// there is no such group, it starts a new one on the key's least busy replica, or on the `via` node.
 fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId, Vec<usize>)> {
     let (view, via) = (cluster.view(), cluster.via());
     let mut groups: Vec<(NodeId, Vec<usize>)> = Vec::new();

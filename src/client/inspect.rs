@@ -48,8 +48,8 @@ impl Client {
         result.map(|success| success.value).map_err(AskError::new)
     }
 
-    /// Fetches the Starling version that each node runs, as known to the node that
-    /// [`topology`](Client::topology) would ask.
+    /// Asks one node which Starling version each node runs. The node to ask is chosen as for
+    /// [`topology`](Client::topology).
     ///
     /// Nodes running 0.1.0 do not report their version, and the call fails if it reaches one of them.
     pub async fn program_versions(&self) -> Result<BTreeMap<NodeId, String>, AskError> {
@@ -183,8 +183,8 @@ impl Cluster {
     }
 }
 
-/// A request that leaves the stored data unchanged, with a function that extracts the result from the
-/// expected response type.
+/// A request that leaves the stored data unchanged. `extract` returns the result in a response, or `None` if
+/// the response has the wrong type.
 struct Query<P> {
     request: Request,
     extract: P,

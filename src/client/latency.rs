@@ -9,7 +9,7 @@ const SAMPLES_MAX: usize = 256;
 const SAMPLES_PER_ESTIMATE: usize = 32;
 
 /// Reads that start within this interval of each other yield a single sample. Such reads travel in one batch,
-/// and a few batches would otherwise fill the window.
+/// and if each of them were sampled, a few batches would fill the window.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Separate estimates, since a coordinated read takes twice as many hops as a direct one.

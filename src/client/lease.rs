@@ -35,14 +35,14 @@ pub struct Lease {
     held_since: Option<Asked>,
 }
 
-/// The start of a lease term, taken before the request is sent.
+/// The start of a lease term. It is recorded before the request to acquire or renew the lease is sent.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     at: Instant,
     /// The value of [`clock::asleep`] at that time.
     asleep: Duration,
-    /// How far the client's estimate of node time lags after a suspend. The expiry time is computed from that
-    /// estimate, so the lease expires this much earlier.
+    /// How far the client's estimate of the nodes' clock has fallen behind while this machine was suspended.
+    /// The expiry time is computed from that estimate, so the lease expires this much earlier.
     lag: Duration,
 }
 
@@ -104,9 +104,9 @@ impl Lease {
     #[doc(hidden)]
     pub const MARKER: &str = " (starling-lease)";
 
-    /// Returns the fencing token, which is higher than that of any earlier lease with this name. A resource
-    /// that remembers the highest token it has seen can reject a holder that has not yet noticed that its
-    /// lease expired.
+    /// Returns the fencing token, which is higher than that of any earlier lease with this name. A holder may
+    /// keep working without noticing that its lease has expired. The protected resource can guard against
+    /// that by rejecting any token lower than the highest one it has seen.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
@@ -151,8 +151,8 @@ impl Lease {
         }
     }
 
-    /// Adopts the version in `found` if it was written by one of our own renewals whose outcome was unknown.
-    /// Returns whether the version was adopted.
+    /// Handles a renewal that took effect even though its outcome was reported as unknown: if `found` is a
+    /// newer version of our own lease, adopts that version. Returns whether it did.
     fn adopt(&mut self, found: &Found) -> bool {
         let is_newer = found.version > Some(self.version) && found.values == [self.holder.clone()];
         if is_newer {

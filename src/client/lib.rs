@@ -294,7 +294,7 @@ impl Client {
     /// Reads a key, modifies it and writes it back. This is the usual way to write.
     ///
     /// `change` receives all of the key's current values (an empty slice if the key is absent). Its result is
-    /// written with the context of the read, so it replaces exactly those values. `change` can return
+    /// written with the context of the read, and therefore replaces exactly those values. `change` can return
     /// anything that converts into an [`Edit`]: a value, or an `Option` in which `None` deletes the key.
     ///
     /// If another client writes the key concurrently, both values are kept and the update runs another round,
@@ -311,8 +311,8 @@ impl Client {
     ///
     /// An error does not always mean that the change failed. [`CommittedWithConflict`] means that it **is
     /// committed** but the concurrent values could not be merged, because new ones kept arriving or the key
-    /// became unavailable. Do not retry such an update, or the change is applied twice; the next update of
-    /// the key merges the values. See [`UpdateError`] for the other variants.
+    /// became unavailable. Do not retry such an update, because that would apply the change twice. The next
+    /// update of the key merges the values. See [`UpdateError`] for the other variants.
     #[must_use = "the change may be committed despite an error: see `UpdateError::committed`"]
     pub async fn update<E: Into<Edit>>(
         &self,
@@ -406,8 +406,9 @@ impl Client {
         self.write(bytes_of(key), Mutation::Delete { context: None })
     }
 
-    /// Deletes the values returned by an earlier read, and keeps any written since. If the key had never been
-    /// written, there is nothing to delete and the call fails with [`NotApplied`](WriteError::NotApplied).
+    /// Deletes the values returned by an earlier read, and keeps any written since. If that read found no
+    /// record of the key, there is nothing to delete and the call fails with
+    /// [`NotApplied`](WriteError::NotApplied).
     pub fn delete_with(&self, seen: &Context) -> Put {
         self.write(seen.key().clone(), Mutation::Delete { context: seen.token().cloned() })
             .requiring_context()
@@ -423,9 +424,9 @@ impl Client {
     /// before it replies, the result is [`Unknown`](WriteError::Unknown): the increment may or may not have
     /// been applied.
     ///
-    /// Increments use a [sloppy](Put::sloppy) quorum by default: hints on other nodes count towards the
-    /// majority, so reads and backups can miss a committed increment until its hints are delivered.
-    /// [`Put::strict`] counts only replicas, and so does `w(Level::All)`.
+    /// Increments use a [sloppy](Put::sloppy) quorum by default: a hint that another node stores for an
+    /// unreachable replica counts towards the majority, so reads and backups can miss a committed increment
+    /// until its hints are delivered. [`Put::strict`] counts only replicas, and so does `w(Level::All)`.
     ///
     /// To reset a counter, subtract the value you read. A delete, or a put with the context of a read,
     /// discards the counter along with any concurrent increments. A put without a context is rejected.
@@ -519,8 +520,8 @@ impl Client {
         self.cluster.view().member(node).map(|member| member.entry.name.clone())
     }
 
-    /// Closes all connections. In-flight requests finish with whatever is known of their outcome, and later
-    /// requests fail.
+    /// Closes all connections. In-flight requests return at once with the outcome that the client knows so
+    /// far, and later requests fail.
     ///
     /// Dropping the last clone of a client does the same, but does not wait for the nodes to be notified.
     pub async fn close(&self) {

@@ -75,8 +75,8 @@ impl List {
         self
     }
 
-    /// Sets the time limit for the page. If it expires after the listing has made some progress, a shorter
-    /// page is returned. Default: [`Deadlines::request`](super::Deadlines::request).
+    /// Sets the time limit for the page. If the time runs out after the listing has made some progress, a
+    /// shorter page is returned. Default: [`Deadlines::request`](super::Deadlines::request).
     pub fn deadline(mut self, deadline: Duration) -> List {
         self.options.deadline = deadline;
         self
@@ -104,7 +104,8 @@ impl List {
                     page.keys.extend(keys);
                     page.next = through;
                 }
-                // Return the progress so far, even if it found no keys. The next page resumes from there.
+                // An earlier request succeeded, so return the partial page, even if it has no keys. The next
+                // page resumes from there.
                 Err(_) if page.next.is_some() => return Ok(page),
                 Err(error) => return Err(error),
             }
@@ -131,12 +132,14 @@ impl List {
             .value)
     }
 
-    /// Returns the first live keys of the range and, if more remain, the last key that the response covers.
+    /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,
+    /// also returns the last key that the response covers.
     async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
         let ask = ListKeys { range: self.range.clone(), keys_max };
         let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
-        // An undecided key may not exist: it has a TTL, or its replicas disagree. A read settles that by
-        // merging the records, and also repairs the replicas.
+        // The node marks a key as undecided if it cannot tell whether the key exists, because the key has a
+        // TTL or its replicas disagree. A read decides the question by merging the records, and also repairs
+        // the replicas.
         let undecided: Vec<Bytes> =
             undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
         let read = |key: Bytes| {

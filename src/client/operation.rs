@@ -37,8 +37,9 @@ pub(super) trait Operation {
     /// The result of a successful operation.
     type Output;
 
-    /// Builds the request for an attempt. Attempts are numbered from 1. If the operation is
-    /// [pinned](Operation::stays_with_node) to a node, only attempts that may have taken effect are counted.
+    /// Builds the request for an attempt. `attempt` counts from 1. If the operation is
+    /// [pinned](Operation::stays_with_node) to a node, `attempt` counts only this attempt and the earlier
+    /// ones that may have taken effect.
     fn request(&self, attempt: u32) -> Request;
 
     /// Decides from the response whether the attempt succeeded.
@@ -47,15 +48,15 @@ pub(super) trait Operation {
     /// How long to wait for this attempt's response before sending the next attempt in parallel.
     fn patience(&self, attempt: u32) -> Duration;
 
-    /// Whether the operation writes. When too few replicas are available, a write waits up to one extra
-    /// `patience` for the response to an attempt already sent, because its outcome would otherwise be
-    /// unknown.
+    /// Whether the operation writes. Before a write gives up because too few replicas are available, it waits
+    /// up to one more [`patience`](Operation::patience) for the response to any attempt that was already
+    /// sent. Without that response, the write's outcome would be unknown.
     fn is_write(&self) -> bool {
         false
     }
 
-    /// The throttle that limits how many of these operations are in flight. None by default: cluster queries
-    /// are needed most when the cluster is overloaded.
+    /// The throttle that limits how many of these operations are in flight. The default is no throttle,
+    /// because cluster queries are needed most when the cluster is overloaded.
     fn throttle<'a>(&self, _cluster: &'a Cluster) -> Option<&'a Throttle> {
         None
     }
@@ -66,13 +67,14 @@ pub(super) trait Operation {
         false
     }
 
-    /// Whether handling the payload costs the coordinator more than the operation's share of a log sync. Such
-    /// operations gain little from group commit, so they go to the least busy replica.
+    /// Whether the payload is so large that processing it, rather than syncing the log, is the coordinator's
+    /// main cost. Such operations gain little from group commit, so they go to the least busy replica.
     fn is_large(&self) -> bool {
         false
     }
 
-    /// Whether operations on the same key contend with each other unless one node coordinates them all.
+    /// Whether to prefer the key's first replica as the coordinator. This is for operations that contend with
+    /// each other if different nodes coordinate them for the same key.
     fn prefers_first_owner(&self) -> bool {
         false
     }
@@ -128,7 +130,8 @@ pub(super) struct Success<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) outcome: OperationOutcome,
-    /// The last error that a node reported, or else the last connection error, or else a timeout.
+    /// The error of the attempt that failed last, or a timeout if no attempt reported an error. As an
+    /// exception, a connection error does not replace a node's report that too few replicas are available.
     pub(super) problem: Problem,
     /// If some attempt has an unknown outcome, the reason.
     pub(super) unknown_because: Option<Problem>,
@@ -253,7 +256,8 @@ pub(super) async fn run_admitted<O: Operation>(
                     next_at.map(|_| clock::now() + cluster.with_rng(|rng| retry::backoff(failures, rng)));
             }
         }
-        // One overloaded node is no reason to slow down: the next attempt goes to another.
+        // Slow down only from the second failure on. A single overloaded node is no reason to, because the
+        // next attempt goes to another node.
         if problem.code == Code::Overloaded
             && failures > 1
             && let Some(throttle) = throttle
@@ -341,8 +345,8 @@ impl Run<'_> {
         let running = self.cluster.read_throttle.running() + writes;
         let preference = match () {
             () if operation.prefers_first_owner() => Preference::First,
-            // Reads also join the writes' coordinator: callers whose responses arrive together issue their
-            // next writes together, which keeps the batches large.
+            // While writes are in flight, send reads to the same coordinator too. Callers then get their
+            // responses together and issue their next writes together, which keeps the batches large.
             () if writes > 0 && !operation.is_large() => Preference::Together { running },
             () => Preference::LeastBusy { running },
         };

@@ -18,12 +18,12 @@ pub struct ConnectOptions {
     /// Timeouts and intervals.
     pub deadlines: Deadlines,
     /// Sends every request to the named node, whether or not it is a replica of the key. Use this to inspect
-    /// what one node sees; otherwise it only adds a hop and a single point of failure.
+    /// what one node sees. For any other purpose it only adds a hop and a single point of failure.
     pub via: Option<Name>,
     /// Whether to hedge: send an unusually slow read to a second replica as well. Default: true.
     ///
-    /// Turning this off also disables [direct reads](super::Get::coordinated), which have to wait for the
-    /// slowest of several replicas.
+    /// Turning this off also disables [direct reads](super::Get::coordinated), because they wait for the
+    /// slowest of several replicas and rely on hedging to limit that wait.
     pub hedge: bool,
 }
 

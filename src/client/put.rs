@@ -45,8 +45,8 @@ pub struct Put {
     key: Bytes,
     /// The TTL is filled in from `expiry` when the operation starts.
     mutation: Mutation,
-    /// Fail the write if it has no context. Nodes treat a delete without a context as "delete every current
-    /// value".
+    /// Whether to fail the write if it has no context. This is needed because nodes treat a delete without a
+    /// context as "delete every current value".
     requires_context: bool,
     expiry: Option<Expiry>,
     /// The id of the bulk insert that this write retries.
@@ -159,8 +159,9 @@ impl Put {
     /// differ from the error of the last attempt.
     pub async fn answer(self) -> Written {
         let context = self.mutation.context().cloned();
-        // Return the conflicting value only if the write had a context or a condition. A write with neither
-        // conflicts only because the key is a register (a CAS key), which the error message explains better.
+        // Return the conflicting value only if the write had a context or a condition. A write that had
+        // neither can conflict only because the key is a register (a CAS key). In that case the error message
+        // is more helpful than the value.
         let is_told = context.is_some() || self.mutation.is_conditional();
         match self.run_attempts().await {
             Ok((_, success)) => success.value,
@@ -200,7 +201,7 @@ impl Put {
         }
     }
 
-    /// Runs a conditional write, or a plain write whose key may turn out to be a register.
+    /// Runs a conditional write, or a plain write whose key may turn out to be a register (a CAS key).
     #[doc(hidden)]
     pub async fn decide(self) -> Result<Decided, WriteError> {
         match self.run_attempts().await {
@@ -217,9 +218,9 @@ impl Put {
 
     /// Runs the write and returns the key with the successful response.
     ///
-    /// A register (a CAS key) that changes very often may be unable to tell a new write from a late
-    /// duplicate, and then rejects the write as expired. Nothing was applied, so the write is retried under a
-    /// new operation id.
+    /// If a register (a CAS key) changes very often, its replicas may be unable to tell a new write from a
+    /// late duplicate. They then reject the write as expired. Nothing was applied, so the write is retried
+    /// under a new operation id.
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let until = clock::now() + self.options.common.deadline;
         loop {
@@ -232,7 +233,8 @@ impl Put {
                 return result;
             }
             self.repeats = None;
-            // Our estimate of node time, which operation ids carry, may be lagging.
+            // Operation ids carry our estimate of the nodes' clock, which may have fallen behind. A topology
+            // refresh updates the estimate.
             self.cluster.request_refresh();
             Timer::after(BEGIN_ANEW_AFTER).await;
         }
@@ -318,8 +320,8 @@ impl FailedWrite {
     }
 }
 
-/// Where the write is known to be stored, according to the responses to attempts with an unknown outcome. An
-/// attempt that was not applied stores nothing.
+/// The nodes that store the write, according to the coordinators' responses. Only responses with an unknown
+/// outcome are collected here, because an attempt that was not applied stores nothing.
 #[derive(Default)]
 struct ReportedCopies {
     dot: Option<Dot>,

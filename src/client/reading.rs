@@ -16,7 +16,7 @@ use super::context::Context;
 ///
 /// Concurrent writes, for example on both sides of a partition, leave a key with several values (*siblings*).
 /// Only the application knows how to merge them, so the store keeps them all until a client writes a value
-/// *with the context of a read that returned them*. If any one of them will do, use
+/// *with the context of a read that returned them*. If your application can use any one of the values, use
 /// [`latest`](Reading::latest).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reading {

@@ -11,8 +11,8 @@ use super::context::Context;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The context for the next write of the key. It covers the context that was passed to this write. It
-    /// also covers the write itself, but only if there are no concurrent values: a writer must not replace a
-    /// value that it has not read.
+    /// also covers the write itself, but only if the key has no concurrent values. This ensures that the next
+    /// write cannot replace a value that the writer has not read.
     pub context: Context,
     /// The write's dot (its unique id), if known.
     pub dot: Option<Dot>,

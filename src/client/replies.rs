@@ -57,7 +57,8 @@ struct State {
     /// Woken once `awaited` replies have arrived.
     waker: Option<Waker>,
     awaited: usize,
-    /// Requests that were sent or are about to be. Their connections forget them when the operation ends.
+    /// Requests that were sent or are about to be. When the operation ends, each is removed from its
+    /// connection's pending requests.
     sent: SmallVec<[SentRequest; 2]>,
     /// Attempts that must no longer be sent.
     withdrawn: Vec<u32>,

@@ -11,9 +11,10 @@ use starling_core::rng::Rng;
 pub(super) enum Reachability {
     /// Connected and responding, or not tried yet.
     Good,
-    /// Connected but silent for a while, or reported as unreachable by the node that sent the topology.
+    /// The node is connected but has not responded for a while, or dialling it is slow, or the node that sent
+    /// the topology cannot reach it.
     Doubtful,
-    /// The last dial failed.
+    /// The last dial failed or the connection was lost, and no dial has succeeded since.
     Down,
 }
 
@@ -42,8 +43,8 @@ pub(super) struct Candidate {
 /// The nodes that could serve a request: usually the replicas of its key.
 pub(super) type Candidates = SmallVec<[Candidate; 3]>;
 
-/// A node's recent rejections. They count as pending requests; otherwise the node that rejects fastest would
-/// look the least busy.
+/// A node's recent rejections. Routing counts them as pending requests. If it did not, the node that rejects
+/// requests fastest would look the least busy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Refusals {
     count: usize,
@@ -63,15 +64,15 @@ impl Refusals {
     }
 }
 
-/// A non-replica is chosen only after every replica has had this many attempts. All it can do is forward the
-/// request to the same replicas, which helps only if it can reach them and this client cannot.
+/// A non-replica is chosen only after every replica has had this many attempts. A non-replica can only
+/// forward the request to the same replicas, which helps only if it can reach them and this client cannot.
 const NON_OWNER_HANDICAP: u32 = 3;
 
 /// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
 
-/// A batch may always grow to this many requests. Splitting it further would cost more in overhead than it
-/// gains in parallelism.
+/// A batch may always grow to this many requests. Splitting requests into smaller batches would cost more in
+/// overhead than it gains in parallelism.
 const BATCH_REQUESTS_MIN: usize = 8;
 
 /// Under [`Preference::Together`], a replica that responds promptly is preferred until it has this many
@@ -81,16 +82,17 @@ const TOGETHER_MAX: usize = 64;
 /// How to choose between equally good replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preference {
-    /// The first replica, for operations that contend on a key unless one node coordinates them all.
+    /// The key's first replica. This is for operations that contend with each other if different nodes
+    /// coordinate them for the same key.
     First,
-    /// The replica with the fewest pending requests. However, a request joins a batch that is already queued
-    /// for a replica, to share datagrams and wake-ups on every hop. A batch is capped at half of the client's
-    /// `running` operations: with a single batch, only one process would be busy at a time while the others
-    /// wait.
+    /// The replica with the fewest pending requests. However, if a batch of requests is already queued for a
+    /// replica, the request joins that batch, to share datagrams and wake-ups on every hop. A batch is capped
+    /// at half of the client's `running` operations. If all operations travelled in one batch, the client and
+    /// the nodes would take turns working on it instead of running in parallel.
     LeastBusy { running: usize },
     /// A replica that already has requests from this client and is responding promptly; otherwise as
-    /// `LeastBusy`. Writes through one coordinator stay batched and share group commits on all replicas.
-    /// Spread over several coordinators, they split into ever smaller groups.
+    /// `LeastBusy`. Writes through one coordinator stay batched and share group commits on all replicas. If
+    /// the writes were spread over several coordinators, they would split into ever smaller groups.
     Together { running: usize },
 }
 
@@ -112,9 +114,10 @@ impl Preference {
     }
 }
 
-/// Picks the node for the next attempt: fewest attempts (plus handicaps) first, then best reachability, then
-/// `preference`, with ties broken at random. Among non-replicas, connected nodes come first, so that a client
-/// does not end up connected to every node of a large cluster.
+/// Picks the node for the next attempt. Nodes are ranked first by how many attempts they have had (plus
+/// [`NON_OWNER_HANDICAP`] and [`DOWN_HANDICAP`] where those apply), then by reachability, and then by
+/// `preference`. Ties are broken at random, except under [`Preference::First`]. Among non-replicas, connected
+/// nodes come first, so that a client does not end up connected to every node of a large cluster.
 pub(super) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut Rng) -> Option<NodeId> {
     let rank = |candidate: &Candidate| {
         let non_owner = if candidate.is_owner { 0 } else { NON_OWNER_HANDICAP };

@@ -33,8 +33,9 @@ impl Client {
     /// [`update`](Client::update) instead.
     ///
     /// A value that another client writes between the read and the write is kept as a sibling, and
-    /// [`Receipt::siblings`] is then more than 1. A key that has had a conditional write holds only one value, so
-    /// in that case the set starts over, until its deadline.
+    /// [`Receipt::siblings`] is then more than 1. A key that has had a conditional write cannot have
+    /// siblings. On such a key, a concurrent write makes `set` start over, and it keeps trying until its
+    /// deadline.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -72,8 +73,8 @@ impl Set {
         Set { sloppy: true, ..self }
     }
 
-    /// Sets the value's time to live; see [`Put::ttl`]. Without one, the value never expires, even if the value
-    /// that it replaces would have.
+    /// Sets the value's time to live; see [`Put::ttl`]. By default the new value never expires, even if the
+    /// value that it replaces had a TTL.
     pub fn ttl(self, ttl: Duration) -> Set {
         Set { ttl: Some(ttl), ..self }
     }
@@ -108,7 +109,8 @@ impl Set {
                     let message = "other clients kept changing the key until the deadline";
                     return Err(WriteError::NotApplied { problem: Problem::new(Code::Timeout, message) });
                 }
-                // The key is a CAS register, and the read was stale. Only a majority is sure to have its value.
+                // The key is a CAS register, and the read was stale. Only a majority read is sure to return
+                // the register's current value.
                 Decided::NotDone(_) => r = Level::Majority,
             }
         }

@@ -1,5 +1,5 @@
-//! Timers shared between operations. Each reactor timer costs a thread wake-up and several system calls, and
-//! almost no operation ever reaches its deadline.
+//! Timers shared between operations. A separate timer for each operation would be wasteful: each reactor
+//! timer costs a thread wake-up and several system calls, and almost no operation ever reaches its deadline.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,12 +13,12 @@ use event_listener::{Event, EventListener};
 
 use super::clock;
 
-/// Deadlines in the same interval of this length share a timer that fires at the start of the interval. Only
-/// operations that are still waiting then get their own timer.
+/// Time is divided into intervals of this length. All deadlines in one interval share a timer that fires at
+/// the start of the interval. An operation gets a timer of its own only if it is still waiting at that point.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Deadlines too close for that, such as those for hedging, are rounded up to a multiple of this, and share a
-/// timer with others that round to the same instant.
+/// A deadline whose [`DEADLINE_INTERVAL`] has already started, as is usual for hedging, is rounded up to a
+/// multiple of this duration. Deadlines that round to the same instant share a timer.
 const TICK: Duration = Duration::from_millis(1);
 
 /// A shared deadline timer fires within this time, which bounds the number of timers.

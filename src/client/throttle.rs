@@ -1,9 +1,9 @@
 //! Limits a client's in-flight operations while the cluster is overloaded.
 //!
-//! Even rejecting a request costs a node time, so unchecked retries would crowd out useful work. The limit
-//! follows AIMD: it shrinks by a fraction when nodes reject requests, and grows in small steps as requests
-//! succeed. Operations over the limit wait in a FIFO queue. Once that queue is both long and slow, new
-//! operations are rejected.
+//! A node spends time even on a request that it rejects, so unlimited retries would crowd out useful work.
+//! The limit follows AIMD (additive increase, multiplicative decrease): it shrinks by a fraction when nodes
+//! reject requests, and grows in small steps as requests succeed. Operations over the limit wait in a FIFO
+//! queue. Once that queue is both long and slow, new operations are rejected.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -24,15 +24,15 @@ const LIMIT_MIN: usize = 64;
 /// The queue may always grow to this length, so that a batch or a worker pool can ride out a short stall.
 const QUEUE_MIN: usize = 1_024;
 
-/// The limit grows by one after this many successes. It exceeds the initial limit only while operations are
-/// queued.
+/// The limit grows by one after this many successes. It grows beyond [`LIMIT_INITIAL`] only while operations
+/// are queued.
 const SUCCESSES_PER_STEP: u32 = 64;
 
 /// The limit shrinks at most once per interval, because the rejections of one burst arrive together.
 const DECREASE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A rejection is delayed by up to this long, so that a caller that retries in a tight loop yields to other
-/// tasks.
+/// When the throttle rejects an operation, it first waits up to this long, so that a caller that retries in a
+/// tight loop yields to other tasks.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(10);
 
 /// Limits the number of operations in flight; see the [module documentation](self).

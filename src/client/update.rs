@@ -6,7 +6,8 @@
 //!      └────────────────────────── merge ◀──────────────────────────────────────────────┘ ROUNDS_MAX writes
 //! ```
 //!
-//! If the key is a register, the write succeeds only if the key has not changed since the read.
+//! If the key is a register (a key that has had a conditional write), the write succeeds only if the key has
+//! not changed since the read.
 
 use std::sync::Arc;
 
@@ -75,8 +76,8 @@ pub(super) struct Round<'a> {
     pub(super) is_first: bool,
 }
 
-/// Runs an update. If `change_can_repeat` is set, `change` is called again when a register rejects the write
-/// because it has changed since the read.
+/// Runs an update. If `change_can_repeat` is set, `change` is called again when the write is rejected because
+/// the key is a register that has changed since the read.
 pub(super) async fn run(
     cluster: Arc<Cluster>,
     key: Bytes,

@@ -21,7 +21,8 @@ use super::error::ReadError;
 use super::reading::Reading;
 use super::{Client, clock};
 
-/// The delay between polls: the minimum, used after a change, and the maximum, reached when idle.
+/// The minimum and maximum delay between polls. The minimum applies after a change, and the delay grows to
+/// the maximum while the watch is idle.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
 
 /// How often an idle watch reports its cursor, which still advances as other keys are written.
@@ -51,8 +52,8 @@ pub struct Watch {
 pub enum WatchEvent {
     /// The state of a key after a change. The reading has no values if the key was deleted or has expired.
     Changed(Reading),
-    /// A safe point to resume from. A watch started [after](Watch::after) this cursor delivers every change
-    /// that was not delivered before this event.
+    /// A safe point to resume from. If you pass this cursor to [`Watch::after`], the new watch delivers every
+    /// change that this watch had not delivered before this event.
     Checkpoint(Cursor),
     /// The watch is resynchronising. Every existing key is reported before the next checkpoint, so treat any
     /// key that has not been reported by then as deleted.
@@ -192,21 +193,21 @@ impl Watcher {
                 self.checkpoint_at = now + CHECKPOINT_INTERVAL;
                 return Ok(WatchEvent::Checkpoint(Cursor(checkpoint)));
             }
-            // Callers take an idle checkpoint as a sign that the watch is healthy, so postpone it after a
-            // failure.
+            // Callers take the periodic checkpoint of an idle watch as a sign that the watch is healthy, so
+            // postpone that checkpoint after a failure.
             self.step().await.inspect_err(|_| self.checkpoint_at = clock::now() + PAUSE.1)?;
         }
     }
 
-    /// Sends the next requests. Polls are interleaved with long runs of reads, so that the cursor does not
-    /// fall out of the retained history.
+    /// Sends the next requests. Polls are interleaved with long runs of reads, so that the nodes do not
+    /// discard change history that the watch has yet to fetch.
     async fn step(&mut self) -> Result<(), ReadError> {
         let now = clock::now();
         let listing = self.state.listing().filter(|_| self.state.is_resetting() || self.scan_at <= now);
         let has_unread = self.state.unread().next().is_some();
         let busy = now - *self.reading_since.get_or_insert(now);
-        // A background listing must not delay the next poll. Reads that hold up a checkpoint may delay it, up
-        // to the maximum pause.
+        // A background listing must not delay the next poll. However, if no checkpoint is possible until the
+        // pending reads finish, they may delay the poll by up to the maximum pause.
         let busy_max = if self.state.checkpoint().is_some() { self.pause } else { PAUSE.1 };
         let may_read = busy <= busy_max && !self.is_poll_failing;
         match listing {

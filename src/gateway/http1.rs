@@ -55,7 +55,7 @@ impl Listener {
         Ok(Listener { socket, has_tls, url })
     }
 
-    /// Accepts connections until the node drains, and then closes the socket.
+    /// Accepts connections until the node begins to stop, and then closes the socket.
     pub(super) async fn accept(self, gateway: Arc<Gateway>) {
         let (admission, overflow, has_tls) = (Admission::default(), Admission::default(), self.has_tls);
         let _listening = gateway.sockets.take(usize::MAX);
@@ -64,8 +64,8 @@ impl Listener {
                 gateway.draining.wait().await;
                 None
             };
-            // Prefer `accept` to `draining`, to empty the backlog first: closing the socket would reset the
-            // connections in it.
+            // Poll `accept` before `draining`, so that the listen backlog is emptied first. Closing the
+            // socket would reset any connections that are still in the backlog.
             let Some(accepted) = future::or(async { Some(self.socket.accept().await) }, draining).await
             else {
                 return;
@@ -105,7 +105,8 @@ impl Connection {
     /// Serves the connection until it closes. Returns `None` on an error, which affects only this client.
     async fn open(&self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
         stream.get_ref().set_nodelay(true).ok()?;
-        // This also drops a connection whose client has stopped reading; see tcp(7).
+        // `TCP_USER_TIMEOUT` limits how long sent data may stay unacknowledged. It also drops a connection
+        // whose client has stopped reading; see tcp(7).
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
         #[cfg(not(target_os = "linux"))]

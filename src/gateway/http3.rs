@@ -25,8 +25,8 @@ use super::limits::{
 use super::message::{Body, Request, Response};
 use super::{Gateway, routes};
 
-/// A stream's read budget. Larger than the header limit, so that slightly oversized headers still get an
-/// error status.
+/// How many bytes h3 may read ahead on a stream. This is larger than the header limit, so that slightly
+/// oversized headers still get an error status.
 const BUDGET_BYTES: usize = 2 * HEAD_BYTES_MAX;
 
 /// The maximum number of consecutive empty DATA frames in a body.

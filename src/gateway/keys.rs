@@ -165,8 +165,8 @@ impl KeyRequest<'_> {
     pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
         let reading = self.reading().await?;
         let mut entry = serde_json::json!(ReadingJson::of(&reading, false));
-        // Never return null: a client that passes the context on to a write must not end up writing without
-        // one.
+        // Never return null here. A client that passed a null context on to a write would omit the header,
+        // and the write would then replace values that the client has not read.
         entry["context"] = context_text(reading.context()).into();
         Ok(with_metadata(json(StatusCode::OK, &entry), &reading))
     }

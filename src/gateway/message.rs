@@ -84,8 +84,8 @@ impl Request {
         })
     }
 
-    /// Discards the rest of the body, until it ends or stalls. A client that is cut off while still sending
-    /// may report a connection reset instead of our response.
+    /// Discards the rest of the body, until it ends or stalls. If we closed the connection instead while the
+    /// client was still sending, the client might report a connection reset instead of our response.
     pub(super) async fn skip_body(mut self, pause_max: Duration) {
         let skip = async {
             let mut skipped = 0;

@@ -67,7 +67,7 @@ pub(super) async fn open(
 /// Reports a temporary error as a stream of one event. A browser's `EventSource` reconnects when a stream
 /// ends, but gives up for good after any status other than 200.
 pub(super) fn retry_later(error: &HttpError, last_event_id: Option<&Cursor>) -> Response {
-    // Send the id again, because some clients forget their last id when a stream has none.
+    // Send the id again, because some clients forget their last event id if a stream contains no id.
     let id = last_event_id.map(|cursor| format!("id: {cursor}\n")).unwrap_or_default();
     event_stream(Body::Whole((id + &waiting_event(error)).into()))
 }
@@ -91,8 +91,8 @@ async fn stopping<T>(gateway: &Gateway) -> Result<T, HttpError> {
 }
 
 impl EventStream {
-    /// Returns the next event, and the stream to continue with, unless that event is the last. The stream
-    /// ends without an event when the caller's token or certificate is no longer valid.
+    /// Returns the next event and the stream to continue with. The stream is `None` if that event is the
+    /// last. The stream ends without an event when the caller's token or certificate is no longer valid.
     async fn next(mut self) -> Option<(Bytes, Option<EventStream>)> {
         let event = async { Ok(timeout(KEEP_ALIVE, self.changes.next_event()).await) };
         let event = match future::or(stopping(&self.gateway), event).await {

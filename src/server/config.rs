@@ -151,7 +151,7 @@ pub struct Settings {
     pub faults: Option<bool>,
     /// Whether to rebuild the node from the other replicas if it has lost its data.
     pub recover: Option<bool>,
-    /// Whether to resume serving slots that have lost data and have no other replica.
+    /// Whether to resume serving a slot that has lost data when there is no other replica to rebuild it from.
     pub accept_loss: Option<bool>,
     /// The CA certificate.
     pub ca: Option<PathBuf>,

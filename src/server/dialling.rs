@@ -54,8 +54,8 @@ impl DialFailure {
     }
 }
 
-/// Dials the node `wanted` at each of its addresses in order, with staggered starts. `None` accepts any node.
-/// If all attempts fail, returns the failures in address order.
+/// Dials the node `wanted` at each of its addresses in order, with staggered starts. If `wanted` is `None`,
+/// any node is accepted. If all attempts fail, returns the failures in address order.
 ///
 /// An address may now belong to a different node. That node will already have started using the new link, so
 /// the link is passed to `keep_other` rather than closed.

@@ -161,9 +161,9 @@ impl Driver {
         Some((membership.clock_offset(), membership.own().addresses.clone()))
     }
 
-    /// If `member` has been recovered in another process since `incarnation` started, returns the gossip
-    /// message that tells the outdated process to exit. The message carries the member's new membership
-    /// entry.
+    /// Checks whether the process that runs `incarnation` of `member` is outdated, because the member has
+    /// since been recovered in another process. If so, returns the gossip message that tells the outdated
+    /// process to exit. The message carries the member's new membership entry.
     pub(super) fn later_process(&self, member: NodeId, incarnation: Incarnation) -> Option<PeerMessage> {
         self.lock_unless_poisoned()?
             .node
@@ -180,7 +180,7 @@ impl Driver {
         version.is_some_and(|version| version > RingVersion::FIRST)
     }
 
-    /// The versions of this node and of the peers it has connected to.
+    /// The Starling version of this node and of each peer that it has connected to.
     pub(super) fn programs(&self) -> Programs {
         let own = Program { version: PROGRAM_VERSION.to_owned() };
         let own = self.hello().map(|hello| (hello.node, own));
@@ -490,7 +490,8 @@ fn handle_disk_replies(state: &mut DriverState, now: Now) {
     }
 }
 
-/// Charges the scrub's reads to the node's repair budget before the disk continues scrubbing.
+/// Counts the bytes read by the scrub (the disk's background scan for corruption) against the node's repair
+/// budget, before the disk continues scrubbing.
 fn pace_scrub(state: &mut DriverState, now: Now) {
     let DriverState { node, disk, .. } = state;
     if let Some(disk) = disk.as_mut() {
@@ -505,8 +506,9 @@ impl Drop for Driver {
     }
 }
 
-/// Reports a panic in the node's code. Otherwise the executor would carry on with its other tasks, and the
-/// node would stay connected but unresponsive, which is worse for its peers than a stopped node.
+/// Reports a panic in the node's code as a fatal error. Without this guard, the executor would carry on with
+/// its other tasks, and the node would stay connected but unresponsive, which is worse for its peers than a
+/// stopped node.
 struct PanicReporter<'a>(&'a Driver);
 
 impl Drop for PanicReporter<'_> {

@@ -56,8 +56,8 @@ impl NodeHandle {
         }
     }
 
-    /// Uses these credentials for new links. If they drop a CA that was trusted before, the links that depend
-    /// on that CA are closed.
+    /// Uses these credentials for new links. If the new credentials no longer trust a CA that the old ones
+    /// did, the links that depend on that CA are closed.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let Some(driver) = self.driver.upgrade() else { return Ok(()) };
         let endpoint = driver.peers().endpoint();

@@ -168,7 +168,7 @@ impl HostNames {
         }
     }
 
-    /// Logs the problems that are already known at startup.
+    /// Logs the problems that the first lookup, at startup, has found.
     fn log_problems(&self) {
         let missing: BTreeSet<_> =
             self.all().filter_map(|name| Some((&name.text, name.problem.as_ref()?))).collect();

@@ -148,7 +148,8 @@ pub enum RunError {
          with --recover"
     )]
     Fenced {
-        /// The other process's amnesia generation, which a node increases whenever it has lost records.
+        /// The other process's amnesia generation: a counter that a node increases whenever it has lost
+        /// records.
         generation: u32,
     },
     /// Another member remembers a later state of this node than the node's data directory holds. Either the
@@ -210,8 +211,9 @@ fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
 }
 
 impl RunError {
-    /// Whether the node must not be restarted from this data directory: the node has left the cluster, or has
-    /// moved on from the state in the directory, possibly in another process.
+    /// Whether this data directory is obsolete, so that the node must not be restarted from it. Either the
+    /// node has left the cluster, or it has reached a later state than the directory holds, possibly in
+    /// another process.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         matches!(self, RunError::Fenced { .. } | RunError::StaleDirectory { .. } | RunError::Retired { .. })
@@ -358,7 +360,8 @@ pub async fn run(
         _ => None,
     };
     if let Some(reason) = superseded {
-        // Do not announce the shutdown: the members would apply it to the other process with this id.
+        // Do not announce the shutdown. If another process is running with this node's id, the members would
+        // conclude that it has stopped.
         endpoint.refuse(reason);
         driver.peers().close(driver.clients(), reason).await;
         if let Some(disk) = driver.take_disk() {
@@ -396,8 +399,9 @@ pub async fn run(
     outcome
 }
 
-/// The existing member that has the same name as this node, if this node once started without its data and
-/// joined as a new member under its old name. Only version 0.1.0 allowed that.
+/// Returns the id of an older member that has the same name as this node. Such a member exists if this node
+/// once started without its data and joined as a new member under its old name, which only version 0.1.0
+/// allowed.
 fn overshadowed_member(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
     let own: node::Identity = codec::decode(meta.get(&MetaKey::Identity)?).ok()?;
     Some(Recovered::parse(meta).ok()?.namesake(own.node)?.id)

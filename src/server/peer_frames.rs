@@ -8,9 +8,9 @@ use starling_transport::link::{CloseCode, LinkSender};
 
 use super::driver::Driver;
 
-/// Decodes a peer's frames and passes the messages to the node. If a message kind that protocol version 1
-/// does not have is unknown or does not decode, only that message is skipped or refused. Any other malformed
-/// frame closes the link.
+/// Decodes a peer's frames and passes the messages to the node. A peer that runs a newer release may send
+/// kinds of message that were added after protocol version 1. If such a message is of an unknown kind or does
+/// not decode, it is skipped or refused, and the link stays open. Any other malformed frame closes the link.
 pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames: &mut Vec<Bytes>) {
     let skip =
         |why: &dyn std::fmt::Display| tracing::debug!(%peer, "skipped a message from a newer release: {why}");

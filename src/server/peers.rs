@@ -33,13 +33,14 @@ const PENDING_MESSAGE_BYTES_MAX: usize = 8 << 20;
 const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
 /// A link is stale if nothing, not even a QUIC acknowledgement, arrives within this time of sending. Another
-/// link is then dialled in parallel. Otherwise QUIC would keep backing off its retransmissions until the idle
-/// timeout, and recovery could take that long after a partition heals. Silence on a link on which nothing was
-/// sent proves nothing, because most pairs of nodes in a large cluster exchange few messages.
+/// link is then dialled in parallel. If we relied on the stale link, QUIC would keep backing off its
+/// retransmissions until the idle timeout, and recovery could take that long after a partition heals. A link
+/// does not become stale while nothing is sent on it: most pairs of nodes in a large cluster exchange few
+/// messages, so silence alone proves nothing.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
-/// When two nodes dial each other simultaneously, both attempts finish within this time. If a node opens
-/// another link later than that, it must have abandoned the existing link.
+/// When two nodes dial each other simultaneously, both attempts finish within this time. If a node dials
+/// again when the existing link is older than this, the node must have abandoned that link.
 const DIAL_RACE_MAX: Duration = Duration::from_secs(10);
 
 /// The initial and maximum backoff after a failed dial. It doubles with each failure.
@@ -57,15 +58,16 @@ const RECENT_FAILURE_WITHIN: Duration = Duration::from_secs(30);
 /// same address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The maximum number of addresses to remember, which is more than any cluster has. Reaching it evicts old
-/// entries.
+/// The maximum number of addresses to remember. No cluster has this many. When a table reaches the limit, old
+/// entries are evicted.
 const ADDRESSES_MAX: usize = 1 << 12;
 
 /// A redundant link is closed only after this time, so that messages in flight can arrive.
 const SUPERFLUOUS_LINK_GRACE: Duration = Duration::from_secs(1);
 
-/// The minimum interval between notices to a peer's outdated process that it has been superseded. A process
-/// is outdated if it still sends messages but has a lower incarnation than the peer's connected process.
+/// Two processes may run as the same peer, for example after the peer was recovered on another machine. If
+/// the process with the lower incarnation still sends messages, this node tells it that it has been
+/// superseded. This is the minimum interval between such notices.
 const LATER_PROCESS_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's connections to other nodes, one per pair of nodes. When two nodes dial each other simultaneously,
@@ -83,7 +85,7 @@ struct ConnectionTable {
     pending_connections: BTreeMap<SocketAddr, PendingConnection>,
     /// The node that last answered at each address.
     node_at_address: BTreeMap<SocketAddr, NodeId>,
-    /// The version that each node reported on its latest link.
+    /// The Starling version that each node reported on its latest link.
     programs: BTreeMap<NodeId, Program>,
     /// The last refusal that was logged: its reason, the peer's address, and the time.
     last_refusal: Option<(String, SocketAddr, Moment)>,
@@ -157,7 +159,7 @@ impl Peers {
         self.lock().programs.insert(peer, program);
     }
 
-    /// The cluster's feature level, judging by the open links.
+    /// Which protocol features the cluster can use, judging by the protocol versions of the open links.
     pub(super) fn feature_level(&self) -> FeatureLevel {
         let table = self.lock();
         let versions = table.links.iter().map(|(node, link)| (link.sender.version(), *node, &link.sender));
@@ -244,8 +246,8 @@ impl Peers {
         if table.enqueue_or_dial(
             first,
             now,
-            // The new link's version is not known yet, so queue only version 1 messages. The protocol retries
-            // the others or falls back to another method.
+            // The new link's version is not known yet, so queue only version 1 messages. Newer kinds of
+            // message are dropped; the protocol retries them or falls back to another method.
             (must_enqueue && message.since() == ProtocolVersion::V1)
                 .then(|| PendingMessage { to, message: message.to_bytes(ProtocolVersion::V1) }),
         ) {
@@ -267,9 +269,9 @@ impl Peers {
                 drop(strong);
                 serve(&driver, hello.node, peer_link, receiver, early_frames).await;
             }
-            // Do not log this as a refusal: the other side closed the link because it is using another one,
-            // or noticed that it dialled itself. A reset means that its close reason was lost; it will redial
-            // and send the reason again.
+            // Do not log this as a refusal. The other side closed the link because it is using another link,
+            // or because it noticed that it had dialled itself. If the link was reset instead, the other
+            // side's close reason was lost. That side will redial and send the reason again.
             Err(_)
                 if matches!(
                     sender.close_reason(),
@@ -332,8 +334,8 @@ impl Peers {
     fn log_refusal(&self, from: SocketAddr, reason: &str) {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
-        // Also match on the address, because the reason for one peer may alternate between ours and the one
-        // that it sent.
+        // Also match on the address. For one peer, the reason may alternate between this node's own reason
+        // and the close reason that the peer sent.
         let is_logged = table.last_refusal.as_ref().is_some_and(|(logged_reason, address, at)| {
             (logged_reason == reason || *address == from) && now.since(*at) < REFUSAL_LOG_INTERVAL
         });
@@ -363,9 +365,9 @@ impl ConnectionTable {
         if replaces { self.links.insert(peer, new) } else { Some(new) }
     }
 
-    /// Called when a message arrives from `peer` on `link`. If the link in use is closed or stale, `link`
-    /// replaces it. `link` may be the only one that works, for example when only one of the two nodes can
-    /// dial the other.
+    /// Called when a message arrives from `peer` on `link`. If the link that is currently used for sending to
+    /// `peer` is closed or stale, `link` replaces it. `link` may be the only one that works, for example when
+    /// only one of the two nodes can dial the other.
     fn on_received(&mut self, peer: NodeId, link: &PeerLink, now: Moment) {
         let is_needed = self.links.get(&peer).is_none_or(|used| {
             used.serial != link.serial
@@ -494,7 +496,7 @@ async fn dial_and_serve(driver: Weak<Driver>, addresses: Vec<SocketAddr>, wanted
     }
 }
 
-/// Serves the link to a node that answered at another node's address.
+/// Serves a link on which a different node answered than the one that was dialled.
 pub(super) fn serve_other_node(driver: &Weak<Driver>, dialled: Dialled) {
     async_std::task::spawn(start_link(driver.clone(), None, dialled));
 }

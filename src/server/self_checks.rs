@@ -1,5 +1,5 @@
-//! Periodically checks the node's clock, listen address and advertised addresses. Logs once when a problem
-//! persists and once when it clears.
+//! Periodically checks the node's clock, listen address and advertised addresses. A problem is logged once
+//! when two checks in a row have found it, and once more when it clears.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};

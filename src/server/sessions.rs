@@ -31,8 +31,8 @@ pub(super) struct AdminHandler {
 
 /// When a session's certificate expires. TLS checks validity only during the handshake.
 enum CertificateExpiry {
-    /// For the node's own HTTP gateway, whose session stays valid after the node's certificate expires, as
-    /// the links between nodes do.
+    /// The session of the node's own HTTP gateway. Like the links between nodes, it stays valid after the
+    /// node's certificate expires.
     Never,
     /// `None` once the certificate is no longer trusted.
     At(Option<Lifetime>),

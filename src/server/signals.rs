@@ -42,8 +42,8 @@ impl Signals {
     /// Waits for the next signal.
     pub async fn next(&mut self) {
         // Signals that arrive together count as one, because some programs signal a process and then its
-        // whole group. The sending end stays open as long as the handlers do, so reading no bytes means a
-        // permanent error.
+        // whole group. The pipe's sending end stays open while the handlers are installed, so a read that
+        // returns no bytes means a permanent error.
         if !matches!(self.received.read(&mut [0; 64]).await, Ok(1..)) {
             std::future::pending().await
         }

@@ -87,8 +87,8 @@ pub fn shown(bytes: &[u8], base64: bool) -> String {
     }
 }
 
-/// Formats bytes as a shell word that a command would parse back to the same bytes. Returns `None` if they
-/// need `--base64` and `base64` is not set.
+/// Formats bytes as a shell word that a command would parse back to the same bytes. Returns `None` if
+/// `base64` is false and the bytes are not UTF-8 or contain control characters.
 pub fn word(bytes: &[u8], base64: bool) -> Option<String> {
     if base64 {
         return Some(STANDARD.encode(bytes));

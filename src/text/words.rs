@@ -3,7 +3,8 @@
 use crate::verbs::Verb;
 
 /// Splits a line as a shell does, with quotes, backslashes and comments. A `#` at the start of a word starts
-/// a comment, unless that word is the key or value of an operation, as in `put color #ff0000`.
+/// a comment, unless that word is the key or value of an operation, as in `put color #ff0000`. A `#` on its
+/// own always starts a comment.
 pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut rest = line;

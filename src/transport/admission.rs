@@ -1,9 +1,9 @@
 //! Connection limits that are designed so that anonymous clients cannot lock other clients out.
 //!
 //! Every client is anonymous during its handshake, and a client with a bearer token stays anonymous until its
-//! first request. A full listener therefore cannot simply refuse newcomers. Instead it evicts the oldest
-//! anonymous connection from the source address that has the most. A newcomer is refused only when every
-//! connection slot belongs to an authenticated client.
+//! first request. A full listener therefore cannot simply refuse newcomers. Instead it finds the source
+//! address with the most anonymous connections, and evicts the oldest of them. A newcomer is refused only
+//! when every connection slot belongs to an authenticated client.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,8 +33,9 @@ pub struct Slot {
 }
 
 impl Admission {
-    /// Admits a connection as anonymous, evicting other anonymous connections to stay within `max` in total
-    /// and `anonymous_max` anonymous ones. Returns `None` if `max` authenticated connections are open.
+    /// Admits a connection as anonymous, evicting other anonymous connections if necessary, so that at most
+    /// `max` connections are open and at most `anonymous_max` of them are anonymous. Returns `None` if `max`
+    /// authenticated connections are open.
     pub fn admit(&self, address: IpAddr, max: usize, anonymous_max: usize) -> Option<Arc<Slot>> {
         let mut state = self.lock();
         let room = max.saturating_sub(state.authenticated).min(anonymous_max);

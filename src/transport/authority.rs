@@ -193,7 +193,7 @@ impl Authority {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
         let draft = parent.join(format!(".{name}.{:016x}", random_number()?));
         let saved = self.write_draft(&draft).and_then(|()| {
-            // A rename replaces an empty directory but fails on any other, so only one of several racing
+            // A rename can replace an empty directory but not a non-empty one, so only one of several racing
             // processes succeeds.
             fs::rename(&draft, dir).map_err(|source| io_error("creating the CA", dir, source))?;
             sync_dir(parent)

@@ -2,7 +2,8 @@
 //!
 //! Credentials are loaded from three PEM files ([`Credentials::load`]) or issued by an
 //! [`Authority`](super::authority::Authority). We validate them up front, so that errors can name the file
-//! and the fix. Otherwise a mistake would surface only as an unexplained handshake failure on both sides.
+//! and the fix. Without this validation, a mistake would surface only as an unexplained handshake failure on
+//! both sides.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,7 +25,7 @@ use super::validity::{self, Lifetime};
 /// A certificate and private key to present in TLS handshakes, and the CAs to trust.
 ///
 /// Credentials are validated on construction: the key matches the certificate, and the certificate is signed
-/// by a trusted CA, is valid at that time, and names a Starling identity.
+/// by a trusted CA, is currently valid, and names a Starling identity.
 pub struct Credentials {
     pub(super) authorities: Authorities,
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -192,8 +193,8 @@ impl Credentials {
         self.lifetime
     }
 
-    /// Returns the identity in a peer's certificate, or `None` if these credentials' CAs do not currently
-    /// trust it or it belongs to a node of another cluster.
+    /// Returns the identity in a peer's certificate. Returns `None` if the certificate does not currently
+    /// verify against the trusted CAs, or if it belongs to a node of another cluster.
     #[must_use]
     pub fn identify(&self, peer: &PeerCertificate) -> Option<Identity> {
         let (leaf, intermediates) = peer.0.split_first()?;
@@ -211,8 +212,8 @@ impl Credentials {
             .map_err(|error| tls::explain_certificate_error(&error, "serverAuth"))
     }
 
-    /// Returns how long these credentials' CAs will trust a peer's certificate, or `None` if they do not
-    /// trust it now.
+    /// Returns how long a peer's certificate will keep verifying against the trusted CAs, or `None` if it
+    /// does not verify now.
     #[must_use]
     pub fn lifetime_of(&self, peer: &PeerCertificate) -> Option<Lifetime> {
         self.identify(peer)?;

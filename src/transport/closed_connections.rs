@@ -85,8 +85,9 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Generates purely random connection ids. quinn's default generator produces ids that only the same process
-/// recognises, and packets with other ids are silently dropped, so a restarted node would never send a reset.
+/// Generates purely random connection ids. With quinn's default generator, a process recognises only the ids
+/// that it generated itself, and silently drops packets with any other id. A restarted node would then never
+/// send a reset.
 #[derive(Debug)]
 pub(super) struct RandomConnectionIds;
 

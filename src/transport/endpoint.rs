@@ -9,10 +9,10 @@
 //!   │ ◀──────────────────── greeting, an empty frame ── │  or closes the connection with a code and a reason
 //! ```
 //!
-//! Each handshake runs in its own task with a deadline, and both handshakes and links are limited in number.
-//! When many handshakes are in progress, a dialler must first validate its address (a QUIC Retry; RFC 9000,
-//! 8.1). Within these limits, unauthenticated diallers cost memory and CPU time but do not affect other
-//! links.
+//! Each handshake runs in its own task with a deadline, and there are limits on the number of handshakes and
+//! of links. When many handshakes are in progress, a dialler must first validate its address (a QUIC Retry;
+//! RFC 9000, 8.1). Within these limits, unauthenticated diallers cost memory and CPU time but do not affect
+//! other links.
 
 mod acceptor;
 mod greeting;
@@ -43,15 +43,16 @@ use super::socket::{self, Socket};
 use super::tls::{self, Protocol};
 use super::validity::Lifetime;
 
-/// The largest path MTU to probe for, in bytes. Loopback and jumbo frames support it, which nearly halves the
-/// CPU time of 1 KiB requests; other paths settle on whatever they support. Ten datagrams are sent per system
-/// call and must fit in 64 KiB, or the kernel rejects them all and the link stalls.
+/// The largest path MTU to probe for, in bytes. Loopback interfaces and networks with jumbo frames support
+/// this size, which nearly halves the CPU time of 1 KiB requests. Other paths settle on a smaller MTU. The
+/// size cannot be larger, because ten datagrams are sent per system call. If together they exceeded 64 KiB,
+/// the kernel would reject them all and the link would stall.
 const MTU_MAX: u16 = 6_500;
 
 /// The round-trip time assumed before the first measurement. With QUIC's default of 333 ms (RFC 9002, 6.2.2),
-/// a lost first packet is retransmitted only after a second, which delays any link to a node that was dialled
-/// just before it started listening. Nodes are usually close together; on a longer path, the cost is one
-/// needless retransmission.
+/// a lost first packet is retransmitted only after a second. That delay would occur whenever a node is
+/// dialled just before it starts listening. Nodes are usually close together; on a longer path, the cost is
+/// one needless retransmission.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// The other side is asked to acknowledge only after more than this many packets. With QUIC's default of
@@ -107,8 +108,8 @@ pub struct EndpointOptions {
     pub idle_timeout: Duration,
     /// The maximum number of open incoming links. Further diallers are refused immediately.
     pub links_max: usize,
-    /// The maximum number of incoming handshakes in progress. At the limit, a new handshake evicts the oldest
-    /// one from the source address that has the most handshakes.
+    /// The maximum number of incoming handshakes in progress. At the limit, the endpoint makes room for a new
+    /// handshake: it finds the source address with the most handshakes, and aborts the oldest of them.
     pub handshakes_max: usize,
     /// While at least this many handshakes are in progress, a new dialler must first validate its address.
     pub handshakes_unproven_max: usize,
@@ -118,8 +119,9 @@ pub struct EndpointOptions {
     pub newest_version: ProtocolVersion,
     /// Faults to inject into this endpoint's socket. `None` disables fault injection.
     pub faults: Option<Arc<Faults>>,
-    /// The reset secret of the previous process at this address. It lets the endpoint reset connections that
-    /// peers still have to that process; without it, they wait for their idle timeouts.
+    /// The reset secret of the previous process at this address. With the secret, the endpoint can reset the
+    /// connections that peers still have to that process. If this is `None`, those peers have to wait for
+    /// their idle timeouts.
     pub reset_secret: Option<ResetSecret>,
     /// Where to send HTTP/3 connections. `None` disables HTTP/3.
     pub http3: Option<Sender<Http3Connection>>,
@@ -165,8 +167,8 @@ impl EndpointOptions {
         let unidirectional = if is_for_http3 { http3::UNIDIRECTIONAL_STREAMS } else { 0 };
         let keep_alive = match side {
             LinkSide::Dialler => self.keep_alive_interval,
-            // HTTP clients send no keep-alives while they wait, so the acceptor does. On Starling's own
-            // links, the dialler's shorter interval fires first.
+            // HTTP clients send no keep-alives while they wait for a response, so the acceptor sends them. On
+            // Starling's own links, the dialler's shorter interval fires first.
             LinkSide::Acceptor => is_for_http3.then_some(self.idle_timeout / 2),
         };
         transport
@@ -400,7 +402,7 @@ impl Endpoint {
     /// effect.
     ///
     /// After [`close`](Endpoint::close), QUIC itself refuses diallers without a reason, as if the endpoint
-    /// were too busy. Call `refuse` first to give them one.
+    /// were too busy. Call `refuse` before `close` so that diallers learn the reason.
     pub fn refuse(&self, reason: &str) {
         let _ = self.inner.refusal.set(reason.to_owned());
     }

@@ -3,7 +3,7 @@
 //! A node started with `--faults` has a table of rules, keyed by remote address and direction. The socket
 //! consults it for each datagram, below QUIC, so QUIC reacts just as it would to a bad network. Rules match
 //! socket addresses, so dropping the link between two nodes (a "cut") does not affect an administrator's
-//! connection.
+//! connection to either node.
 //!
 //! [`Fault::fate`] decides what happens to a datagram. It is a pure function of a rule and a seeded
 //! generator, and returns a [`Fate`].

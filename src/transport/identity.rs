@@ -187,8 +187,8 @@ impl Identity {
         matches!(self, Identity::Node { .. })
     }
 
-    /// Returns whether `self` and `local` are nodes of different clusters. Such a node gets no access, even
-    /// under the same CA.
+    /// Returns whether `self` and `local` are nodes of different clusters. A node of another cluster gets no
+    /// access, even if both certificates come from the same CA.
     #[must_use]
     pub fn is_node_of_other_cluster(&self, local: &Identity) -> bool {
         matches!((self, local), (Identity::Node { cluster, .. }, Identity::Node { cluster: own, .. }) if cluster != own)

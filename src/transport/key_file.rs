@@ -22,8 +22,8 @@ pub(super) fn is_exposed(path: &Path) -> bool {
 }
 
 /// Whether the file's group may have unintended members. On most systems, the group with the same id as the
-/// owner is private to that user. If root owns a group-readable file, the administrator chose that group
-/// deliberately: this is how a service gets a key that it must not change.
+/// owner is private to that user. If root owns a group-readable file, we assume that the administrator chose
+/// the group deliberately, since that is the usual way to let a service read a key but not change it.
 fn is_shared_group(owner: u32, group: u32) -> bool {
     owner != 0 && owner != group
 }

@@ -416,7 +416,8 @@ impl Drop for LinkReceiver {
 
 impl Shared {
     fn close(&self, code: CloseCode, reason: &str) {
-        // Skip this if the connection has already ended, because it would only record the wrong reason.
+        // If the connection has already ended, do not record `reason`: the connection ended for a different
+        // one.
         if self.connection.close_reason().is_none() {
             let _ = self.closed_here.set((code, reason.to_owned()));
             self.connection.close(VarInt::from_u32(code.0), reason.as_bytes());
@@ -482,8 +483,8 @@ async fn write_batches(shared: Arc<Shared>, mut stream: SendStream) {
     }
 }
 
-/// The writer task of the bulk stream. Frames that were not written when the link is finished are lost; the
-/// other side can request their contents again.
+/// The writer task of the bulk stream. Frames that are still unwritten when the link is finished are lost;
+/// the other side can request their contents again.
 async fn write_bulk(shared: Arc<Shared>) {
     let mut batch = Vec::new();
     let mut stream: Option<SendStream> = None;

@@ -10,7 +10,7 @@ use event_listener::Event;
 use starling_core::wire::frame;
 use thiserror::Error;
 
-/// A buffer that one large batch has grown beyond this size is shrunk back to it.
+/// If a large batch has made a buffer grow beyond this size, the buffer is shrunk to this size afterwards.
 const BUFFER_KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// A frame was not queued. No part of it was or will be sent.
@@ -106,7 +106,8 @@ impl Outbox {
         state.waiting.len() + state.in_write_bytes
     }
 
-    /// Replaces the batch in `buffer`, which has been written, with the next one. Only the writer calls this.
+    /// Fills `buffer` with the next batch. The batch that `buffer` holds on entry must already have been
+    /// written. Only the writer calls this.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<WriterStep> {
         buffer.clear();
         if buffer.capacity() > BUFFER_KEPT_BYTES_MAX {

@@ -150,8 +150,8 @@ impl Socket {
 
 impl FaultInjector {
     /// Applies the fault rule to each datagram of `transmit`. Never blocks: datagrams that do not fit in the
-    /// kernel's buffer go to the delay line, because returning an error would make quinn resend the whole
-    /// batch.
+    /// kernel's buffer are queued in the [`DelayLine`], because returning an error would make quinn resend
+    /// the whole batch.
     fn send(&self, raw: &RawSocket, transmit: &Transmit<'_>) {
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(segment) {

@@ -94,8 +94,8 @@ pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
 }
 
 /// The TLS configuration for the accepting side. Offers both protocols and picks the newest common version.
-/// HTTP/3 clients need no certificate, so when HTTP/3 is offered, the endpoint itself must require one for
-/// the other protocols.
+/// HTTP/3 clients need no certificate, so when HTTP/3 is offered, TLS accepts diallers that have none. The
+/// endpoint must then check that diallers of the other protocols presented a certificate.
 pub(super) fn server(
     credentials: &Credentials,
     newest: ProtocolVersion,

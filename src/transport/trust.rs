@@ -71,8 +71,9 @@ impl Authorities {
         })
     }
 
-    /// How long a currently trusted certificate stays trusted: until the first expiry date after which
-    /// verification fails. Trusted CAs that did not sign the certificate have no effect on this.
+    /// How long a currently trusted certificate stays trusted. Goes through the expiry dates of the
+    /// certificate, its intermediates and the CAs in order, and picks the first date after which verification
+    /// fails. Trusted CAs that did not sign the certificate have no effect on this.
     pub(super) fn lifetime(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -90,8 +91,9 @@ impl Authorities {
         let is_trusted = |time: i64| self.check_dialler(end_entity, intermediates, unix_time(time)).is_ok();
         let end = ends.into_iter().find(|end| !is_trusted(end.saturating_add(1))).unwrap_or(own.end);
 
-        // Find out what expires at `end`. If the certificate also verifies against a CA that lasts longer,
-        // the certificate is the limit. Otherwise the CA is, and reissuing the certificate would not help.
+        // Find out what expires at `end`. If the certificate verifies against a CA that is still valid after
+        // `end`, it is the certificate that expires. If not, it is the CA, and reissuing the certificate
+        // would not help.
         let outlasting = Authorities {
             roots: self.subset(|at| self.validities[at].end > end),
             validities: self.validities.iter().filter(|validity| validity.end > end).copied().collect(),

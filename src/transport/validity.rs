@@ -127,8 +127,8 @@ impl Lifetime {
 const NEW_CERTIFICATE: &str = "issue a new one with `starling cert`";
 const NEW_AUTHORITY: &str = "create a new CA, and issue new certificates for all nodes and clients";
 
-/// Returns what messages call the file ("the CA" or "the certificate"), and the fix to suggest when it has
-/// expired.
+/// Returns the name that error messages use for the file ("the CA" or "the certificate"), and the fix to
+/// suggest when it has expired.
 fn name_and_remedy(role: FileRole) -> (&'static str, &'static str) {
     match role {
         FileRole::Authority => ("the CA", NEW_AUTHORITY),

@@ -109,7 +109,8 @@ settings_table! {
         resend_after_ms: u64,
         /// Minimum delay before a read from a slow replica is hedged.
         hedge_min_ms: u64,
-        /// How many single-replica reads per thousand are compared with a majority read.
+        /// Of every thousand single-replica reads, how many are checked for staleness against a majority
+        /// read.
         staleness_sample_per_mille: u32,
     }
 }

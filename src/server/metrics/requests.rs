@@ -34,7 +34,8 @@ pub(crate) struct RequestMetrics {
     results: IntCounterVec,
     quorum_failures: IntCounterVec,
     durations: HistogramVec,
-    /// Each operation's success, quorum failure and duration series, cached to avoid a label lookup.
+    /// Three series for each operation: successes, quorum failures and durations. They are cached to avoid a
+    /// label lookup.
     series: [(IntCounter, IntCounter, Histogram); LABELS.len()],
 }
 

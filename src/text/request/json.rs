@@ -52,7 +52,8 @@ impl Operation {
         let known = Verb::named(action.name()).map(|verb| verb.options(Dialect::Prompt)).unwrap_or_default();
         let mut options = Options::default();
         for (name, value) in object.options {
-            // Also accept underscores, which the fields of results use.
+            // Accept `if_value` as well as `if-value`, and so on, because the field names in JSON results use
+            // underscores.
             let name = if name.starts_with("if_") { name.replace('_', "-") } else { name };
             if !known.contains(&name.as_str()) {
                 let known = known.join(", ");

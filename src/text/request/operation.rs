@@ -126,7 +126,8 @@ impl Action {
 }
 
 impl Options {
-    /// Sets an option whose value is a key or a value.
+    /// Sets an option whose argument is arbitrary bytes: a key (`from`, `to`, `after`) or a value
+    /// (`if-value`).
     pub(super) fn set_bytes(&mut self, name: &str, bytes: Bytes) -> Result<(), String> {
         match name {
             "from" => self.from = Some(bytes),
@@ -167,7 +168,7 @@ impl Options {
         Ok(())
     }
 
-    /// Sets an option from its text. `None` is an option that was given without a value.
+    /// Sets an option from its text. `value` is `None` if the option was given without one.
     pub(super) fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), String> {
         if is_flag(name) {
             let on = match value.map(str::to_lowercase).as_deref() {

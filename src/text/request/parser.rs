@@ -184,7 +184,8 @@ impl<'a> Parser<'a> {
             .collect())
     }
 
-    /// Appends the next word to a quantity if it is its unit, as in `ttl=10 s`.
+    /// If the next word is the unit of `value`, as in `ttl=10 s`, consumes that word and appends it to
+    /// `value`.
     fn with_unit(&mut self, option: &str, value: &str) -> String {
         let kind = match option {
             "deadline" | "ttl" => Kind::Span,
@@ -200,7 +201,8 @@ impl<'a> Parser<'a> {
         value.to_owned()
     }
 
-    /// Whether a word that could also be a key is an option. A bare `from` or `via` is a key.
+    /// Whether `word` is an option, in a position where a key is also allowed. An option name that needs a
+    /// value but stands alone, such as `from` or `via`, counts as a key.
     fn is_option(&self, word: &str) -> bool {
         let name = option_name(word);
         self.known.contains(&name.as_str())
@@ -239,8 +241,8 @@ fn option_name(word: &str) -> String {
     word.trim_start_matches("--").split('=').next().unwrap_or_default().to_lowercase()
 }
 
-/// Whether two words are `--file FILE`. For backward compatibility, `--file` is a literal value if one of the
-/// original write options follows it.
+/// Whether two words are `--file FILE`. For backward compatibility, `--file` is taken as the value itself if
+/// the next word is one of the write options that predate `--file`.
 fn names_file(flag: &str, file: &str) -> bool {
     flag == "--file" && !["context", "w", "sloppy", "via", "deadline"].contains(&option_name(file).as_str())
 }

@@ -119,7 +119,8 @@ impl Acceptor {
         if let Some(reason) = self.refusal.get() {
             return refuse(CloseCode::DONE, reason);
         }
-        // Checked before the greeting, so that `connect` fails on the dialler's side.
+        // Check this before the greeting, so that the dialler's `connect` fails instead of returning a link
+        // that is closed at once.
         if self.backlog.is_full() {
             return refuse(CloseCode::BUSY, TOO_BUSY_REASON);
         }

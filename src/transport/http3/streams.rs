@@ -1,9 +1,9 @@
 //! Adapts quinn streams to h3's traits.
 //!
-//! The usual adapter, h3-quinn 0.0.10, cannot stop a stream once a read has been pending, and does not limit
-//! read-ahead. h3 0.0.8 needs such a limit: it buffers every frame other than DATA in full, whatever length
-//! the frame claims, before it checks any limit. An unauthenticated client could therefore exhaust the node's
-//! memory with one endless HEADERS frame.
+//! The usual adapter, h3-quinn 0.0.10, cannot stop a stream after a read on it has returned `Pending`, and
+//! does not limit read-ahead. h3 0.0.8 needs such a limit: it buffers every frame other than DATA in full,
+//! whatever length the frame claims, before it checks any limit. An unauthenticated client could therefore
+//! exhaust the node's memory with one endless HEADERS frame.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -78,7 +78,8 @@ pub struct SendHalf {
     stream: quinn::SendStream,
     /// The rest of the frame that is being written.
     frame: Option<WriteBuf<Bytes>>,
-    /// Once the stream is finished: completes when the client has acknowledged all of it, or has stopped it.
+    /// Set when the stream is finished. The future completes when the client has acknowledged all of the
+    /// stream's data, or has stopped the stream.
     delivered: Option<Boxed<Result<Option<VarInt>, StoppedError>>>,
 }
 
@@ -106,8 +107,8 @@ impl quic::SendStream<Bytes> for SendHalf {
         Ok(())
     }
 
-    /// Waits for the acknowledgement, because closing a QUIC connection discards the data that is still in
-    /// flight.
+    /// Finishes the stream and waits until the client has acknowledged its data, because closing a QUIC
+    /// connection discards the data that is still in flight.
     fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         if self.delivered.is_none() {
             self.stream.finish().map_err(|closed| write_error(closed.into()))?;
