@@ -27,7 +27,7 @@ const SILENT_AFTER: Duration = Duration::from_millis(300);
 /// A connection stops counting as silent after this long, so that it gets tried again. Only a response ends
 /// the silence, so without this limit a connection whose requests have all been abandoned could stay silent
 /// for ever.
-const SILENCE_FORGIVEN_AFTER: Duration = Duration::from_secs(3);
+const SILENCE_EXPIRES_AFTER: Duration = Duration::from_secs(3);
 
 /// A connection is *stale* if no datagram, not even an acknowledgement, has arrived for this long after a
 /// request was sent. We replace a stale connection, because the node may have lost the connection state, for
@@ -232,7 +232,7 @@ impl Connection {
     pub(super) fn load(&self, now: Instant) -> ConnectionLoad {
         let has_open_batch = (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes());
         let mut state = self.state();
-        state.unanswered_since.take_if(|since| now - *since > SILENCE_FORGIVEN_AFTER);
+        state.unanswered_since.take_if(|since| now - *since > SILENCE_EXPIRES_AFTER);
         let is_silent = state.unanswered_since.is_some_and(|since| now - since > SILENT_AFTER);
         let is_prompt =
             state.pending.values().next().is_some_and(|oldest| now - oldest.sent_at < PROMPT_WITHIN);

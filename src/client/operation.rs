@@ -193,7 +193,7 @@ pub(super) async fn run_admitted<O: Operation>(
         sent: SmallVec::new(),
         problem: None,
         unknown_because: None,
-        lacks_owners: false,
+        too_few_owners: false,
         wait_for_owners_until: None,
     };
     let attempts_max = options.attempts.max(1);
@@ -237,10 +237,10 @@ pub(super) async fn run_admitted<O: Operation>(
         }
         if is_from_node {
             let until = || clock::now().checked_add(options.wait_for_owners).filter(|at| *at < run.deadline);
-            let lacks_owners = retry::lacks_owners(problem.code);
+            let too_few_owners = retry::too_few_owners(problem.code);
             run.wait_for_owners_until =
-                if lacks_owners { run.wait_for_owners_until.or_else(until) } else { None };
-            run.lacks_owners = lacks_owners;
+                if too_few_owners { run.wait_for_owners_until.or_else(until) } else { None };
+            run.too_few_owners = too_few_owners;
         }
         match problem.code {
             _ if !retry::is_retryable(problem.code) => next_at = None,
@@ -271,7 +271,7 @@ pub(super) async fn run_admitted<O: Operation>(
             run.unknown_because = Some(problem.clone());
         }
         // A node's "too few replicas" error is more useful than a later failure to reach some other node.
-        if is_from_node || !run.lacks_owners {
+        if is_from_node || !run.too_few_owners {
             run.problem = Some(problem);
         }
     }
@@ -292,8 +292,8 @@ struct Run<'a> {
     /// The error from the last attempt with an unknown outcome.
     unknown_because: Option<Problem>,
     /// Whether the last node to respond reported that too few replicas are available.
-    lacks_owners: bool,
-    /// When to stop waiting for replicas, if that is before the deadline. Only set while `lacks_owners` is
+    too_few_owners: bool,
+    /// When to stop waiting for replicas, if that is before the deadline. Only set while `too_few_owners` is
     /// true.
     wait_for_owners_until: Option<Instant>,
 }

@@ -23,7 +23,7 @@ use super::receipt::Receipt;
 use super::throttle::Throttle;
 
 /// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
-const BEGIN_ANEW_AFTER: Duration = Duration::from_millis(50);
+const RESTART_AFTER: Duration = Duration::from_millis(50);
 
 /// Writes with a longer value count as [large](Operation::is_large).
 const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
@@ -162,10 +162,10 @@ impl Put {
         // Return the conflicting value only if the write had a context or a condition. A write that had
         // neither can conflict only because the key is a register (a CAS key). In that case the error message
         // is more helpful than the value.
-        let is_told = context.is_some() || self.mutation.is_conditional();
+        let wants_found = context.is_some() || self.mutation.is_conditional();
         match self.run_attempts().await {
             Ok((_, success)) => success.value,
-            Err(FailedWrite { found: Some(written), .. }) if is_told => written,
+            Err(FailedWrite { found: Some(written), .. }) if wants_found => written,
             Err(FailedWrite { failure, reported, .. }) => {
                 let is_unknown = failure.outcome != OperationOutcome::NotApplied;
                 let reported = if is_unknown { reported } else { ReportedCopies::default() };
@@ -236,7 +236,7 @@ impl Put {
             // Operation ids carry our estimate of the nodes' clock, which may have fallen behind. A topology
             // refresh updates the estimate.
             self.cluster.request_refresh();
-            Timer::after(BEGIN_ANEW_AFTER).await;
+            Timer::after(RESTART_AFTER).await;
         }
     }
 
@@ -362,11 +362,11 @@ impl Operation for WriteOperation<'_> {
     fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {
         match answer {
             Answer::Written(written) => {
-                let names_nothing = written.dot.is_none() && written.found.is_none();
+                let has_no_result = written.dot.is_none() && written.found.is_none();
                 let outcome = match written.outcome {
                     // A successful response to a conditional write must carry either the new dot or, if the
                     // condition failed, the key's current state.
-                    Outcome::Committed if self.write.mutation.is_conditional() && names_nothing => {
+                    Outcome::Committed if self.write.mutation.is_conditional() && has_no_result => {
                         return Interpretation::wrong_kind();
                     }
                     Outcome::Committed => return Interpretation::Success(written),

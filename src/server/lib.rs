@@ -286,7 +286,7 @@ pub async fn run(
         return Err(RunError::NoData(data));
     }
     if matches!(recovery, Recovery::Wanted)
-        && let Some(member) = overshadowed_member(disk.meta())
+        && let Some(member) = member_with_same_name(disk.meta())
     {
         disk.close()?;
         return Err(RunError::NameTaken { name: node.name, member });
@@ -402,7 +402,7 @@ pub async fn run(
 /// Returns the id of an older member that has the same name as this node. Such a member exists if this node
 /// once started without its data and joined as a new member under its old name, which only version 0.1.0
 /// allowed.
-fn overshadowed_member(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
+fn member_with_same_name(meta: &BTreeMap<MetaKey, Bytes>) -> Option<NodeId> {
     let own: node::Identity = codec::decode(meta.get(&MetaKey::Identity)?).ok()?;
     Some(Recovered::parse(meta).ok()?.namesake(own.node)?.id)
 }

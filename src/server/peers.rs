@@ -63,7 +63,7 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 1 << 12;
 
 /// A redundant link is closed only after this time, so that messages in flight can arrive.
-const SUPERFLUOUS_LINK_GRACE: Duration = Duration::from_secs(1);
+const REDUNDANT_LINK_GRACE: Duration = Duration::from_secs(1);
 
 /// Two processes may run as the same peer, for example after the peer was recovered on another machine. If
 /// the process with the lower incarnation still sends messages, this node tells it that it has been
@@ -318,12 +318,12 @@ impl Peers {
             probe: None,
             serial: table.last_serial,
         };
-        if let Some(superfluous) = table.register(own.node, hello.node, new.clone(), now)
-            && superfluous.opened_by == own.node
+        if let Some(redundant) = table.register(own.node, hello.node, new.clone(), now)
+            && redundant.opened_by == own.node
         {
             async_std::task::spawn(async move {
-                async_io::Timer::after(SUPERFLUOUS_LINK_GRACE).await;
-                superfluous.sender.close(CloseCode::DONE, "duplicate connection between two nodes");
+                async_io::Timer::after(REDUNDANT_LINK_GRACE).await;
+                redundant.sender.close(CloseCode::DONE, "duplicate connection between two nodes");
             });
         }
         new
@@ -359,8 +359,8 @@ impl ConnectionTable {
             if old.sender.close_reason().is_some() || old.incarnation != new.incarnation {
                 return old.incarnation <= new.incarnation;
             }
-            let is_given_up = now.since(old.since) >= DIAL_RACE_MAX || old.check_stale(now);
-            is_given_up || new.opened_by == lower_id || old.opened_by != lower_id
+            let is_abandoned = now.since(old.since) >= DIAL_RACE_MAX || old.check_stale(now);
+            is_abandoned || new.opened_by == lower_id || old.opened_by != lower_id
         });
         if replaces { self.links.insert(peer, new) } else { Some(new) }
     }

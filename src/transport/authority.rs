@@ -137,7 +137,7 @@ impl Authority {
     /// yet.
     pub fn load(dir: &Path) -> Result<Authority, AuthorityError> {
         let unusable = |problem: String| AuthorityError::Damaged { dir: dir.to_owned(), problem };
-        let damaged = |problem: String| {
+        let corrupt = |problem: String| {
             unusable(format!(
                 "{problem}; restore {CERTIFICATE_FILE} and {KEY_FILE}, or remove the directory and create a \
                  new CA, in which case every certificate must be reissued"
@@ -146,26 +146,26 @@ impl Authority {
         let read = |file: &str| {
             let path = dir.join(file);
             let text = fs::read(&path).map_err(|error| io_error("reading the CA file", &path, error))?;
-            Pem::read(&text).map_err(|problem| damaged(format!("{file} cannot be used: {problem}")))
+            Pem::read(&text).map_err(|problem| corrupt(format!("{file} cannot be used: {problem}")))
         };
         let (certificates, key) = (read(CERTIFICATE_FILE)?, read(KEY_FILE)?);
-        let key = key.key().map_err(|problem| damaged(format!("{KEY_FILE} cannot be used: {problem}")))?;
+        let key = key.key().map_err(|problem| corrupt(format!("{KEY_FILE} cannot be used: {problem}")))?;
         let key = KeyPair::try_from(&key).map_err(|_| {
-            damaged(format!("{KEY_FILE} contains a key type that is not supported for signing"))
+            corrupt(format!("{KEY_FILE} contains a key type that is not supported for signing"))
         })?;
         let certificate = certificates
             .certificates()
-            .map_err(|problem| damaged(format!("{CERTIFICATE_FILE} cannot be used: {problem}")))?
+            .map_err(|problem| corrupt(format!("{CERTIFICATE_FILE} cannot be used: {problem}")))?
             .remove(0);
-        let (belongs, validity) = x509_parser::parse_x509_certificate(&certificate)
+        let (key_matches, validity) = x509_parser::parse_x509_certificate(&certificate)
             .map_err(|error| error.to_string())
             .map(|(_, parsed)| parsed.public_key().subject_public_key.data == key.public_key_raw())
-            .and_then(|belongs| Ok((belongs, Validity::of(&certificate)?)))
+            .and_then(|key_matches| Ok((key_matches, Validity::of(&certificate)?)))
             .map_err(|error| {
-                damaged(format!("{CERTIFICATE_FILE} does not contain a valid certificate ({error})"))
+                corrupt(format!("{CERTIFICATE_FILE} does not contain a valid certificate ({error})"))
             })?;
-        if !belongs {
-            return Err(damaged(format!("{KEY_FILE} does not match {CERTIFICATE_FILE}")));
+        if !key_matches {
+            return Err(corrupt(format!("{KEY_FILE} does not match {CERTIFICATE_FILE}")));
         }
         if let Err(error) = validity.check(UnixTime::now()) {
             let problem = validity::explain(FileRole::Authority, &error);
@@ -175,7 +175,7 @@ impl Authority {
             certificate: certificates.certificate_text(),
             key: key.serialize_pem(),
             issuer: Issuer::from_ca_cert_der(&certificate, key)
-                .map_err(|error| damaged(error.to_string()))?,
+                .map_err(|error| corrupt(error.to_string()))?,
             validity,
             issued_days: ISSUED_DAYS,
             hosts: Vec::new(),

@@ -327,20 +327,20 @@ mod tests {
         let damaged = write(dir.path(), "damaged.pem", &a.chain.replace("M", "*"));
         let missing = dir.path().join("missing.pem");
 
-        let says = |ca: &Path, cert: &Path, key: &Path, words: &[&str]| {
+        let assert_error = |ca: &Path, cert: &Path, key: &Path, words: &[&str]| {
             let message = Credentials::load(ca, cert, key).unwrap_err().to_string();
             for word in words {
                 assert!(message.contains(word), "{message:?} should say {word:?}");
             }
         };
         assert!(Credentials::load(&ca, &cert, &key).is_ok());
-        says(&missing, &cert, &key, &["--ca", "missing.pem", "cannot be read"]);
-        says(&empty, &cert, &key, &["--ca", "empty.pem", "it is empty"]);
-        says(&ca, &damaged, &key, &["--cert", "damaged.pem", "corrupt"]);
-        says(&ca, &cert, &ca, &["--key", "ca.pem", "no private key"]);
-        says(&ca, &cert, &other_key, &["n1.pem", "b.key", "does not match"]);
-        says(&other_ca, &cert, &key, &["n1.pem", "other.pem", "untrusted CA"]);
-        says(&ca, &ca, &key, &["ca.pem", "no Starling identity"]);
+        assert_error(&missing, &cert, &key, &["--ca", "missing.pem", "cannot be read"]);
+        assert_error(&empty, &cert, &key, &["--ca", "empty.pem", "it is empty"]);
+        assert_error(&ca, &damaged, &key, &["--cert", "damaged.pem", "corrupt"]);
+        assert_error(&ca, &cert, &ca, &["--key", "ca.pem", "no private key"]);
+        assert_error(&ca, &cert, &other_key, &["n1.pem", "b.key", "does not match"]);
+        assert_error(&other_ca, &cert, &key, &["n1.pem", "other.pem", "untrusted CA"]);
+        assert_error(&ca, &ca, &key, &["ca.pem", "no Starling identity"]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ const LINE_CHARS: usize = 64;
 /// The base64 encoding of [`BEGIN`], without the last characters, which depend on what follows.
 const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 
-const DAMAGED: &str = "its PEM data is corrupt; copy the original file again";
+const CORRUPT: &str = "its PEM data is corrupt; copy the original file again";
 
 /// The blocks of a PEM text.
 pub(super) struct Pem(Vec<Block>);
@@ -42,12 +42,12 @@ impl Pem {
         let mut blocks = Vec::new();
         let mut rest = text.as_str();
         while let Some((_, after)) = rest.split_once(BEGIN) {
-            let (label, after) = after.split_once(DASHES).ok_or(DAMAGED)?;
+            let (label, after) = after.split_once(DASHES).ok_or(CORRUPT)?;
             let (body, after) =
                 after.split_once(END).ok_or("its PEM data is truncated: the -----END line is missing")?;
-            let (end, after) = after.split_once(DASHES).ok_or(DAMAGED)?;
+            let (end, after) = after.split_once(DASHES).ok_or(CORRUPT)?;
             if label != end {
-                return Err(DAMAGED);
+                return Err(CORRUPT);
             }
             blocks.push(Block::new(label, body));
             rest = after;
@@ -70,7 +70,7 @@ impl Pem {
                 None => "it contains no certificate (no BEGIN CERTIFICATE block)",
             });
         }
-        CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| DAMAGED)
+        CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| CORRUPT)
     }
 
     /// The first private key.
@@ -86,7 +86,7 @@ impl Pem {
             return Err("its private key is in OpenSSH format: convert a copy to PEM with \
                  `ssh-keygen -p -m PKCS8 -f COPY`");
         }
-        PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| DAMAGED)
+        PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| CORRUPT)
     }
 
     fn keys(&self) -> impl Iterator<Item = &Block> {

@@ -63,8 +63,8 @@ fn both_nodes_keep_the_link_opened_by_the_lower_id_unless_it_was_abandoned() {
             let (peer, mut table) = (NodeId(3 - own), ConnectionTable::default());
             table.links.insert(peer, peer_link(old, 1, &dialled[0].sender));
             let new = peer_link(new, 2, &dialled[1].sender);
-            let superfluous = table.register(NodeId(own), peer, new, Moment::default() + later).unwrap();
-            assert_eq!(superfluous.serial + table.links[&peer].serial, 3);
+            let redundant = table.register(NodeId(own), peer, new, Moment::default() + later).unwrap();
+            assert_eq!(redundant.serial + table.links[&peer].serial, 3);
             table.links[&peer].serial
         };
         let shortly_after = Duration::from_millis(50);
