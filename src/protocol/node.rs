@@ -152,7 +152,7 @@ impl Node {
             Input::Peer { from, message } => {
                 let answers_from = out.len();
                 self.on_peer(now, from, message, out);
-                self.tell_ring_version(from, answers_from, out);
+                self.send_ring_version(from, answers_from, out);
             }
             Input::ProposeRing(next) => {
                 self.with_ring(now, out, |ring, env, effects| ring.propose(next, env, effects))

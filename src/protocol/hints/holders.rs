@@ -16,11 +16,11 @@ use crate::disk_tracker::DiskPurpose;
 use crate::local_node::LocalNode;
 use crate::storage::op::{DiskRequest, MetaKey};
 
-/// How often holders are polled with `AskHints` (a "question") to see whether they still hold hints.
+/// How often holders are polled with `AskHints` to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);
 
 /// The maximum number of slots per poll.
-const SLOTS_PER_QUESTION_MAX: usize = 1_024;
+const SLOTS_PER_POLL_MAX: usize = 1_024;
 
 /// A replica's durable list of the nodes that it has sent hints to, for each slot.
 ///
@@ -41,11 +41,11 @@ pub struct HintHolders {
     /// The members suspected of holding hints since the list was lost, and for which slots.
     suspects: BTreeMap<NodeId, SlotSet>,
     /// The request id of the latest poll.
-    last_question: RequestId,
+    last_poll: RequestId,
     /// Replies to polls up to this id are ignored. They were sent before the last restart, or before the
     /// current suspects were added.
     ignored_through: RequestId,
-    next_question_at: Moment,
+    next_poll_at: Moment,
 }
 
 /// A node that may hold hints for a slot.
@@ -57,7 +57,7 @@ struct Holder {
     used_at: Moment,
     /// The id of the latest poll that had been sent at `used_at`. Replies to polls up to this id do not
     /// remove the holder, because it may have sent them before it received the hint.
-    last_question: RequestId,
+    last_poll: RequestId,
 }
 
 impl HintHolders {
@@ -69,7 +69,7 @@ impl HintHolders {
                 MetaKey::HintHolders(slot) => {
                     let nodes: Vec<NodeId> = codec::decode(bytes)?;
                     let holder =
-                        Holder { is_durable: true, used_at: Moment::default(), last_question: RequestId(0) };
+                        Holder { is_durable: true, used_at: Moment::default(), last_poll: RequestId(0) };
                     register.by_slot.insert(*slot, nodes.into_iter().map(|node| (node, holder)).collect());
                 }
                 MetaKey::HintSuspects => {
@@ -86,8 +86,8 @@ impl HintHolders {
     /// that replies from before a restart cannot match a new poll.
     pub fn number_from(&mut self, number: u64) {
         // Leave room to count up.
-        self.last_question = RequestId(number >> 2);
-        self.ignored_through = self.last_question;
+        self.last_poll = RequestId(number >> 2);
+        self.ignored_through = self.last_poll;
     }
 
     /// The nodes that may hold hints for a slot, including suspects.
@@ -146,7 +146,7 @@ impl HintHolders {
 
     /// Ignores replies to all polls sent so far, because nodes may have gained or lost copies since.
     pub fn ignore_earlier_answers(&mut self) {
-        self.ignored_through = self.last_question;
+        self.ignored_through = self.last_poll;
     }
 
     /// Records that a node's entry for a slot is durable.
@@ -159,7 +159,7 @@ impl HintHolders {
     /// When to call [`tick`](HintHolders::tick).
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
-        if self.is_empty() { Moment::NEVER } else { self.next_question_at }
+        if self.is_empty() { Moment::NEVER } else { self.next_poll_at }
     }
 
     /// Adds `holder` to the slot's list on behalf of the operation `request`. Returns whether the entry is
@@ -172,11 +172,10 @@ impl HintHolders {
         request: RequestId,
         node: &mut LocalNode<'_>,
     ) -> bool {
-        let (now, last_question) = (node.now.monotonic, self.last_question);
+        let (now, last_poll) = (node.now.monotonic, self.last_poll);
         let holders = self.by_slot.entry(slot).or_default();
-        let entry =
-            holders.entry(holder).or_insert(Holder { is_durable: false, used_at: now, last_question });
-        (entry.used_at, entry.last_question) = (now, last_question);
+        let entry = holders.entry(holder).or_insert(Holder { is_durable: false, used_at: now, last_poll });
+        (entry.used_at, entry.last_poll) = (now, last_poll);
         if entry.is_durable {
             return true;
         }
@@ -189,25 +188,25 @@ impl HintHolders {
     /// list. A hint on an unlisted node must not count towards the write quorum, because tombstone GC would
     /// not know about it.
     pub fn on_hinted(&mut self, slot: Slot, holder: NodeId, now: Moment) -> bool {
-        let last_question = self.last_question;
+        let last_poll = self.last_poll;
         // Replies to earlier polls may predate the hint.
         let holder = self.holder_mut(slot, holder);
-        holder.map(|holder| (holder.used_at, holder.last_question) = (now, last_question)).is_some()
+        holder.map(|holder| (holder.used_at, holder.last_poll) = (now, last_poll)).is_some()
     }
 
     /// Every 10 s, asks reachable holders and suspects whether they still hold hints.
     pub fn tick(&mut self, node: &mut LocalNode<'_>) {
         let now = node.now.monotonic;
-        if now < self.next_question_at || self.is_empty() {
+        if now < self.next_poll_at || self.is_empty() {
             return;
         }
-        self.next_question_at = now + ASK_EVERY;
-        let mut questions: BTreeMap<NodeId, Vec<Slot>> = BTreeMap::new();
+        self.next_poll_at = now + ASK_EVERY;
+        let mut polls: BTreeMap<NodeId, Vec<Slot>> = BTreeMap::new();
         for (slot, holders) in &self.by_slot {
             for (id, holder) in holders {
                 if holder.is_durable && !self.is_in_use(*slot, *id, now) && node.can_reach(*id) {
-                    let slots = questions.entry(*id).or_default();
-                    if slots.len() < SLOTS_PER_QUESTION_MAX {
+                    let slots = polls.entry(*id).or_default();
+                    if slots.len() < SLOTS_PER_POLL_MAX {
                         slots.push(*slot);
                     }
                 }
@@ -218,14 +217,14 @@ impl HintHolders {
         let suspects = self.suspects.iter().filter(|_| !node.slots.view.is_changing());
         for (suspect, suspected) in suspects {
             if node.can_reach(*suspect) {
-                let slots = questions.entry(*suspect).or_default();
+                let slots = polls.entry(*suspect).or_default();
                 let idle = suspected.iter().filter(|slot| !self.is_in_use(*slot, *suspect, now));
-                slots.extend(idle.take(SLOTS_PER_QUESTION_MAX - slots.len()));
+                slots.extend(idle.take(SLOTS_PER_POLL_MAX - slots.len()));
             }
         }
-        for (holder, slots) in questions.into_iter().filter(|(_, slots)| !slots.is_empty()) {
-            let request = RequestId(self.last_question.0 + 1);
-            self.last_question = request;
+        for (holder, slots) in polls.into_iter().filter(|(_, slots)| !slots.is_empty()) {
+            let request = RequestId(self.last_poll.0 + 1);
+            self.last_poll = request;
             node.send(holder, PeerMessage::AskHints { request, slots });
         }
     }
@@ -238,7 +237,7 @@ impl HintHolders {
         slots: &[Slot],
         node: &mut LocalNode<'_>,
     ) {
-        if request <= self.ignored_through || request > self.last_question {
+        if request <= self.ignored_through || request > self.last_poll {
             return;
         }
         let removed: Vec<Slot> =
@@ -248,7 +247,7 @@ impl HintHolders {
             entries.push(self.suspects_entry());
             if self.suspects.contains_key(&from) {
                 // The suspected slots did not fit into one poll, so send the next one immediately.
-                self.next_question_at = node.now.monotonic;
+                self.next_poll_at = node.now.monotonic;
             }
         }
         if !entries.is_empty() {
@@ -270,7 +269,7 @@ impl HintHolders {
     fn remove(&mut self, from: NodeId, request: RequestId, slot: Slot) -> bool {
         planted!(HoldersKept => return false);
         let Some(holders) = self.by_slot.get_mut(&slot) else { return false };
-        if holders.get(&from).is_none_or(|holder| request <= holder.last_question) {
+        if holders.get(&from).is_none_or(|holder| request <= holder.last_poll) {
             return false;
         }
         holders.remove(&from);

@@ -38,7 +38,7 @@ impl Node {
             }
             DiskReply::Read { ticket, lsn, stored } => match self.disk_tracker.take_purpose(ticket) {
                 Some(DiskPurpose::OwnRead(request, slot)) => {
-                    self.on_own_read(now, request, slot, lsn, stored, out);
+                    self.on_local_read(now, request, slot, lsn, stored, out);
                 }
                 Some(DiskPurpose::Fetch { from, request, slot }) => {
                     if let Some((_, mut env)) = self.replication(now, out) {
@@ -131,7 +131,7 @@ impl Node {
                 if let Some(DiskPurpose::History { from, request }) = self.disk_tracker.take_purpose(ticket) {
                     let directory = self.membership.directory();
                     if from == self.id() {
-                        self.tell_operation(now, request, Event::History { from, directory, reply }, out);
+                        self.notify_operation(now, request, Event::History { from, directory, reply }, out);
                     } else {
                         let message = HistoryMessage::Reply { request, directory, reply };
                         self.send(from, PeerMessage::History(message), out);
@@ -141,12 +141,12 @@ impl Node {
             DiskReply::CorruptDropped { ticket, lsn, dropped } => {
                 self.membership.on_own_write(lsn);
                 if let Some(DiskPurpose::DropCorrupt(slot)) = self.disk_tracker.take_purpose(ticket) {
-                    self.tell_recovery(now, recovery::Event::CorruptDropped { slot, dropped }, out);
+                    self.notify_recovery(now, recovery::Event::CorruptDropped { slot, dropped }, out);
                     self.wait_for_sync(now, lsn, SyncWaiter::CorruptDropped(slot), out);
                 }
             }
             DiskReply::DamageFound { slots, why } => {
-                self.tell_recovery(now, recovery::Event::DamageFound { slots, why }, out);
+                self.notify_recovery(now, recovery::Event::DamageFound { slots, why }, out);
             }
             DiskReply::Durable { through } => {
                 self.membership.on_log_durable(through);
@@ -178,7 +178,7 @@ impl Node {
         match purpose {
             Some(DiskPurpose::Operation(request)) => {
                 let is_logged = !matches!(applied, Applied::Refused(_));
-                self.tell_operation(now, request, Event::Applied(applied), out);
+                self.notify_operation(now, request, Event::Applied(applied), out);
                 if is_logged {
                     self.wait_for_sync(now, lsn, SyncWaiter::OwnWrite(request), out);
                 }
@@ -208,7 +208,7 @@ impl Node {
     }
 
     /// Handles a local read made by an operation that this node coordinates.
-    fn on_own_read(
+    fn on_local_read(
         &mut self,
         now: Now,
         request: RequestId,
@@ -222,14 +222,14 @@ impl Node {
             Stored::Present(record) => Some(record),
             Stored::Lost => {
                 let event = Event::Refused { from: self.id(), reason: PeerRefusal::Lost };
-                return self.tell_operation(now, request, event, out);
+                return self.notify_operation(now, request, event, out);
             }
         };
         if let Some((_, env)) = self.replication(now, out) {
             let waiter = SyncWaiter::OwnRead(request, env.node.slots.reply(slot, record));
             match self.disk_tracker.wait(lsn, waiter) {
                 Some(waiter) => self.on_synced(now, waiter, out),
-                None => self.tell_operation(now, request, Event::AwaitsSync, out),
+                None => self.notify_operation(now, request, Event::AwaitsSync, out),
             }
         }
     }
@@ -247,7 +247,7 @@ impl Node {
             Some(DiskPurpose::Ring(token)) => SyncWaiter::Ring(token),
             Some(DiskPurpose::Synchronised(number)) => SyncWaiter::Synchronised(number),
             Some(DiskPurpose::SlotTable) => {
-                self.tell_recovery(now, recovery::Event::SlotsSaved, out);
+                self.notify_recovery(now, recovery::Event::SlotsSaved, out);
                 SyncWaiter::SlotTable
             }
             Some(_) | None => return,
@@ -265,10 +265,10 @@ impl Node {
     /// Resumes a waiter whose log position is now durable.
     fn on_synced(&mut self, now: Now, waiter: SyncWaiter, out: &mut Vec<Output>) {
         match waiter {
-            SyncWaiter::OwnWrite(request) => self.tell_operation(now, request, Event::Logged, out),
+            SyncWaiter::OwnWrite(request) => self.notify_operation(now, request, Event::Logged, out),
             SyncWaiter::OwnRead(request, reply) => {
                 let event = Event::Fetched { from: self.id(), reply };
-                self.tell_operation(now, request, event, out);
+                self.notify_operation(now, request, event, out);
             }
             SyncWaiter::DirectRead(pending, found) => {
                 if let Some((_, mut env)) = self.replication(now, out) {
@@ -300,12 +300,12 @@ impl Node {
                 if self.view.as_ref().is_some_and(|view| !view.is_holder(self.id(), slot)) {
                     self.handoff.store.on_corrupt_dropped(slot);
                 }
-                self.tell_recovery(now, recovery::Event::DropDurable(slot), out);
+                self.notify_recovery(now, recovery::Event::DropDurable(slot), out);
             }
-            SyncWaiter::SlotTable => self.tell_recovery(now, recovery::Event::SlotsDurable, out),
+            SyncWaiter::SlotTable => self.notify_recovery(now, recovery::Event::SlotsDurable, out),
             SyncWaiter::Register(slot, holder, request) => {
                 self.handoff.holders.confirm(slot, holder);
-                self.tell_operation(now, request, Event::Registered(holder), out);
+                self.notify_operation(now, request, Event::Registered(holder), out);
             }
             SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {
                 if let Some(mut env) = self.hinted_handoff(now, out) {
@@ -313,7 +313,7 @@ impl Node {
                 }
             }
             SyncWaiter::Insert { to, request, reply } if to == self.id() => {
-                self.tell_operation(now, request, Event::Insert { from: to, reply }, out);
+                self.notify_operation(now, request, Event::Insert { from: to, reply }, out);
             }
             SyncWaiter::Insert { to, request, reply } => {
                 if let Some((_, mut env)) = self.replication(now, out) {
@@ -321,7 +321,7 @@ impl Node {
                 }
             }
             SyncWaiter::KeyPage { to, request, page } if to == self.id() => {
-                self.tell_operation(now, request, Event::KeysListed { from: to, page }, out);
+                self.notify_operation(now, request, Event::KeysListed { from: to, page }, out);
             }
             SyncWaiter::KeyPage { to, request, page } => {
                 if let Some((_, mut env)) = self.replication(now, out) {

@@ -62,7 +62,7 @@ impl Node {
                     self.send(to, PeerMessage::Exchange(message), out);
                 }
                 Effect::Rebuilt { fenced, rebuilt } => {
-                    self.tell_recovery(now, Event::Rebuilt { fenced, rebuilt }, out);
+                    self.notify_recovery(now, Event::Rebuilt { fenced, rebuilt }, out);
                 }
                 Effect::Disk { token, request } => {
                     self.disk_tracker.ask(DiskPurpose::Exchange(token.0), request, out);

@@ -55,7 +55,7 @@ impl Node {
                 }
             }
             PeerMessage::Hinted { request, .. } => {
-                self.tell_operation(now, request, Event::Hinted(from), out);
+                self.notify_operation(now, request, Event::Hinted(from), out);
             }
             PeerMessage::AskHints { request, slots } => {
                 if let Some(mut env) = self.hinted_handoff(now, out).filter(|_| may_keep_hints) {

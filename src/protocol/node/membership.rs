@@ -22,12 +22,12 @@ impl Node {
         let mut effects = Vec::new();
         let result = call(&mut self.membership, &mut effects);
         for effect in effects {
-            self.carry_out(now, effect, out);
+            self.apply_membership_effect(now, effect, out);
         }
         result
     }
 
-    fn carry_out(&mut self, now: Now, effect: Effect, out: &mut Vec<Output>) {
+    fn apply_membership_effect(&mut self, now: Now, effect: Effect, out: &mut Vec<Output>) {
         match effect {
             Effect::Send { to, message } => {
                 out.push(Output::Send { to, message: PeerMessage::Gossip(message) });
@@ -51,8 +51,10 @@ impl Node {
                 self.stop_with(Notice::Denied { by, remembers, claim }, out);
             }
             Effect::NameTaken(member) => self.stop_with(Notice::NameTaken { member: member.id }, out),
-            Effect::ClaimConfirmed(member) => self.tell_recovery(now, Event::DirectoryConfirmed(member), out),
-            Effect::VoteDurable => self.tell_recovery(now, Event::VoteDurable, out),
+            Effect::ClaimConfirmed(member) => {
+                self.notify_recovery(now, Event::DirectoryConfirmed(member), out)
+            }
+            Effect::VoteDurable => self.notify_recovery(now, Event::VoteDurable, out),
             // Until bootstrap completes, this node may not have heard of all members, and a ring built
             // without them would be wrong.
             Effect::Changed if self.view.is_none() => {}
@@ -63,13 +65,13 @@ impl Node {
     /// Recomputes the ring view, and notifies the other components if it changed.
     pub(super) fn update_ring(&mut self, now: Now, out: &mut Vec<Output>) {
         self.ring.begin(&self.membership, self.actor());
-        self.end_if_released(out);
+        self.stop_if_released(out);
         // If no view can be built, keep the current one: operations in flight need it to finish.
         let Some(view) = self.ring.build_view(&self.membership) else { return };
         if self.view.as_ref() == Some(&view) {
             // Most changes to a member's gossip entry, such as new addresses, affect neither placement nor
             // the slot digests.
-            return self.tell_recovery(now, Event::MembersChanged, out);
+            return self.notify_recovery(now, Event::MembersChanged, out);
         }
         let was_serving = self.is_serving();
         if matches!(self.run_state, RunState::Starting | RunState::Running) {
@@ -78,7 +80,7 @@ impl Node {
         }
         let before = self.view.replace(view);
         self.on_new_owners(now, before.as_ref(), out);
-        self.tell_recovery(now, Event::RingChanged, out);
+        self.notify_recovery(now, Event::RingChanged, out);
         if let Some((coordinator, mut env)) = self.replication(now, out) {
             coordinator.on_ring_change(&mut env);
         }

@@ -46,7 +46,7 @@ impl Node {
                 self.send(from, PeerMessage::Reap(Reap::Told { request, wait }), out);
             }
             Reap::Told { request, wait } => {
-                self.tell_operation(now, request, Event::ReapWaitReceived { from, wait }, out);
+                self.notify_operation(now, request, Event::ReapWaitReceived { from, wait }, out);
             }
             message => self.with_reaper(now, out, |reaper, env| reaper.handle(from, message, env)),
         }

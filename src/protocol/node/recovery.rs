@@ -30,7 +30,7 @@ impl Node {
         slots_to_rebuild(self.recovery.slots(), unconfirmed_view, self.membership.own())
     }
 
-    pub(super) fn tell_recovery(&mut self, now: Now, event: Event, out: &mut Vec<Output>) {
+    pub(super) fn notify_recovery(&mut self, now: Now, event: Event, out: &mut Vec<Output>) {
         self.with_recovery(now, out, |recovery, env, effects| {
             recovery.handle(now.monotonic, event, env, effects);
         });

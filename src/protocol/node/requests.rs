@@ -42,7 +42,7 @@ impl Node {
                     membership.handle(now, from, gossip, effects);
                 });
                 if is_ping {
-                    self.tell_removed_node(from, out);
+                    self.notify_removed_node(from, out);
                 }
             }
             PeerMessage::Replicate { request, digest, epoch, actor, key, record } => {
@@ -92,19 +92,19 @@ impl Node {
                 self.on_replay_stored(now, from, request, out);
             }
             PeerMessage::Stored { request, entry, .. } => {
-                self.tell_operation(now, request, Event::Stored { from, entry }, out);
+                self.notify_operation(now, request, Event::Stored { from, entry }, out);
             }
             PeerMessage::Fetched { request, raised, committed, record, .. } => {
                 let reply = Reply { record, raised, committed };
-                self.tell_operation(now, request, Event::Fetched { from, reply }, out);
+                self.notify_operation(now, request, Event::Fetched { from, reply }, out);
             }
             PeerMessage::Equal(Equal { request, hash, raised, committed, .. }) => {
                 let reply = EqualReply { hash, raised, committed };
-                self.tell_operation(now, request, Event::Equal { from, reply }, out);
+                self.notify_operation(now, request, Event::Equal { from, reply }, out);
             }
             PeerMessage::Refused { request, reason } => self.on_refused(now, from, request, reason, out),
             PeerMessage::Forwarded { request, answer, .. } => {
-                self.tell_operation(now, request, Event::Forwarded { from, answer }, out);
+                self.notify_operation(now, request, Event::Forwarded { from, answer }, out);
             }
             PeerMessage::Hint { .. }
             | PeerMessage::Hinted { .. }
@@ -120,7 +120,7 @@ impl Node {
                 }
             }
             PeerMessage::History(HistoryMessage::Reply { request, directory, reply }) => {
-                self.tell_operation(now, request, Event::History { from, directory, reply }, out);
+                self.notify_operation(now, request, Event::History { from, directory, reply }, out);
             }
             PeerMessage::Reap(message) => self.on_reap(now, from, message, out),
         }
@@ -142,7 +142,7 @@ impl Node {
                 }
             }
             InsertMessage::Reply { request, reply, .. } => {
-                self.tell_operation(now, request, Event::Insert { from, reply }, out);
+                self.notify_operation(now, request, Event::Insert { from, reply }, out);
             }
         }
     }
@@ -158,7 +158,7 @@ impl Node {
                 }
             }
             KeysMessage::Page { request, page, .. } => {
-                self.tell_operation(now, request, Event::KeysListed { from, page }, out);
+                self.notify_operation(now, request, Event::KeysListed { from, page }, out);
             }
         }
     }
@@ -179,7 +179,7 @@ impl Node {
         match reason {
             // The replica already had the hinted record and has since garbage-collected it.
             PeerRefusal::Reaped if is_replay(request) => self.on_replay_stored(now, from, request, out),
-            reason => self.tell_operation(now, request, Event::Refused { from, reason }, out),
+            reason => self.notify_operation(now, request, Event::Refused { from, reason }, out),
         }
     }
 
@@ -250,7 +250,7 @@ impl Node {
     }
 
     /// Passes an event to the operation that this node coordinates under the id `request`.
-    pub(super) fn tell_operation(
+    pub(super) fn notify_operation(
         &mut self,
         now: Now,
         request: RequestId,

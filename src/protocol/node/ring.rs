@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Stops this node if it has left the ring and its data is no longer needed.
-    pub(super) fn end_if_released(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn stop_if_released(&mut self, out: &mut Vec<Output>) {
         let ring = self.ring().filter(|ring| ring.is_released(self.id()));
         if let Some(is_lost) = ring.map(|ring| ring.is_lost(self.id())) {
             self.stop_with(Notice::Retired { has_handed_over: !is_lost }, out);
@@ -198,7 +198,7 @@ impl Node {
 
     /// Sends this node's ring version to a peer, if this node has just refused the peer's request because
     /// their slot digests differ. The cause may be that one of the two nodes has missed ring versions.
-    pub(super) fn tell_ring_version(&self, to: NodeId, answers_from: usize, out: &mut Vec<Output>) {
+    pub(super) fn send_ring_version(&self, to: NodeId, answers_from: usize, out: &mut Vec<Output>) {
         let is_other_ring = |output: &Output| {
             let Output::Send { message: PeerMessage::Refused { reason, .. }, .. } = output else {
                 return false;
@@ -214,7 +214,7 @@ impl Node {
 
     /// Sends this node's ring version to a removed node that has come back. Members no longer contact a
     /// removed node, so without this message it would never learn of its removal.
-    pub(super) fn tell_removed_node(&self, from: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn notify_removed_node(&self, from: NodeId, out: &mut Vec<Output>) {
         if let Some(ring) = self.ring().filter(|ring| ring.is_released(from)) {
             self.send(from, PeerMessage::Ring(RingMessage::Newest { version: ring.version() }), out);
         }
@@ -242,7 +242,7 @@ impl Node {
                     self.disk_tracker.ask(DiskPurpose::Ring(token.0), request, out);
                 }
                 Effect::Adopted(_) => self.update_ring(now, out),
-                Effect::VoteRestored => self.tell_recovery(now, Event::RingVoteRestored, out),
+                Effect::VoteRestored => self.notify_recovery(now, Event::RingVoteRestored, out),
                 Effect::Warn(text) => out.push(Output::Notice(Notice::Trouble(text))),
                 Effect::NameTaken(member) => self.stop_with(Notice::NameTaken { member }, out),
             }

@@ -494,19 +494,19 @@ fn process_stops_when_its_identity_was_recovered_elsewhere() {
     let mut later = harness.node.membership().own().clone();
     later.incarnation = Incarnation(9);
     let cluster = harness.node.cluster();
-    let tell = |entry| {
+    let gossip_of = |entry| {
         let updates = vec![MemberUpdate { entry, health: Health::Alive }];
         let message = PeerMessage::Gossip(Gossip { cluster, body: Body::Items { updates } });
         Input::Peer { from: PEER, message }
     };
     // An entry with a higher incarnation but the same generation is left over from an earlier run.
-    harness.handle(tell(later.clone()));
+    harness.handle(gossip_of(later.clone()));
     harness.run_disk();
     assert!(harness.node.is_serving());
     assert!(harness.node.membership().own().age() > later.age());
     later.incarnation = Incarnation(1_000);
     later.amnesia = 1;
-    let out = harness.handle(tell(later));
+    let out = harness.handle(gossip_of(later));
     assert!(out.contains(&Output::Notice(Notice::Fenced { generation: 1 })), "{out:?}");
     assert!(!harness.node.is_serving());
     assert_eq!((harness.handle(fetch(0)), harness.node.next_deadline()), (vec![], Moment::NEVER));

@@ -26,7 +26,7 @@ pub(super) const STUCK_AFTER_RESENDS: u32 = 3;
 /// Tracks a coordinator's work in flight and its recent throughput.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    work_under_way: u64,
+    work_in_flight: u64,
     /// When the current interval ends.
     interval_end: Moment,
     finished_in_interval: u64,
@@ -54,21 +54,21 @@ impl Admission {
             self.finished_in_last_interval = if now < self.interval_end + interval { finished } else { 0 };
             self.interval_end = now + interval;
         }
-        self.work_under_way < self.finished_in_last_interval.max(WORK_MIN)
+        self.work_in_flight < self.finished_in_last_interval.max(WORK_MIN)
     }
 
     pub(super) fn begin(&mut self, work: u64) {
-        self.work_under_way += work;
+        self.work_in_flight += work;
     }
 
     /// Stops counting work that is [stuck](STUCK_AFTER_RESENDS), so that one faulty replica does not block
     /// the admission of requests that need only healthy replicas.
     pub(super) fn write_off(&mut self, work: u64) {
-        self.work_under_way -= work;
+        self.work_in_flight -= work;
     }
 
     pub(super) fn finish(&mut self, work: u64) {
-        self.work_under_way -= work;
+        self.work_in_flight -= work;
         self.finished_in_interval += work;
     }
 }
@@ -86,10 +86,10 @@ mod tests {
                     admission.begin(1);
                 }
             }
-            assert!(admission.work_under_way >= per_milli, "the node is never idle");
+            assert!(admission.work_in_flight >= per_milli, "the node is never idle");
             admission.finish(per_milli);
         }
-        admission.work_under_way + per_milli
+        admission.work_in_flight + per_milli
     }
 
     #[test]

@@ -144,7 +144,7 @@ impl ConditionalPut {
     /// majority read is skipped if the local record is a register that satisfies the condition and has a
     /// value. The value is required because a deleted register may have become a plain key again on the other
     /// replicas, and a Paxos round would turn it back into a register.
-    fn on_own_copy(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_local_read(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
         let holds = |record: &Record| {
             let shown = record.shown_at(env.node.node_time());
             record.is_settled() && !shown.values().is_empty() && self.change.guard.holds(&shown)
@@ -383,7 +383,7 @@ impl Operation for ConditionalPut {
                 self.give_up(Problem::new(Code::Timeout, message), env)
             }
             (State::Queued, Event::Turn { state }) => self.on_turn(state, env),
-            (State::Looking(_), Event::Fetched { reply, .. }) => self.on_own_copy(reply.record, env),
+            (State::Looking(_), Event::Fetched { reply, .. }) => self.on_local_read(reply.record, env),
             // The local record is corrupt.
             (State::Looking(_), Event::Refused { .. }) => self.read(env),
             (State::Looking(until) | State::Waiting(until), Event::Deadline)

@@ -444,7 +444,7 @@ impl Harness {
 
     /// Stops the node from serving reads for the key's slot. Unless `is_closed`, the node still accepts
     /// writes to it.
-    pub(super) fn lose_vote(&mut self, is_closed: bool) {
+    pub(super) fn make_unreadable(&mut self, is_closed: bool) {
         let slot = Slot::of_key(&key());
         self.slot_table.apply(slot, SlotEvent::DamageFound);
         if !is_closed {

@@ -57,7 +57,7 @@ pub(super) struct RegisterProposer {
     w: Level,
     ballot: Ballot,
     /// When the ballot started, in node time.
-    begun: WallTime,
+    started: WallTime,
     phase: Phase,
     phase_began: Moment,
     /// The replicas that have agreed in this phase.
@@ -137,7 +137,7 @@ impl RegisterProposer {
             write,
             w: Level::Majority,
             ballot: Ballot { round: 0, actor: env.node.actor },
-            begun: env.node.node_time(),
+            started: env.node.node_time(),
             phase: Phase::Preparing { replies: Vec::new() },
             phase_began: env.node.now.monotonic,
             quorum: voters(key, Level::Majority, env),
@@ -179,8 +179,8 @@ impl RegisterProposer {
     /// ballot: if the key is written again, the new ballots are still higher than any that a lagging replica
     /// remembers.
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
-        self.begun = env.node.node_time();
-        let round = Timestamp::at(self.begun).0;
+        self.started = env.node.node_time();
+        let round = Timestamp::at(self.started).0;
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
         self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
@@ -297,7 +297,7 @@ impl RegisterProposer {
                     merged.merge(&record);
                 }
                 // Tombstone GC treats old promises as abandoned, so do not propose at an old ballot.
-                if self.begun.plus(BALLOT_LIFETIME) < env.node.node_time() {
+                if self.started.plus(BALLOT_LIFETIME) < env.node.node_time() {
                     self.begin_ballot(env);
                     return Step::Pending;
                 }

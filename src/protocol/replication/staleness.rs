@@ -54,7 +54,7 @@ impl StalenessCheck {
         Some(StalenessCheck { read, shown, started, deadline })
     }
 
-    fn lacked_write_of(&self, record: &Record) -> bool {
+    fn missed_write_in(&self, record: &Record) -> bool {
         // Check the dots in the record's list of recent operations too. The context has only each actor's
         // newest write, and if that write started after the read, it hides earlier writes that the read
         // missed.
@@ -71,7 +71,7 @@ impl Operation for StalenessCheck {
             QuorumStatus::Pending => return Progress::Pending,
             QuorumStatus::Impossible => env.reads.staleness.unanswered += 1,
             QuorumStatus::Reached => {
-                let is_stale = self.read.finish().record.is_some_and(|record| self.lacked_write_of(&record));
+                let is_stale = self.read.finish().record.is_some_and(|record| self.missed_write_in(&record));
                 env.reads.staleness.compared += 1;
                 env.reads.staleness.stale += u64::from(is_stale);
             }

@@ -38,9 +38,9 @@ fn fallback_nodes(harness: &Harness) -> [NodeId; 2] {
 }
 
 /// An `AskHints` message: its recipient, request id and slots.
-type Question = (NodeId, RequestId, Vec<Slot>);
+type HintPoll = (NodeId, RequestId, Vec<Slot>);
 
-fn questions_in(out: &[Output]) -> Vec<Question> {
+fn polls_in(out: &[Output]) -> Vec<HintPoll> {
     out.iter()
         .filter_map(|output| match output {
             Output::Send {
@@ -52,7 +52,7 @@ fn questions_in(out: &[Output]) -> Vec<Question> {
         .collect()
 }
 
-fn no_hints((_, request, slots): &Question) -> PeerMessage {
+fn no_hints((_, request, slots): &HintPoll) -> PeerMessage {
     PeerMessage::NoHints { request: *request, slots: slots.clone() }
 }
 
@@ -69,8 +69,8 @@ impl Harness {
     }
 
     /// Advances time until the coordinator polls its hint holders again.
-    pub(super) fn wait_for_questions(&mut self) -> Vec<Question> {
-        questions_in(&self.tick_hints(Duration::from_secs(11)))
+    pub(super) fn wait_for_polls(&mut self) -> Vec<HintPoll> {
+        polls_in(&self.tick_hints(Duration::from_secs(11)))
     }
 }
 

@@ -108,12 +108,12 @@ fn explain_shows_the_record_of_each_replica_and_changes_nothing() {
     harness.run_disk();
     harness.fetched_from(B, Some(&new));
     let out = harness.refused_by(C, PeerRefusal::Lost);
-    let [crate::output::Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else {
+    let [crate::output::Output::Respond { answer: Answer::Explained(explained), .. }] = &out[..] else {
         panic!("{out:?}")
     };
     let owners = harness.view.ring().owners_of_key(&key());
-    assert_eq!(told.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(), owners);
-    for replica in &told.replicas {
+    assert_eq!(explained.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(), owners);
+    for replica in &explained.replicas {
         let record = replica.record.clone().map_err(|problem| problem.code);
         let expected = match replica.node {
             OWN => Ok(Some(old.clone())),
@@ -136,11 +136,11 @@ fn explain_omits_records_that_do_not_fit_in_the_response() {
     harness.run_disk();
     harness.fetched_from(B, Some(&large(2)));
     let out = harness.fetched_from(C, Some(&large(3)));
-    let [Output::Respond { answer: answer @ Answer::Explained(told), .. }] = &out[..] else {
+    let [Output::Respond { answer: answer @ Answer::Explained(explained), .. }] = &out[..] else {
         panic!("{out:?}")
     };
-    let held = told.replicas.iter().filter(|replica| matches!(replica.record, Ok(Some(_)))).count();
-    let left_out = told.replicas.iter().filter_map(|replica| replica.record.as_ref().err());
+    let held = explained.replicas.iter().filter(|replica| matches!(replica.record, Ok(Some(_)))).count();
+    let left_out = explained.replicas.iter().filter_map(|replica| replica.record.as_ref().err());
     assert_eq!(
         (held, left_out.map(|problem| problem.code).collect::<Vec<_>>()),
         (2, vec![Code::RecordTooLarge])
@@ -152,8 +152,8 @@ fn explain_omits_records_that_do_not_fit_in_the_response() {
 
 #[test]
 fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
-    let told = |out: &[Output]| match out {
-        [Output::Respond { answer: Answer::Explained(told), .. }] => told.reaping.clone(),
+    let explained = |out: &[Output]| match out {
+        [Output::Respond { answer: Answer::Explained(explained), .. }] => explained.reaping.clone(),
         _ => panic!("{out:?}"),
     };
     let mut harness = Harness::new();
@@ -168,7 +168,7 @@ fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
         out.extend(harness.fetched_from(C, Some(&written(5, None))));
         if driver == OWN {
             assert_eq!(
-                told(&out).unwrap().wait.unwrap().cause,
+                explained(&out).unwrap().wait.unwrap().cause,
                 ReapCause::Young,
                 "the reason comes from the local GC state"
             );
@@ -180,8 +180,8 @@ fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
         let other = if driver == B { C } else { B };
         assert_eq!(harness.receive(other, stranger.clone()), [], "only the driver can answer");
         let reaping = match is_answered {
-            true => told(&harness.receive(driver, stranger)).unwrap(),
-            false => told(&harness.wait_for(Duration::from_secs(2))).unwrap(),
+            true => explained(&harness.receive(driver, stranger)).unwrap(),
+            false => explained(&harness.wait_for(Duration::from_secs(2))).unwrap(),
         };
         assert_eq!(reaping.driver, driver);
         assert_eq!(
@@ -206,8 +206,8 @@ fn explain_shows_gc_status_even_if_a_replica_is_unreachable() {
     let request = harness.last_request();
     harness.receive(driver, PeerMessage::Reap(Reap::Told { request, wait }));
     let out = harness.wait_for(Duration::from_secs(2));
-    let [Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else { panic!("{out:?}") };
-    let reaping = told.reaping.clone().unwrap();
+    let [Output::Respond { answer: Answer::Explained(explained), .. }] = &out[..] else { panic!("{out:?}") };
+    let reaping = explained.reaping.clone().unwrap();
     assert!(reaping.driver == driver && reaping.wait.is_ok(), "{reaping:?}");
 }
 
@@ -219,10 +219,10 @@ fn explain_responds_before_the_clients_deadline_when_replicas_are_silent() {
     harness.run_disk();
     assert_eq!(harness.wait_for(Duration::from_millis(699)), []);
     let out = harness.wait_for(Duration::from_millis(1));
-    let [crate::output::Output::Respond { answer: Answer::Explained(told), .. }] = &out[..] else {
+    let [crate::output::Output::Respond { answer: Answer::Explained(explained), .. }] = &out[..] else {
         panic!("{out:?}")
     };
-    for replica in &told.replicas {
+    for replica in &explained.replicas {
         let code = replica.record.as_ref().err().map(|problem| problem.code);
         assert_eq!(code, (replica.node != OWN).then_some(Code::Timeout));
         assert_eq!(replica.reachable, replica.node != C);

@@ -79,7 +79,7 @@ fn record_is_visible_once_durable_and_until_it_expires() {
 #[test]
 fn replica_declines_if_its_readability_or_the_digest_changes_while_it_waits() {
     let mut harness = waiting_for_sync(put("v1"));
-    harness.lose_vote(false);
+    harness.make_unreadable(false);
     assert_eq!(reply_after_sync(harness), None);
     let mut harness = waiting_for_sync(put("v1"));
     harness.change_ring(&[OWN, B, C]);
@@ -94,7 +94,7 @@ fn node_declines_if_its_reply_could_not_count_towards_a_quorum() {
         reply_of(harness)
     };
     assert!(spoiled(|_| {}).is_some());
-    assert_eq!(spoiled(|harness| harness.lose_vote(false)), None);
+    assert_eq!(spoiled(|harness| harness.make_unreadable(false)), None);
     assert_eq!(spoiled(|harness| harness.damaged_keys.push(key())), None);
     assert_eq!(spoiled(|harness| harness.config.requests_max = 0), None);
     let promise = |harness: &mut Harness| {

@@ -432,7 +432,7 @@ fn atomic_get_restarts_its_write_back_on_a_ring_change() {
 #[test]
 fn coordinator_that_cannot_serve_reads_needs_a_quorum_of_the_other_replicas() {
     let mut harness = Harness::new();
-    harness.lose_vote(false);
+    harness.make_unreadable(false);
     let out = harness.send_request(Request::Read(get()));
     assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
     assert!(harness.disk_requests.is_empty(), "the local replica is not read");
@@ -445,7 +445,7 @@ fn coordinator_that_cannot_serve_reads_needs_a_quorum_of_the_other_replicas() {
 fn local_read_does_not_count_if_the_slot_becomes_unreadable() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
-    harness.lose_vote(true);
+    harness.make_unreadable(true);
     let out = harness.run_disk();
     assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
 }

@@ -103,7 +103,7 @@ fn keys_that_need_another_coordinator_or_hints_are_left_to_the_client() {
         assert_eq!(outcomes(&start(&mut harness, &["starling"], Level::One)), "-");
     }
     let mut harness = Harness::new();
-    harness.lose_vote(false);
+    harness.make_unreadable(false);
     assert_eq!(outcomes(&start(&mut harness, &["starling"], Level::One)[2..]), "-");
 }
 
@@ -197,6 +197,6 @@ fn replica_reports_a_key_absent_only_if_readable_and_under_the_same_digest() {
     let mut harness = Harness::new();
     let digest = harness.digest();
     assert!(probe(&mut harness, digest) && !probe(&mut harness, SlotDigest(0)));
-    harness.lose_vote(false);
+    harness.make_unreadable(false);
     assert!(!probe(&mut harness, digest));
 }

@@ -56,14 +56,14 @@ fn start(harness: &mut Harness) -> Vec<Output> {
 
 /// The recipient and request id of each listing request among these outputs.
 fn asked(out: &[Output]) -> Vec<(NodeId, RequestId)> {
-    let question = |output: &Output| match output {
+    let recipient_of = |output: &Output| match output {
         Output::Send {
             to: Destination::Node { id, .. },
             message: PeerMessage::Keys(KeysMessage::Ask { request, .. }),
         } => Some((*id, *request)),
         _ => None,
     };
-    out.iter().filter_map(question).collect()
+    out.iter().filter_map(recipient_of).collect()
 }
 
 fn answers(out: Vec<Output>) -> Vec<Answer> {
@@ -159,6 +159,6 @@ fn node_with_an_unreadable_slot_lists_nothing() {
     assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), Some(purpose));
     harness.disk_requests.clear();
     assert!(matches!(read(&mut harness, SlotDigest(7)), Err(PeerRefusal::OtherRing(_))));
-    harness.lose_vote(false);
+    harness.make_unreadable(false);
     assert_eq!(read(&mut harness, digest), Err(PeerRefusal::Refilling));
 }

@@ -294,9 +294,9 @@ fn put_reports_the_same_sibling_count_as_a_get() {
         let dot = start_put(&mut harness, put("v1"));
         assert_eq!(harness.stored().siblings().len(), 2);
         harness.sync_disk();
-        let told = written_answer(&harness.stored_by(B, dot.at));
+        let response = written_answer(&harness.stored_by(B, dot.at));
         assert_eq!(
-            (told.siblings, told.context),
+            (response.siblings, response.context),
             (1, Some(harness.context(&harness.stored()))),
             "{beside:?}"
         );
@@ -308,9 +308,9 @@ fn put_reports_the_same_sibling_count_as_a_get() {
     let context = Some(harness.context(&seen));
     let dot = start_put(&mut harness, write_of(Mutation::Delete { context: context.clone() }));
     harness.sync_disk();
-    let told = written_answer(&harness.stored_by(B, dot.at));
+    let response = written_answer(&harness.stored_by(B, dot.at));
     assert_eq!(
-        (told.siblings, told.context),
+        (response.siblings, response.context),
         (2, context),
         "the deletion and the concurrent value both remain"
     );
@@ -424,13 +424,13 @@ fn put_restarts_its_read_when_the_digest_changes() {
 #[test]
 fn unreadable_replica_coordinates_puts_unless_its_slot_is_closed() {
     let mut harness = Harness::new();
-    harness.lose_vote(false);
+    harness.make_unreadable(false);
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
     assert_eq!(written_answer(&harness.stored_by(B, dot.at)).outcome, Outcome::Committed);
 
     let mut harness = Harness::new();
-    harness.lose_vote(true);
+    harness.make_unreadable(true);
     let out = harness.send_request(Request::Write(put("v1")));
     assert!(matches!(out[..], [Output::Send { message: PeerMessage::Forward { .. }, .. }]), "{out:?}");
     let out = harness.receive_forwarded(B, 1, Request::Write(put("v2")));

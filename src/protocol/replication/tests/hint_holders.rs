@@ -21,14 +21,14 @@ fn holder_without_hints_is_removed_unless_it_was_sent_one_since_the_query() {
     hinted_by(&mut harness, first);
     assert_eq!(harness.hint_holders.holders(slot).collect::<Vec<_>>(), [first]);
 
-    let old = harness.wait_for_questions();
+    let old = harness.wait_for_polls();
     assert_eq!(old, [(first, RequestId(1), vec![slot])]);
     harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
     harness.run_disk();
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.len(), 1, "it was sent another hint after the query");
 
-    let new = harness.wait_for_questions();
+    let new = harness.wait_for_polls();
     assert_eq!(new, [(first, RequestId(2), vec![slot])]);
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.len(), 1, "the reply to the old query predates the last hint");
@@ -42,7 +42,7 @@ fn holder_without_hints_is_removed_unless_it_was_sent_one_since_the_query() {
 fn reply_to_an_older_query_or_an_earlier_run_does_not_remove_a_holder() {
     let slot = Slot::of_key(&key());
     let (mut harness, first) = Harness::with_hinted_write();
-    let old = harness.wait_for_questions();
+    let old = harness.wait_for_polls();
     harness.receive(first, no_hints(&old[0]));
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
@@ -50,14 +50,14 @@ fn reply_to_an_older_query_or_an_earlier_run_does_not_remove_a_holder() {
     harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
     harness.run_disk();
     harness.sync_disk();
-    harness.wait_for_questions();
+    harness.wait_for_polls();
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.holders(slot).collect::<Vec<_>>(), [first]);
 
     let meta = harness.meta.clone().into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
     harness.hint_holders = HintHolders::parse(&meta).unwrap();
     harness.hint_holders.number_from(4_000);
-    let new = harness.wait_for_questions();
+    let new = harness.wait_for_polls();
     assert_eq!(new, [(first, RequestId(1_001), vec![slot])]);
     for number in [old[0].1.0, 1_000, 1_002, u64::MAX >> 2] {
         harness.receive(first, no_hints(&(first, RequestId(number), vec![slot])));
@@ -74,7 +74,7 @@ fn reply_to_a_query_that_predates_the_suspicion_does_not_clear_it() {
     let [first, second] = fallback_nodes(&harness);
     harness.peers.unreachable = vec![C, second];
     let _ = harness.hint_holders.suspect_members(&slots, &harness.view);
-    let old = harness.wait_for_questions();
+    let old = harness.wait_for_polls();
     let _ = harness.hint_holders.suspect_members(&slots, &harness.view);
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.len(), 2);
@@ -82,8 +82,8 @@ fn reply_to_a_query_that_predates_the_suspicion_does_not_clear_it() {
     harness.send_request(Request::Write(put("v1")));
     harness.run_disk();
     harness.sync_disk();
-    assert_eq!(questions_in(&harness.tick_hints(Duration::from_secs(10))), []);
-    let new = harness.wait_for_questions();
+    assert_eq!(polls_in(&harness.tick_hints(Duration::from_secs(10))), []);
+    let new = harness.wait_for_polls();
     harness.receive(first, no_hints(&new[0]));
     assert_eq!(harness.hint_holders.len(), 1);
 }
@@ -113,16 +113,16 @@ fn losing_the_holder_list_makes_every_non_replica_suspect_until_it_reports_no_hi
     assert_eq!(holders(&read), holders(&harness.hint_holders), "suspects survive a crash");
 
     harness.peers.unreachable = vec![second];
-    let questions = harness.wait_for_questions();
-    assert_eq!(questions, [(first, RequestId(1), vec![slot])]);
-    harness.receive(first, no_hints(&questions[0]));
+    let polls = harness.wait_for_polls();
+    assert_eq!(polls, [(first, RequestId(1), vec![slot])]);
+    harness.receive(first, no_hints(&polls[0]));
     harness.run_disk();
     assert_eq!(holders(&harness.hint_holders), [second]);
     assert!(harness.meta.get(&MetaKey::HintSuspects).is_some_and(Option::is_some));
     harness.peers.unreachable = vec![];
-    let questions = harness.wait_for_questions();
-    assert_eq!(questions, [(second, RequestId(2), vec![slot])]);
-    harness.receive(second, no_hints(&questions[0]));
+    let polls = harness.wait_for_polls();
+    assert_eq!(polls, [(second, RequestId(2), vec![slot])]);
+    harness.receive(second, no_hints(&polls[0]));
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
     assert_eq!(harness.meta.get(&MetaKey::HintSuspects), Some(&None));
@@ -137,14 +137,14 @@ fn next_query_is_sent_immediately_while_suspected_slots_remain() {
     let _ = harness.hint_holders.suspect_members(&own, &harness.view);
     harness.peers.unreachable =
         harness.view.ring().members().iter().map(|m| m.node).filter(|n| *n != first).collect();
-    let mut questions = harness.wait_for_questions();
-    assert_eq!(questions[0].2.len(), 1_024);
-    while questions[0].2.len() == 1_024 {
+    let mut polls = harness.wait_for_polls();
+    assert_eq!(polls[0].2.len(), 1_024);
+    while polls[0].2.len() == 1_024 {
         let before = suspected(&harness);
-        harness.receive(first, no_hints(&questions[0]));
+        harness.receive(first, no_hints(&polls[0]));
         harness.run_disk();
         assert_eq!(suspected(&harness), before - 1_024);
-        questions = questions_in(&harness.tick_hints(Duration::ZERO));
+        polls = polls_in(&harness.tick_hints(Duration::ZERO));
     }
 }
 
@@ -158,9 +158,9 @@ fn hint_on_a_removed_holder_does_not_count() {
     harness.run_disk();
     harness.sync_disk();
     // The holder replies to a poll before it receives the hint.
-    let questions = harness.wait_for_questions();
-    assert_eq!(questions, [(first, RequestId(1), vec![slot])]);
-    harness.receive(first, no_hints(&questions[0]));
+    let polls = harness.wait_for_polls();
+    assert_eq!(polls, [(first, RequestId(1), vec![slot])]);
+    harness.receive(first, no_hints(&polls[0]));
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
     assert_eq!(hinted_by(&mut harness, first), [], "tombstone GC would not know about this hint");

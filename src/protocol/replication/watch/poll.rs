@@ -84,7 +84,7 @@ impl Poll {
             return None;
         }
         let changes_max = (ALL_CHANGES_MAX / view.members().count().max(1)).clamp(16, CHANGES_MAX);
-        let question = |member| {
+        let query_of = |member| {
             let log = cursor.as_ref().map(|cursor| cursor::of_member(cursor, member));
             let after = log.and_then(|log| log.position);
             let query = HistoryQuery::Changes { after, prefix: prefix.clone(), changes_max };
@@ -95,7 +95,7 @@ impl Poll {
             origin,
             deadline,
             started: env.node.node_time(),
-            open: view.members().map(question).collect(),
+            open: view.members().map(query_of).collect(),
             quorum: RingQuorum::new(view.owner_sets()),
             view,
             cursor,
