@@ -101,8 +101,8 @@ impl fmt::Debug for WriteId {
 pub struct History {
     /// The number of replicas per key: the replication factor, capped at the number of nodes.
     pub owners: usize,
-    /// Whether ring changes move keys between nodes. If so, only majority reads and writes are guaranteed to
-    /// overlap.
+    /// Whether the run has ring changes, which move keys between nodes. If it does, only majority reads and
+    /// writes are guaranteed to overlap.
     pub owners_change: bool,
     /// All operations, in order of invocation.
     pub operations: Vec<Operation>,
@@ -112,7 +112,7 @@ pub struct History {
     pub listings: Vec<Listing>,
     /// Whether the healed cluster was asked to list all its keys and never completed the listing.
     pub owes_listing: bool,
-    /// The watch's events. Set once the healed cluster has been polled for the final changes.
+    /// The watch's events. `None` until the watch starts to poll the healed cluster for the final changes.
     pub watch: Option<watch::Watched>,
     /// Values with a TTL, each under its own key.
     pub expiring: Vec<ExpiringValue>,
@@ -134,7 +134,8 @@ pub struct History {
     /// For each key, the final read from all replicas after healing.
     pub final_reads: BTreeMap<Bytes, FinalReads>,
     /// For each key, the dots that tombstone GC ("reaping") removed in rounds that all replicas agreed to. A
-    /// record's context need not cover these dots. `None` if GC rounds were not observed.
+    /// record's context need not cover these dots. `None` if the run could not observe GC rounds, as on a
+    /// real cluster.
     pub reaped: Option<BTreeMap<Bytes, BTreeSet<Dot>>>,
 }
 
@@ -193,8 +194,8 @@ impl Counter {
         (if place % 3 == 2 { -1 } else { 1 }) << (2 * place)
     }
 
-    /// Decodes a sum: how often (0 to 3) each of the first `places` increments was counted, and the remainder
-    /// in units of 4^`places`.
+    /// Decodes a sum: how often (0 to 3) each of the first `places` increments was counted, and what is left
+    /// of the sum after those, in units of 4^`places`.
     #[must_use]
     pub fn counts(sum: i64, places: usize) -> (Vec<i64>, i128) {
         let mut rest = i128::from(sum);
@@ -212,7 +213,7 @@ impl Counter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addition {
     pub started: Moment,
-    /// When its outcome was known.
+    /// When the client learned the outcome.
     pub ended: Moment,
     /// The outcome across all attempts.
     pub outcome: Outcome,
@@ -273,7 +274,8 @@ pub enum Action {
         basis: Basis,
         /// The write consistency level.
         w: Level,
-        /// Whether hints may have counted towards `w`. False if the response named enough replicas.
+        /// Whether hints may have counted towards `w`. False if the response named enough replicas to satisfy
+        /// `w` without hints.
         sloppy: bool,
     },
     Read {
@@ -376,7 +378,7 @@ impl Seen {
 pub struct FinalReads {
     /// The index of the read in [`History::operations`].
     pub read: usize,
-    /// Each replica's record. The outer `None` means that it did not reply, the inner `None` that it has no
+    /// Each replica's record. `None` means that the replica did not reply, and `Some(None)` that it has no
     /// record.
     pub owners: Vec<(NodeId, Option<Option<Record>>)>,
 }
@@ -449,7 +451,7 @@ impl Operation {
 }
 
 impl History {
-    /// Whether tombstone GC may have removed this dot. Always true if GC rounds were not observed.
+    /// Whether tombstone GC may have removed this dot. Always true if the history has no record of GC rounds.
     #[must_use]
     pub fn may_be_reaped(&self, key: &Bytes, dot: Dot) -> bool {
         let of_key = self.reaped.as_ref().map(|reaped| reaped.get(key));
@@ -527,7 +529,7 @@ impl History {
     pub fn quorums_overlap(&self, r: Level, w: Level) -> bool {
         let (r, w, majority) = (r.of(self.owners), w.of(self.owners), Level::Majority.of(self.owners));
         // A ring change copies the writes that a majority acknowledged. Other writes reach the new replicas
-        // only later, as hints.
+        // only later, as hints. With ring changes, only majorities are therefore sure to overlap.
         if self.owners_change { r.min(w) >= majority } else { r + w > self.owners }
     }
 }

@@ -30,7 +30,7 @@ const MEMORY_BYTES: u64 = 16 << 10;
 /// Zero bytes after the last write in a segment, because real segment files are preallocated and zeroed.
 const ZEROS: usize = 64;
 
-/// The byte limit per read on disks that use small pages: enough for a few records.
+/// The byte limit per multi-record read when `page_keys` is set: enough for a few records.
 const PAGE_BYTES: u64 = 1_500;
 
 /// The disk of one simulated machine.
@@ -92,7 +92,7 @@ struct Writing {
 pub(super) enum CrashOutcome {
     /// No group was being written.
     Idle,
-    /// The whole group is on disk, though the node was not told.
+    /// The whole group is on disk, though it was never reported to the node as durable.
     Kept,
     /// Part of the group is on disk.
     Torn,
@@ -270,7 +270,7 @@ impl Disk {
     }
 
     /// Fault: silently removes a record from the store. Only valid right after a start, because a running
-    /// store reports records that it cannot read.
+    /// store never loses a record silently: it reports any record that it cannot read.
     pub(super) fn lose(&mut self, slot: Slot, key: &Bytes) {
         let Content::Open(engine) = &mut self.content else { return };
         engine.clear_cache();
@@ -342,7 +342,8 @@ impl Disk {
                 .replace(&[], low_water)
                 .and_then(|()| store.checkpoint())
                 .map_err(|error| error.to_string())?;
-            // The process may die after the store's checkpoint but before logging it.
+            // Sometimes leave the checkpoint out of the log, as if the process had died after the store's
+            // checkpoint but before logging it.
             if rng.chance(800) {
                 self.checkpoint = Some((engine.checkpoint(low_water), low_water));
             }
@@ -412,7 +413,8 @@ impl Disk {
     pub(super) fn damage_log(&mut self, rng: &mut Rng) -> bool {
         let full: Vec<usize> =
             (0..self.segments.len()).filter(|at| !self.segments[*at].bytes.is_empty()).collect();
-        // Some bytes are unused, such as padding or a torn tail that an earlier recovery discarded.
+        // Try several times, because a flipped bit has no effect in unused bytes, such as padding or a torn
+        // tail that an earlier recovery discarded.
         for _ in 0..50 {
             let Some(segment) = rng.pick(&full).copied() else { return false };
             let (at, bit) = (rng.index(self.segments[segment].bytes.len()), 1 << rng.below(8));

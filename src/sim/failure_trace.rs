@@ -20,7 +20,8 @@ use super::report::{Line, Report, Topic, counted};
 /// The maximum number of lines. `--trace` has no limit.
 const LINES_MAX: usize = 60;
 
-/// If a run has more faults, starts and stops than this, only those near the violation are shown.
+/// The limit on lines about faults, node starts and node stops. If a run has more, only those near the
+/// violation are shown.
 const FAULTS_MAX: usize = 30;
 
 /// This many final lines are always shown, because a run stops at its violation.

@@ -1,9 +1,9 @@
 //! Numbers the faults of a run, so that they can be removed individually.
 //!
 //! A dedicated random number generator decides which faults occur and when. Removing one fault therefore
-//! changes how the cluster behaves, but not which faults follow. Crashes at specific points
-//! ([`FaultKind::CrashApplied`], [`FaultKind::CrashDurable`]) and lost disks ([`FaultKind::LostDisk`]) share
-//! the same numbering, but do depend on what the nodes do.
+//! changes how the cluster behaves, but not which faults are injected later. Crashes at specific points
+//! ([`FaultKind::CrashApplied`], [`FaultKind::CrashDurable`]) and lost disks ([`FaultKind::LostDisk`]) are
+//! the exception: they are numbered like the other faults, but when they occur depends on what the nodes do.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,8 @@ use super::faults::FaultKind;
 /// A fault that was injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InjectedFault {
-    /// The fault's number in the run, starting at 1. Removed faults still use up their numbers.
+    /// The fault's number in the run, starting at 1. A fault that was removed from the run keeps its number,
+    /// so later faults are not renumbered.
     pub number: u32,
     pub kind: FaultKind,
     /// When it was injected.

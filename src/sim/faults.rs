@@ -181,8 +181,8 @@ impl Swarm {
 
     /// Chooses the faults for a seed. `only` fixes the enabled kinds, but their severity is still random.
     ///
-    /// The same random numbers are consumed either way, so naming the kinds that a seed would have chosen
-    /// gives the same run.
+    /// The same random numbers are consumed either way, so setting `only` to the kinds that the seed would
+    /// have chosen anyway does not change the run.
     #[must_use]
     pub fn draw(rng: &mut Rng, only: Option<&BTreeSet<FaultKind>>) -> Swarm {
         // Zombies and ring changes are drawn last, so that they do not affect the other draws.
@@ -244,7 +244,7 @@ impl Swarm {
     /// Whether any two nodes' clocks always agree to within `span_ms`, ignoring drift.
     #[must_use]
     pub fn clocks_agree_within(&self, span_ms: u64) -> bool {
-        // In the worst case jumps add up, but a few small ones are harmless.
+        // Several jumps can add up, so each must be much smaller than the span.
         2 * self.skew_ms < span_ms && self.jump_ms * 20 < span_ms
     }
 

@@ -42,7 +42,7 @@ pub(super) struct Host {
     pub(super) is_frozen: bool,
     /// Whether the host lost its disk and the node has not finished rebuilding.
     pub(super) needs_rebuild: bool,
-    /// Whether the host runs from a copy of its disk, and whether that is detectable.
+    /// Whether the host runs from a stale copy of its disk, and whether other nodes can detect that.
     pub(super) copied: CopyState,
     /// When the latest process started.
     pub(super) started_at: Moment,
@@ -57,9 +57,11 @@ pub(super) enum CopyState {
     Original,
     /// A copy that no running node can detect.
     Undetectable,
-    /// A copy that is missing writes which a running node relies on.
+    /// A copy that is missing writes which another running node has reported to a client as stored on this
+    /// disk.
     LacksAcknowledged,
-    /// A copy for which all other nodes have a newer durable boot record.
+    /// A copy that all other nodes can detect, because each has durably stored a newer boot record for this
+    /// node (its last start and log position).
     KnownOutdated,
 }
 
@@ -153,8 +155,8 @@ impl Host {
 
     /// How long an operation takes on this disk if it takes `span` on a healthy one.
     ///
-    /// Combined slowdowns are capped at [`SLOWNESS_MAX`], and the result at [`SLOWED_MAX`], because
-    /// operations that start before part of the cluster heals must finish before that part is checked.
+    /// Combined slowdowns are capped at [`SLOWNESS_MAX`], and the result at [`SLOWED_MAX`], because a disk
+    /// operation that started before its host was healed must finish before the liveness checks begin.
     pub(super) fn slowed(&self, span: Duration) -> Duration {
         let slowness = self.slowness.min(SLOWNESS_MAX);
         let slowed = span + Duration::from_micros(span.as_micros() as u64 * slowness / 1_000);

@@ -54,14 +54,15 @@ impl Hosts {
     pub(super) fn forget_node(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         (host.needs_rebuild, host.has_served) = (false, false);
-        // Otherwise the new node would try to bootstrap a cluster.
+        // If this setting were kept, the new node would try to bootstrap a cluster instead of joining this
+        // one.
         host.config.found = None;
         if let Some(id) = host.id.take() {
             self.ids.remove(&id);
         }
     }
 
-    /// Every known node, with its host.
+    /// Every node whose id has been recorded, with its host.
     pub(super) fn ids(&self) -> impl Iterator<Item = (NodeId, usize)> {
         self.ids.iter().map(|(id, index)| (*id, *index))
     }
@@ -79,7 +80,7 @@ impl Hosts {
         Some(self.zones[self.index_of(id)?])
     }
 
-    /// The host that a message goes to, unless there is none or it is the sender.
+    /// The host that a message goes to. `None` if the destination matches no host, or is the sender itself.
     pub(super) fn receiver(&self, from: usize, to: &Destination) -> Option<usize> {
         let to = match to {
             Destination::Node { id, .. } => self.index_of(*id),
@@ -138,10 +139,12 @@ impl Hosts {
         (0..self.len()).all(|index| self.serves(index))
     }
 
-    /// Whether a node is serving, or is not required to. Frozen hosts are exempt.
+    /// Whether a node is serving, or is not required to. Frozen hosts, which keep their faults until
+    /// everything heals, are exempt.
     pub(super) fn serves(&self, index: usize) -> bool {
         let host = &self.hosts[index];
-        // A node that lost its disk legitimately waits for nodes that know its identity.
+        // A node that lost its disk may stay down until enough of the nodes that know its identity are
+        // running.
         let waits = |id| host.needs_rebuild && self.known_to_others(index, id).is_none();
         host.is_frozen || host.node().map_or_else(|| host.id.is_some_and(waits), Node::is_serving)
     }
@@ -154,7 +157,7 @@ impl Hosts {
     }
 
     /// The newest membership entry that the other running nodes have for `id`. `None` if too few of them have
-    /// one to recover the node.
+    /// an entry for the node to be recovered.
     pub(super) fn known_to_others(&self, index: usize, id: NodeId) -> Option<Entry> {
         let running = self.peers(index).filter_map(Host::node);
         let known: Vec<&Entry> = running.filter_map(|node| node.membership().entry(id)).collect();

@@ -12,7 +12,7 @@ use super::options::Options;
 /// The maximum number of initial members.
 const FOUNDERS_MAX: usize = 30;
 
-/// Layout sizes to choose from; each entry is equally likely.
+/// Node counts to choose from; each entry is equally likely.
 const NODES_DRAWN: [usize; 20] = [1, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 5, 5, 6, 6, 6, 7, 7, 9];
 
 /// Replication factors to choose from; each entry is equally likely.

@@ -8,7 +8,8 @@ use starling_core::wire::client::Fault;
 
 use super::clock::micros;
 
-/// Delay, loss, duplication and reordering that apply to all links, in addition to partitions and clogs.
+/// Delay, loss, duplication and reordering that apply to all links, in addition to partitions and clogs (long
+/// delays on single links).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkConditions {
     /// The shortest delay of a message.
@@ -43,7 +44,7 @@ impl NetworkConditions {
 /// The maximum message delay. It ensures that messages sent before healing arrive in bounded time.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(4);
 
-/// Messages that take longer count as failed for [`Network::is_prompt_since`].
+/// Messages that take longer than this count as failed for [`Network::is_prompt_since`].
 const PROMPT_MAX: Duration = Duration::from_millis(200);
 
 /// One directed link.
@@ -51,7 +52,7 @@ const PROMPT_MAX: Duration = Duration::from_millis(200);
 struct Link {
     /// The number of active partitions ("cuts") that include this link.
     cuts: u32,
-    /// Whether it uses the conditions of healed links.
+    /// Whether the link has been healed, and so uses the network's `healed` conditions.
     is_healed: bool,
     /// The extra delay of each active clog.
     clogs: Vec<Duration>,

@@ -75,7 +75,8 @@ struct ObservedHost {
     /// Slots that have had a GC round, according to the metadata that this node wrote.
     reaping: BTreeSet<Slot>,
     expected_writes: ExpectedWrites,
-    /// For each pending bulk insert, the number of disks that must have a committed entry.
+    /// For each pending bulk insert, the number of disks that must have an entry before it is reported as
+    /// committed.
     inserts: BTreeMap<(SessionId, u64), usize>,
 }
 
@@ -84,12 +85,12 @@ struct ObservedHost {
 struct ObservedReplica {
     applied: Rc<RecordSummary>,
     durable: Rc<RecordSummary>,
-    /// Whether the disk has returned the record since the node started. Until then, a newer record may have
-    /// survived the crash.
+    /// Whether the disk has returned the record since the node started. Until it has, the observer's copy may
+    /// be out of date, because a newer record may have survived the crash.
     is_current: bool,
     /// Whether a removal or compaction may have survived a crash without being reported as durable.
     may_be_gone: bool,
-    /// The writes in hints that this node has delivered and removed.
+    /// The writes that this node held as hints, and has since delivered and removed.
     delivered: VersionVector,
     since: Moment,
 }
@@ -105,7 +106,7 @@ enum DiskOperation {
 }
 
 impl ObservedHost {
-    /// The durable record of a key, as far as it was observed.
+    /// The latest durable record of a key that the observer has seen.
     fn on_disk(&self, key: usize) -> Option<&RecordSummary> {
         // A record that is still listed in `unsynced` counts as durable if the log has already been synced
         // past its position.
@@ -251,8 +252,8 @@ impl Observer {
                 self.hosts[host].reaping.extend(slots);
                 return;
             }
-            // Anti-entropy records are observed when they are sent and when they are merged. Direct reads are
-            // checked through the client history.
+            // These requests need no tracking. The observer sees anti-entropy records when they are sent and
+            // when they are merged, and direct reads are checked through the client history.
             DiskRequest::Sums { .. }
             | DiskRequest::List { .. }
             | DiskRequest::ListKeys { .. }
@@ -379,12 +380,13 @@ impl Observer {
                 let was_current = std::mem::replace(&mut replica.is_current, true);
                 observed.unsynced.push_back((lsn, key, Rc::default()));
                 if matches!(requested, DiskOperation::Reap) {
-                    // If the record has not been observed since a crash, we do not know its contents, only
-                    // that all replicas held the same record.
+                    // If the observer has not seen the record since a crash, we do not know its contents,
+                    // only that all replicas held the same record.
                     let known = was_current.then_some(held);
                     return self.reaped_by_round(host, key, now, known.as_deref());
                 }
-                // A replica that lost its disk or this record gets it back from the other replicas.
+                // Skip replicas that have lost their disk or this record. They get the record back from the
+                // other replicas.
                 let has_all_records = |owner: &usize| {
                     !self.hosts[*owner].has_lost_a_disk && !self.hosts[*owner].damaged_keys.contains(&key)
                 };
@@ -504,7 +506,8 @@ impl Observer {
             replica.since = now;
             self.hosts[host].unsynced.push_back((lsn, key, after.clone()));
         }
-        // Skip this check right after a crash, which may have kept a newer record than the last one observed.
+        // Skip this check right after a crash, which may have kept a newer record than the last one that the
+        // observer saw.
         let evidence = (observation.is_change && was_current).then(|| {
             let mut sources: Vec<&RecordSummary> = observation.sources.iter().collect();
             sources.push(&before);

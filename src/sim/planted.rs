@@ -75,7 +75,8 @@ pub(super) struct BugInjector {
     puts: BTreeMap<Dot, Put>,
     backup: Option<Disk>,
     incarnation: Incarnation,
-    /// Maps (requesting host, request, substitute) to the replica that the substitute replies for.
+    /// A substitute is a non-replica that receives a message in place of a replica. Maps (requesting host,
+    /// request, substitute) to that replica.
     substitutes: BTreeMap<(usize, RequestId, NodeId), NodeId>,
     /// For each host, how far each peer's clock is ahead of its own, in milliseconds.
     clocks: BTreeMap<usize, BTreeMap<NodeId, i64>>,
@@ -114,8 +115,8 @@ impl BugInjector {
     }
 
     /// Whether to hide from a node what the other members remember about its last start. Hiding this is a
-    /// planted bug in itself, and several other planted bugs depend on it: the check for stale data
-    /// directories would otherwise mask them.
+    /// planted bug in itself, and several other planted bugs need it, because a node that had this
+    /// information would detect its stale data directory and exit before those bugs showed.
     fn drops_boot_records(&self) -> bool {
         matches!(
             self.bug,
@@ -161,8 +162,8 @@ impl BugInjector {
         }
     }
 
-    /// Discards violations that the bug's entry does not expect, since they would end the run too early.
-    /// Malfunctions always count.
+    /// Discards violations that the bug's catalogue entry does not expect, since they would end the run too
+    /// early. Malfunctions always count.
     pub(super) fn keep_counted(&self, violations: &mut Vec<Violation>) {
         if let Some(entry) = self.entry {
             violations
@@ -190,7 +191,8 @@ impl BugInjector {
             }
             _ => {}
         }
-        // A node restored from a backup would learn from its peers that its incarnation is stale.
+        // Keep the incarnation increasing across restores. If it went back, the node would learn from its
+        // peers that it is stale.
         if self.has(ExtraFault::RestoredBackup)
             && host == 0
             && let Some(start) = meta.get(&MetaKey::Start)
@@ -355,7 +357,7 @@ impl BugInjector {
         };
         let replicas = hosts[from].node()?.ring_view()?.slot(Slot::of_key(key_of(message)?)).read_set();
         let mut listening = hosts.iter().filter(|host| host.is_listening()).filter_map(|host| host.id);
-        // Read repair expects no acknowledgement.
+        // Leave read repairs (which have no request id) alone, because they expect no acknowledgement.
         let stranger =
             listening.find(|id| !replicas.contains(id)).filter(|_| request != RequestId::default())?;
         self.substitutes.insert((from, request, stranger), hosts[to].id?);
@@ -398,7 +400,8 @@ impl BugInjector {
                 let body = Body::Ack { number: *number, wall, progress: *progress };
                 Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
             }
-            // Make the sender appear readable, so that its claim is remembered.
+            // Claim that the sender already counts towards quorums, so that the receiver remembers its boot
+            // record.
             PeerMessage::Gossip(Gossip { cluster, body: Body::BootClaim(claim) })
                 if self.is(Planted::AskersRemembered) =>
             {
@@ -438,8 +441,8 @@ impl BugInjector {
     }
 }
 
-/// Called when a client's attempt has failed. Unless the client retries or is in doubt, the bug
-/// `LastAttemptDecides` makes it ignore earlier attempts that are still in flight.
+/// Called when a client's attempt has failed. The bug `LastAttemptDecides` makes the client ignore earlier
+/// attempts that are still in flight, unless it is about to retry or already treats the outcome as unknown.
 pub(super) fn forget_attempts(in_flight: &mut BTreeSet<u64>, retries_or_doubts: bool) {
     if planted::is(Planted::LastAttemptDecides) && !retries_or_doubts {
         in_flight.clear();

@@ -170,8 +170,8 @@ fn coordinator_dies(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     ]
 }
 
-/// Each write misses one replica. A read then goes through that replica while the write's coordinator is
-/// partitioned.
+/// Each write fails to reach one replica. That replica then coordinates a read while the write's coordinator
+/// is partitioned.
 fn owners_in_turn(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut owners = roles.owners.clone();
@@ -374,7 +374,7 @@ fn crash_while_starting(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// A replica misses writes, is fixed by read repair, and is then the only one running.
+/// A replica misses writes and is fixed by read repair. It is then the only replica left running.
 fn last_repaired_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![Step::Crash(a)];

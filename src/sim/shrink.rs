@@ -89,7 +89,7 @@ impl Size {
         }
     }
 
-    /// The size as one number. One node weighs as much as two faults or two seconds.
+    /// The size as one number. One node counts for as much as two faults or two seconds.
     fn weight(&self) -> u64 {
         let things = 8 * self.nodes as u64
             + 6 * u64::from(self.clients)
@@ -349,7 +349,7 @@ fn minimize<T: Clone>(mut items: Vec<T>, fails: &mut dyn FnMut(&[T]) -> bool) ->
             let others = chunks.iter().enumerate().filter(|(other, _)| *other != index);
             others.flat_map(|(_, chunk)| chunk.iter().cloned()).collect()
         };
-        // With two parts, the complements are the parts themselves.
+        // With only two parts, removing one leaves the other, which has already been tried on its own.
         let rest = (0..chunks.len()).filter(|_| chunks.len() > 2).map(without).find(|rest| fails(rest));
         match rest {
             Some(rest) => (items, parts) = (rest, (parts - 1).max(2)),

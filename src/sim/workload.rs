@@ -31,8 +31,8 @@ pub(super) use profile::Profile;
 use tasks::Route;
 pub(super) use tasks::{CoreWorkload, Task};
 
-/// The longest pause between operations that share a deadline. With many clients and a low rate, the normal
-/// pauses alone would exceed the deadline.
+/// The longest pause between operations that share a deadline. The cap is needed because, with many clients
+/// and a low rate, the normal pauses alone would exceed the deadline.
 const THINK_MAX_BEFORE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// An action that the simulation executes for a client.
@@ -510,7 +510,7 @@ impl Workload {
         operation.ended = now;
         let actor = &mut self.clients[client];
         if !went_well {
-            // The second half of a read-modify-write depends on the first.
+            // Cancel the write of a read-modify-write, because it depends on the read.
             actor.next = None;
             actor.script.clear();
         }

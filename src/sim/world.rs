@@ -341,7 +341,8 @@ impl World {
         }
     }
 
-    /// Starts a host's node, unless it is running or the host is frozen.
+    /// Starts a host's node, unless it is running or the host is frozen (kept as it is until everything
+    /// heals).
     fn start(&mut self, index: usize) {
         if self.cluster.hosts[index].process.is_some() || self.cluster.hosts[index].is_frozen {
             return;
@@ -512,7 +513,8 @@ impl World {
         let Some(to) = cluster.hosts.receiver(from, destination) else { return };
         #[cfg(test)]
         let to = cluster.planted.substitute(&cluster.hosts, from, to, &message).unwrap_or(to);
-        // A second process also replies, so the checkers must see the messages that it intercepts too.
+        // Show the message to the checkers even if a clone or zombie intercepts it, because that process
+        // replies too.
         cluster.checkers.sent(&cluster.hosts, from, to, cluster.queue.now(), &message);
         if let Some(duplicate) = self.duplicates.intercepting(cluster, from, destination) {
             return duplicate.tell(cluster, &self.backups, sender, message);

@@ -27,13 +27,14 @@ pub struct SharedKey {
 pub struct SharedOperation {
     /// When the first attempt was sent.
     pub started: Moment,
-    /// When the outcome was known; [`Moment::NEVER`] if it never was.
+    /// When the client learned the outcome; [`Moment::NEVER`] if it never did.
     pub ended: Moment,
     /// The client's request.
     pub action: SharedAction,
     /// A successful read is recorded as `Committed`, and a failed precondition as `NotApplied`.
     pub outcome: Outcome,
-    /// The values that a read returned, each with whether it was reported to have a TTL.
+    /// The values that a read returned, each with a flag that is true if the response said that the value has
+    /// a TTL.
     pub values: Vec<(Bytes, bool)>,
 }
 

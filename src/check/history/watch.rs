@@ -37,7 +37,7 @@ pub struct WatchedKey {
     pub covered: VersionVector,
     /// The last reported state.
     pub last: KeyVersion,
-    /// The result of a read after the last write of the run.
+    /// What a read of the key returned once all writes of the run had finished.
     pub read: Option<KeyVersion>,
 }
 

@@ -1,22 +1,23 @@
 //! Invariant 8, second half: no read that follows an *atomic* read returns older data.
 //!
 //! An atomic read returns only values that a majority holds (the write-back phase of Attiya, Bar-Noy and
-//! Dolev, *Sharing Memory Robustly in Message-Passing Systems*, 1995). So a read that starts after it has
-//! ended, and whose quorum overlaps every majority, must obey two rules:
+//! Dolev, *Sharing Memory Robustly in Message-Passing Systems*, 1995). So any read that starts after the
+//! atomic read has ended must obey two rules, provided that its quorum overlaps every majority:
 //!
 //! 1. It returns every value that the atomic read returned, or a successor of that value.
-//! 2. It returns no value that the atomic read saw superseded. That covers (a) a value that was on a majority
-//!    before the atomic read started and that the atomic read did not return, and (b) any value superseded by
-//!    one that the atomic read returned, and therefore wrote back to a majority.
+//! 2. It returns no value that the atomic read saw superseded. There are two cases: (a) the value was on a
+//!    majority before the atomic read started, yet the atomic read did not return it; (b) the atomic read
+//!    returned a successor of the value, and therefore wrote that successor back to a majority.
 //!
 //! The atomic read's own consistency level matters only for rule 2a, where its quorum must overlap every
 //! majority too. Rule 2 applies only to values that every client saw under the same dot, as in
 //! [`regular_reads`](super::regular_reads).
 //!
-//! The check is linear in the number of reads and the number of values that are live at the same time. A
-//! value is *settled*, so that reads no longer have to account for it, in two cases: once a committed write
-//! has superseded it, because [`regular_reads`](super::regular_reads) then requires that write, and once a
-//! later atomic read has returned its successor.
+//! The check is linear in the number of reads and the number of values that are live at the same time. A read
+//! *accounts for* a value by returning it or a successor. Once a value is *settled*, reads no longer have to
+//! account for it. A value is settled when a later atomic read returns its successor, or when a committed
+//! write supersedes it. In the second case, [`regular_reads`](super::regular_reads) requires reads to account
+//! for that write instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +28,8 @@ use super::super::history::{Basis, History, Operation, Seen, WriteId};
 use super::supersession::{Superseded, Writes};
 use super::{Invariant, Violation, seconds};
 
-/// Checks every read whose quorum overlaps every majority against the atomic reads that ended before it
-/// started.
+/// Checks each read against the atomic reads that ended before it started. Skips reads whose quorum does not
+/// overlap every majority.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -99,7 +100,7 @@ struct Sweep<'a> {
     required: BTreeMap<WriteId, &'a Operation>,
     /// The values that reads no longer have to account for.
     settled: BTreeSet<WriteId>,
-    /// When each value was first known to be on a majority.
+    /// For each value, the earliest time at which the history proves that it was on a majority.
     held_since: BTreeMap<WriteId, Moment>,
     /// The values superseded by a value that an atomic read returned.
     superseded: Superseded,
@@ -159,8 +160,8 @@ impl<'a> Sweep<'a> {
         while let Some((ended, id)) = self.pending_writes.pop_if(|(ended, _)| *ended < now) {
             let Some((w, basis)) = self.writes.get(id).map(|write| (write.w, write.basis)) else { continue };
             let owners = self.history.owners;
-            // With an even number of replicas, a write to half of them overlaps every majority but is not one
-            // itself.
+            // With an even number of replicas, a write to half of them overlaps every majority, but is not
+            // itself on a majority.
             if w.of(owners) >= Level::Majority.of(owners) {
                 self.hold(id, ended);
             }
@@ -210,7 +211,8 @@ impl<'a> Sweep<'a> {
 
     /// Finds a value that an atomic read returned and that `late` does not account for.
     fn missing(&self, late: &'a Operation, visible: &BTreeSet<WriteId>) -> Option<StaleRead<'a>> {
-        // If the read returned a value, it cannot have seen a record that supersedes that value.
+        // If the read returned a value, it cannot have seen a write that supersedes that value. Such a write
+        // therefore cannot explain why another value is missing.
         let standing: BTreeSet<WriteId> =
             visible.iter().filter(|id| self.writes.has_one_dot(**id)).copied().collect();
         let may_know = |id| {

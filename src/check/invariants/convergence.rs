@@ -3,7 +3,7 @@
 //!
 //! In the simulator, half of the seeds first read every key from all replicas, so read repair makes them
 //! converge. The other half compare the records before any read. In those runs anti-entropy alone must make
-//! the replicas converge, and must send no more records once they match.
+//! the replicas converge, and must stop sending records once the replicas are equal.
 
 use starling_core::causality::Record;
 

@@ -45,7 +45,8 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
         let is_due = is_committed(addition) && addition.ended < sum.invoked && !may_be_deleted;
-        // An increment that races with a delete is reported as not applied, but may be visible until it ends.
+        // An increment that races with a delete is reported as not applied, but reads may count it until its
+        // client has received that response.
         let was_refused = addition.outcome == Outcome::NotApplied
             && (counter.deletions.is_empty() || addition.ended < sum.invoked);
         let may_count = !was_refused && addition.started < sum.ended;

@@ -1,20 +1,20 @@
 //! Invariant 15: a value that has been read is durable.
 //!
 //! Once a read at any consistency level has returned a value, every later read from all replicas returns that
-//! value or a successor, reached through an unbroken chain of writes whose clients had each read the previous
-//! value. This holds whatever crashed in between, and whatever the outcome of the write. A replica violates
-//! the invariant if it serves state that a crash can undo.
+//! value or a successor. A successor is linked to the value by an unbroken chain of writes, in which each
+//! writer had read the previous value. This holds whatever crashed in between, and whatever outcome the
+//! value's writer was given. A replica violates the invariant if it serves state that a crash can undo.
 //!
 //! There are exceptions only for values that may not have reached a majority, meaning that no majority
 //! committed the write and no atomic read returned it:
 //!
-//! * After a disk loss, such a value need not survive. If only a hint saved it, it is not checked here;
+//! * After a disk loss, such a value need not survive. If it survived only as a hint, it is not checked here;
 //!   [`no_lost_write`](super::no_lost_write) checks it at the end, after the hint has been delivered.
 //! * During a ring change, it may be missing until the node that holds it has handed it over. The final reads
 //!   must still return it.
 //!
-//! As in [`regular_reads`](super::regular_reads), the check is linear in the number of writes that no known
-//! write has superseded.
+//! As in [`regular_reads`](super::regular_reads), the check is linear in the number of writes that have not
+//! been superseded. Here a write counts as superseded once a read has returned its successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,8 +46,8 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
     earlier.sort_by_key(|&index| history.operations[index].ended);
     let mut earlier = earlier.into_iter().peekable();
     let writes = Writes::of(history, operations);
-    // The values that some read returned and that are not superseded by another such value, each with the
-    // first read that returned it.
+    // The values that later reads must account for, by returning them or a successor. Each maps to the first
+    // read that returned it. A value is removed once a read has returned its successor.
     let mut required: BTreeMap<WriteId, usize> = BTreeMap::new();
     let mut met: BTreeSet<WriteId> = BTreeSet::new();
     let mut settled: BTreeSet<WriteId> = BTreeSet::new();

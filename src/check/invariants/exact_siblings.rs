@@ -6,12 +6,12 @@
 //!   a separate, simpler implementation, and compares the result with the values and context that the client
 //!   got.
 //!
-//! A record may hold several attempts of one operation as siblings, if coordinators that could not reach each
-//! other issued a dot each. These siblings share an operation ID and are read as one value. A retry must
-//! never create two siblings of one write with different operation IDs.
+//! A record may hold several attempts of one operation as siblings, because coordinators that cannot reach
+//! each other give each attempt its own dot. These siblings share an operation ID and are read as one value.
+//! A retry must never create two siblings of one write with different operation IDs.
 //!
-//! False siblings are not reported if node clocks differ by more than the deduplication window, or if so many
-//! operations on the key followed the write that the record has forgotten it; see
+//! False siblings are not reported if node clocks differ by more than the deduplication window, or if the
+//! write was followed by so many operations that the record has forgotten the write's operation ID; see
 //! [`no_resurrection`](super::no_resurrection).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The first write that a replica should not have or is missing, with the reason.
+/// Finds the first write that a replica wrongly holds or wrongly lacks, and returns it with the reason.
 fn wrong_with(
     key: &Bytes,
     record: Option<&Record>,

@@ -1,6 +1,6 @@
 //! Invariant 31: a bulk insert must skip any key that was on a majority before the insert started. Imports
-//! rely on this: they overwrite skipped keys with a get and a put. Inserting such a key would create a
-//! sibling instead.
+//! rely on this: they overwrite skipped keys with a get and a put. If the insert wrote an existing key
+//! instead of skipping it, the imported value would become a sibling of the old one.
 
 use super::super::history::{History, IndexedWrite};
 use super::{Invariant, Violation, seconds};

@@ -1,9 +1,9 @@
 //! Invariant 26: a listing includes every key that a majority read would find, once and in order, and no key
 //! whose values have all been deleted.
 //!
-//! A key that is missing from a page covering its range counts as a read that found nothing, and is checked
-//! like any [regular read](super::regular_reads). Keys that the page flags as possibly deleted or expired
-//! (`undecided`) are skipped.
+//! If a key lies within a page's range but is not listed, the page counts as a read of that key that found
+//! nothing. That read is checked like any [regular read](super::regular_reads). Keys that the page flags as
+//! possibly deleted or expired (`undecided`) are skipped.
 
 use std::collections::BTreeSet;
 
@@ -135,7 +135,7 @@ fn as_reads(history: &History) -> Vec<Violation> {
         value.reads = answers(history, &value.key).into_iter().map(read).collect();
     }
     for counter in &mut listed.counters {
-        // A listing does not reveal a counter's sum, so only its absence can be checked.
+        // A listing does not reveal a counter's sum, so only the pages that omit the counter can be checked.
         let sum = |(listing, exists): (&Listing, bool)| {
             (!exists).then_some(Sum { invoked: listing.invoked, ended: listing.ended, values: Vec::new() })
         };
@@ -164,8 +164,9 @@ fn register_problem(history: &History, register: &Register) -> Option<Violation>
     Some(Violation::of_key(Invariant::ListedKeys, &register.key, (listing.invoked, listing.ended), evidence))
 }
 
-/// Whether some write explains that the listing includes the register (`exists`) or omits it. A listing is a
-/// regular read, not a linearizable one: it reflects the last completed write or a concurrent one.
+/// Whether some write explains why the listing includes the register (if `exists` is true) or omits it (if
+/// false). A listing is a regular read, not a linearizable one: it reflects the last completed write or a
+/// concurrent one.
 fn is_possible(register: &Register, listing: &Listing, exists: bool) -> bool {
     let completed = register.operations.iter().filter(|operation| {
         matches!(operation.result, RegisterResult::Done(_)) && operation.ended < listing.invoked

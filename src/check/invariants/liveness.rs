@@ -12,7 +12,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         let Some(must_succeed_by) = operation.must_succeed_by else { continue };
         let went_well =
             matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_) | Ending::Equal);
-        // If all replicas reply but differ, the convergence checker reports it.
+        // Skip a comparison in which all replicas replied but differed, because the convergence checker
+        // reports it.
         let is_told = operation.action == Action::Compare && history.final_reads.contains_key(&operation.key);
         let is_reported = violations.iter().any(|violation| violation.key.as_ref() == Some(&operation.key));
         if went_well && operation.ended <= must_succeed_by || is_told || is_reported {

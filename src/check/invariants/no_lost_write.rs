@@ -1,9 +1,10 @@
 //! Invariant 1: no acknowledged write is lost.
 //!
-//! At the end, each committed write must either be among the siblings or have a successor: a write that may
-//! have taken effect, whose client had been *shown* the value and sent the context that came with it. The
-//! same rule then applies to the successor. It is not enough that a context covers the write's dot: reused
-//! dots and contexts that cover too much would pass that test, and those are the bugs that lose writes.
+//! At the end, each committed write must either be among the siblings or have a successor. A successor is a
+//! write that may have taken effect and that carried the context of a read in which its client was *shown*
+//! the value. The same rule then applies to the successor. It is not enough that a context covers the write's
+//! dot: reused dots and contexts that cover too much would pass that test, and those are the bugs that lose
+//! writes.
 
 use starling_core::time::Moment;
 

@@ -4,15 +4,15 @@
 //! no read from all replicas returns the value again. A value that reappears is either a resurrected delete
 //! or a false sibling.
 //!
-//! Reads from fewer replicas are not checked, because a late retry of the write that stored the value can
-//! bring it back on some replicas. A replica recognises such a retry only if it has the operation ID of the
+//! Reads from fewer replicas are not checked, because the original write may be retried late, which can bring
+//! the value back on some replicas. A replica recognises such a retry only if it has the operation ID of the
 //! earlier attempt, and that ID may so far be on only one replica.
 //!
 //! Deduplication has two documented limits, and the checker allows for both:
 //!
 //! * If node clocks differ by more than the deduplication window, records forget operations too early, and a
-//!   retry can restore a value. Nodes retry on their own when they forward a request, so nothing is checked
-//!   in such runs.
+//!   retry can restore a value. Nothing is checked in such runs, not even writes that the client sent only
+//!   once, because nodes retry on their own when they forward a request.
 //! * A record remembers only the latest 64 operations on its key. An older value may reappear through an
 //!   attempt that is still in flight.
 

@@ -127,8 +127,9 @@ fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
             let holds = expects.as_ref().is_none_or(|expected| expected.as_ref() == before);
             match result {
                 RegisterResult::Done(_) | RegisterResult::Unknown => holds,
-                // If an earlier attempt failed its condition, the retry fails too. It reports the current
-                // value, which may by then equal the expected value.
+                // If an earlier attempt failed its condition, the retry fails too. The retry reports the
+                // value that is current when it runs, so a failed write may report the very value that it
+                // expected.
                 RegisterResult::Shown(values) => {
                     let is_late =
                         expects.as_ref().is_some_and(|expected| is_value(values, expected.as_ref()));

@@ -3,16 +3,16 @@
 //! overlaps the read's:
 //!
 //! 1. The read returns that write's value or a successor.
-//! 2. The read returns no value that the write superseded, and none that is superseded by another value it
-//!    returns.
+//! 2. The read returns no value that the write superseded, and never returns both a value and a successor of
+//!    that value.
 //!
 //! Rule 2 applies only to values that every client saw under the same dot. A write that took two attempts may
 //! have two dots. A client may then read and supersede one dot, while a replica that has only the other dot
 //! still returns the value.
 //!
 //! The check is linear in the number of writes that no committed write has superseded. Once a committed write
-//! has superseded a value, directly or indirectly, later reads no longer have to account for that value:
-//! accounting for the successor covers it.
+//! has superseded a value, directly or indirectly, later reads are no longer checked for that value, because
+//! a read that satisfies rule 1 for the successor also satisfies it for the value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,8 +71,8 @@ enum Fault {
     Reappeared,
 }
 
-/// Finds the first write that a read from `r` replicas got wrong. Returns the indexes of the write and the
-/// read.
+/// Finds the first read from `r` replicas that breaks either rule for some write. Returns the indexes of the
+/// write and the read.
 fn first_wrong_read(
     history: &History,
     writes: &Writes<'_>,
@@ -109,7 +109,8 @@ fn first_wrong_read(
             }
         }
         let visible = seen.ids();
-        // If the read returned a value, it cannot have seen a record that supersedes that value.
+        // If the read returned a value, it cannot have seen a write that supersedes that value. Such a write
+        // therefore cannot explain why another value is missing.
         let standing: BTreeSet<WriteId> =
             visible.iter().filter(|id| writes.has_one_dot(**id)).copied().collect();
         let may_know =

@@ -28,7 +28,7 @@ use super::super::history::{History, Listing};
 use super::expiry::CLOCKS_WITHIN;
 use super::{Invariant, Violation, seconds};
 
-/// All attempts of a write have passed their deadline this long after it started.
+/// The time from the start of a write until all of its attempts have passed their deadlines.
 const ATTEMPTS_END_WITHIN: Duration = Duration::from_secs(5);
 
 /// Checks each shared key independently.
@@ -168,9 +168,9 @@ impl<'a> Checker<'a> {
 
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
         let operation = &self.operations[write];
-        // A write must be visible once it is committed, or once an atomic read has returned it, because that
-        // read writes it back. The exception is a rejected increment, which is withdrawn even if it has been
-        // read.
+        // A write must be visible once it is committed, or once an atomic read has returned it, because an
+        // atomic read writes its result back to a majority. The exception is a rejected increment, which is
+        // withdrawn even if it has been read.
         let proves_it = |(index, by): (usize, &SharedOperation)| {
             let is_atomic = by.action == SharedAction::Read { atomic: true };
             by.ended < observation.started
@@ -201,9 +201,9 @@ impl<'a> Checker<'a> {
     }
 
     /// Whether any increment was concurrent with this delete. Each attempt of a delete without a context
-    /// reads the key again. An attempt that did not commit may have found a partial sum that the committed
-    /// attempt missed. When that attempt's record reaches the other replicas, it deletes the partial sum with
-    /// all its later increments.
+    /// reads the key again. An attempt that did not commit may have found a partial sum (one actor's share of
+    /// the counter) that the committed attempt missed. When the uncommitted attempt's record reaches the
+    /// other replicas, it deletes that partial sum, including the increments added to it since.
     fn overlaps_an_increment(&self, delete: &SharedOperation) -> bool {
         let mut increments =
             self.operations.iter().filter(|operation| operation.action == SharedAction::Increment);
@@ -217,8 +217,8 @@ impl<'a> Checker<'a> {
             return Some("had not started".into());
         }
         if operation.outcome == Outcome::NotApplied {
-            // An increment that races with a delete is reported as not applied, but may be visible until it
-            // ends.
+            // An increment that races with a delete is reported as not applied, but reads may include it
+            // until its client has received that response.
             let is_withdrawn = self.is_increment(write) && observation.started <= operation.ended;
             return (!is_withdrawn).then(|| "was not applied".into());
         }

@@ -20,8 +20,8 @@ pub(super) struct Writes<'a> {
     /// The sorted start times of the writes that may have taken effect.
     begun: Vec<Moment>,
     retries_are_exact: bool,
-    /// The dot under which every reader saw each value. `None` if there were several, or if the write's
-    /// response did not include its dot.
+    /// The dot under which every reader saw each value. `None` if readers saw the value under several dots,
+    /// or if the write's response did not include its dot.
     dots: BTreeMap<WriteId, Option<Dot>>,
 }
 
@@ -76,8 +76,8 @@ impl<'a> Writes<'a> {
     /// Whether every reader saw this value under the same dot.
     ///
     /// Each attempt of a write may get its own dot. Until the replicas have merged their records, one client
-    /// may then read and supersede one dot while another client reads the other. With a single dot, a context
-    /// that covers the value covers it on every replica.
+    /// may then read and supersede one dot while another client reads the other. If the value has only one
+    /// dot, a context that covers the value on one replica covers it on every replica.
     pub(super) fn has_one_dot(&self, id: WriteId) -> bool {
         self.dots.get(&id).is_some_and(Option::is_some)
     }
@@ -131,12 +131,12 @@ impl<'a> Writes<'a> {
         false
     }
 
-    /// Whether the key's records are guaranteed to deduplicate a retry of this write until `until`.
+    /// Whether the key's records are guaranteed to recognise a retry of this write at any time up to `until`.
     ///
-    /// A record remembers the latest [`OPERATIONS_MAX`] operations on its key, and none that started more
-    /// than an operation lifetime before the latest. Beyond that documented limit, a late attempt counts as a
-    /// new write and its value reappears. The same happens if a second coordinator executed an attempt and
-    /// its record is merged only after that limit.
+    /// A record remembers the latest [`OPERATIONS_MAX`] operations on its key, and forgets any that started
+    /// more than an operation lifetime (the deduplication window) before the latest one. Beyond that
+    /// documented limit, a late attempt counts as a new write and its value reappears. The same happens if a
+    /// second coordinator executed an attempt and its record is merged only after that limit.
     pub(super) fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
         let Some(write) = self.get(id) else { return true };
         let invoked = write.operation.invoked;
@@ -150,7 +150,7 @@ impl<'a> Writes<'a> {
     fn may_be_deleted_blindly(&self, id: WriteId, until: Moment) -> bool {
         let Some(swept) = self.get(id) else { return false };
         let possible = |delete: &&IndexedWrite<'a>| delete.is_possible() && delete.operation.invoked < until;
-        // Try the latest first: it is the most likely to have ended after the write started.
+        // Try the latest delete first: it is the most likely to have ended after the write started.
         self.blind_deletes.iter().rev().filter(possible).any(|delete| {
             // A delete without a response may still be in flight. A retry of a completed delete can also take
             // effect again, if it arrives after the records have forgotten the first attempt. Neither can

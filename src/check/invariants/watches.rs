@@ -36,8 +36,9 @@ pub fn check(history: &History) -> Vec<Violation> {
     });
     let outdated = watch.keys.iter().filter_map(|(key, WatchedKey { last, read, .. })| {
         let read = read.as_ref()?;
-        // Values with a TTL may differ: one may expire after the read, and a resumed watch misses a sibling's
-        // expiry until the next sibling expires.
+        // The watch and the read may disagree about values with a TTL, for two reasons. A value may expire
+        // after the read. And a resumed watch may not report that a sibling has expired until the next
+        // sibling expires.
         let is_subset =
             |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
         let is_expiring = read.expires && (is_subset(last, read) || is_subset(read, last));
@@ -93,12 +94,13 @@ fn order_problem<'a>(
     if history.registers.iter().any(|register| register.key == report.key) {
         return register_problem(history, earlier, report);
     }
-    // Compare contexts only for plain keys and counters. Other keys may become registers, which can shrink
-    // their contexts.
+    // Compare contexts only for plain keys and counters. Other keys may become registers, and a key's context
+    // can shrink when that happens.
     let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
         || history.counters.iter().any(|counter| counter.key == report.key);
-    // Tombstone GC can shrink a context without changing the values, and those values may then expire. So an
-    // older context is wrong only if the values changed and none had a TTL.
+    // Tombstone GC can shrink a context without changing the values, and those values may then expire. So a
+    // report with an older context is wrong only if the values changed and none of the previous values had a
+    // TTL.
     let (old, new) = (&last.state, &report.state);
     let is_older =
         !new.context.is_empty() && old.context != new.context && old.context.dominates(&new.context);
@@ -111,7 +113,7 @@ fn order_problem<'a>(
         .map(|before| (before, "a superseded value came back"))
 }
 
-/// Finds an earlier report in which a committed write had superseded this value.
+/// Finds an earlier report that already showed this value as superseded by a committed write.
 fn superseded_in<'a>(
     history: &History,
     earlier: &[&'a Report],

@@ -23,7 +23,7 @@ const CANDIDATES_MAX: u32 = 100_000;
 /// The maximum clock skew between nodes and clients.
 const CLOCKS_WITHIN: Duration = Duration::from_secs(1);
 
-/// The pseudo-client that deletes expired values in the history.
+/// The history records an expiry as a delete by a client with this number.
 const EXPIRY_CLIENT: u32 = 999;
 
 pub(super) struct Clients {
@@ -38,7 +38,7 @@ pub(super) struct Clients {
     values: BTreeMap<WriteId, String>,
     writes: u64,
     pending: BTreeMap<usize, PendingRequest>,
-    /// The puts of `set` steps whose gets are in flight.
+    /// A `set` step is a get followed by a put. These are the puts that are waiting for their get to finish.
     deferred: BTreeMap<usize, ClientRequest>,
     /// Pending expiries. The history records each as a delete with an unknown outcome.
     expirations: Vec<(Duration, Bytes, WriteId)>,
@@ -97,7 +97,7 @@ impl Clients {
             owners_change: scenario.changes_members(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
             // The times of the losses are not known until the scenario runs. `Moment::NEVER` counts as later
-            // than every operation.
+            // than every operation, so the checkers assume that a loss may affect any write.
             lost_disks: (0..wiped.len()).map(|machine| (Moment::NEVER, machine)).collect(),
             ..History::default()
         };
@@ -148,7 +148,8 @@ impl Clients {
         if let ClientOperation::Put { key, w, sloppy, .. } = &client_request.operation
             && client_request.reads_first
         {
-            // The client needs a name to keep the context between the two requests.
+            // Only named clients keep contexts, so a `set` needs a named client to carry the context from its
+            // get to its put.
             let client = client_request.client.clone().or_else(|| Some(format!("client of step {number}")));
             let put = ClientRequest { client, reads_first: false, ..client_request.clone() };
             let r = if *sloppy { Level::One } else { *w };
@@ -243,7 +244,8 @@ impl Clients {
         TargetRequest { via, deadline, operation: request }
     }
 
-    /// Takes the put that follows, if the request that was just answered was the get of a `set`.
+    /// If the request that was just answered was the get of a `set`, removes and returns the put to send
+    /// next.
     pub(super) fn take_deferred(&mut self, number: usize) -> Option<ClientRequest> {
         self.deferred.remove(&number)
     }

@@ -70,8 +70,8 @@ impl LinkFaults {
     /// The outbound and inbound faults that `node` must apply to its traffic with `peer`.
     ///
     /// A dropped link is enforced at both ends, so it also holds for a sender that has just restarted and has
-    /// not been given its faults yet. All other faults are applied only by the sender, or they would happen
-    /// twice.
+    /// not been given its faults yet. All other faults are applied only by the sender, because they would
+    /// happen twice if the receiver applied them too.
     #[must_use]
     pub fn at(&self, node: &str, peer: &str) -> (Fault, Fault) {
         let outbound = self.of(node, peer);

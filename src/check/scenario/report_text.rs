@@ -18,7 +18,8 @@ use super::expectation::StepResult;
 use super::script::StepStart;
 use super::target::ReplicaContent;
 
-/// Faster responses are shown without a duration. Longer durations are rounded to half a second.
+/// Responses that are faster than this are shown without a duration. Longer durations are rounded to half a
+/// second.
 const PROMPT_ANSWER_MAX: Duration = Duration::from_millis(900);
 
 /// A step that starts within this time of its scheduled start is shown with the scheduled time.

@@ -315,7 +315,8 @@ impl ScenarioRun<'_> {
                 ));
             }
             if self.target.now() > deadline {
-                // The liveness and convergence checkers report it.
+                // Record the missed deadline, so that the liveness or convergence checker reports the
+                // failure.
                 self.clients.mark_owed(index, deadline);
                 return self.write_line(&report_text::detail(key_name, "the replicas did not converge"));
             }

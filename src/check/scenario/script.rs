@@ -97,8 +97,8 @@ pub enum DiskState {
     Lagging,
     /// Normal speed, and the store has caught up with the log.
     Well,
-    /// A bit flips in the log while the node is down. The bit is not at the very end of the log, where the
-    /// corruption could pass for a torn write.
+    /// A bit flips in the log while the node is down. The bit is never at the very end of the log, because
+    /// corruption there could be mistaken for a torn write.
     Damaged,
 }
 

@@ -123,7 +123,8 @@ pub trait ScenarioTarget {
     /// Sends a request under this number without waiting for the reply.
     fn send(&mut self, number: usize, target_request: TargetRequest);
 
-    /// The next reply, or `None` once `until` has passed. Without `until`, a request must be in flight.
+    /// The next reply, or `None` once `until` has passed. If `until` is `None`, the caller must have a
+    /// request in flight.
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)>;
 
     /// The key's contents on these nodes' disks, or `None` if the target cannot inspect disks.

@@ -42,7 +42,7 @@ impl Rings {
         self.names.entry(node).or_insert_with(|| name.to_owned());
     }
 
-    /// Records a ring version, unless a newer one is already known.
+    /// Records a ring version, unless a newer one has already been recorded.
     pub fn update(&mut self, ring: &VersionedRing, replicas: Replicas) {
         if ring.version().0 > self.version() {
             self.newest = Some(RingSnapshot {

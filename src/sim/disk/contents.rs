@@ -87,8 +87,8 @@ impl Disk {
         keys
     }
 
-    /// The number of tombstones and expiring values on the disk. By the end of a run, all such values have
-    /// expired.
+    /// The number of tombstones and expiring values on the disk. Expiring values count too, because they have
+    /// all expired by the end of a run.
     pub(in super::super) fn tombstones(&mut self) -> usize {
         let keys = self.keys().into_iter();
         let stored = keys.filter_map(|(slot, key)| self.look(slot, &key));

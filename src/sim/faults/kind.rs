@@ -63,13 +63,13 @@ pub enum FaultKind {
     /// restarted.
     Echo,
     /// Condition: machines restart from a stale copy of their disk, often taken just before they lost power.
-    /// Only copies that other nodes can detect as stale are used. The machine may later restart from its
+    /// A copy is used only if other nodes can detect that it is stale. The machine may later restart from its
     /// original disk, which by then is stale too.
     Backup,
     /// A second process starts from a copy of a running node's directory.
     Clone,
     /// Condition: a running machine is occasionally partitioned, and its node is recovered on another
-    /// machine. Then the network heals, with both processes running.
+    /// machine. The network then heals while the old process (the zombie) and the new one are both running.
     Zombie,
     /// A member leaves, is removed or changes weight, or a ring change is cancelled. In addition, some nodes
     /// join after bootstrap.

@@ -26,14 +26,15 @@ pub struct Caps {
 }
 
 /// The maximum number of pending disk requests, as a multiple of the node's request limit. The node refuses
-/// new requests at four times that limit, and each request that it has already accepted may add a read, a
-/// write and a repair.
+/// new client requests once its pending disk requests reach four times that limit. Each client request that
+/// it has already accepted may then add three more: a read, a write and a repair.
 const DISK_WAITERS_PER_REQUEST: usize = 4 + 3;
 
 /// The overhead of a sibling: its dot and the length of its value.
 const SIBLING_BYTES: usize = 25;
 
-/// Additional disk requests per other replica: two entries in the hint-holder list.
+/// The additional disk requests that a client request may cause for each other replica: two entries in the
+/// hint-holder list.
 const REGISTERED_PER_OWNER: usize = 2;
 
 /// The maximum number of concurrent disk requests and messages for membership.
@@ -50,7 +51,8 @@ impl Caps {
     pub fn of(config: &NodeConfig, owners: usize, changes_ring: bool) -> Caps {
         let requests = config.replication.requests_max;
         let per_request = DISK_WAITERS_PER_REQUEST + REGISTERED_PER_OWNER * owners.saturating_sub(1);
-        // Hints are read for replay in batches, and those of the previous batch may still be in flight.
+        // Allow for two batches of hints, because a batch may be read for replay while the previous one is
+        // still in flight.
         let disk_waiters =
             per_request * requests + MEMBERSHIP_MAX + EXCHANGES_MAX + 2 * config.hints.replay_batch;
         Caps {
@@ -125,7 +127,7 @@ impl Caps {
 }
 
 /// Checks a response that reports an exceeded limit. Nothing may have been written, and the response must not
-/// contain a context, which would let the client overwrite values that it never saw.
+/// contain a context, because a context would let the client overwrite values that it never saw.
 #[must_use]
 pub fn check_answer(answer: &Answer) -> Option<String> {
     let Answer::Written(written) = answer else { return None };

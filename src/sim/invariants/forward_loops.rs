@@ -1,6 +1,7 @@
 //! Part of invariant 0: a replica executes a forwarded request itself, and never forwards it again.
 //!
-//! Otherwise two nodes that each prefer the other as coordinator would pass a write back and forth for ever.
+//! If replicas did forward such requests, two nodes that each prefer the other as coordinator would pass a
+//! write back and forth for ever.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,9 @@ use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::OperationId;
 use starling_core::wire::client::Write;
 
-/// The limit on forwards of one attempt. It may be forwarded to each replica, again to replicas that do not
-/// respond, and by other nodes if the network duplicates the client's request.
+/// The limit on forwards of one attempt. It is generous, because an attempt may be forwarded to each replica,
+/// and resent to replicas that do not respond. If the network duplicates the client's request, other nodes
+/// may forward it too.
 const TIMES_MAX: u32 = 100;
 
 /// How often each attempt of each write was forwarded.

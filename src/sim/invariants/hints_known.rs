@@ -3,7 +3,8 @@
 //! After a restart, a node must find the hints that it stored earlier. An overlooked hint is never delivered.
 //! Worse, the node reports that it has no hints, so tombstones are garbage-collected, and the hint could
 //! later resurrect a deleted value. At the end of a run, when everything has healed and every node has
-//! scanned its disk, any record in a slot that the node does not replicate must be tracked as a hint.
+//! scanned its disk, each node must track as a hint every record that it holds outside the slots that it
+//! replicates.
 
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};

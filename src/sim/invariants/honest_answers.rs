@@ -12,7 +12,8 @@ use starling_core::causality::Dot;
 use super::honest_contexts::{KeyWrites, RecordSummary};
 
 /// Whether the durable record `held` covers the write. Also true if tombstone GC has removed the write, or if
-/// the key has become a register, whose first state is checked by `starling_check::invariants::registers`.
+/// the key has become a register. In that case `starling_check::invariants::registers` checks the register's
+/// first state instead.
 #[must_use]
 pub fn has(held: Option<&RecordSummary>, dot: Dot, writes_of_key: &KeyWrites) -> bool {
     held.is_some_and(|held| held.context.covers(dot) || held.accepted.is_some())

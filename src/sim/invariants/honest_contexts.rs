@@ -1,17 +1,18 @@
 //! Invariant 4: a replica's context covers only writes that it holds or has seen superseded, and never
 //! shrinks.
 //!
-//! A context that covers a dot without holding its value tells everyone who merges the record that the value
-//! is dead. So whenever a replica drops a sibling, or starts to cover a dot that it does not hold, there must
-//! be a reason: the replica has seen a write whose client sent a context covering that dot, or covering
-//! another attempt of the same operation. This catches incomplete records, forged contexts and reused dots at
-//! the first replica that merges them, long before a client misses a value.
+//! If a record's context covers a dot but the record does not hold that dot's value, every node that merges
+//! the record treats the value as dead (superseded). So whenever a replica drops a sibling, or starts to
+//! cover a dot that it does not hold, there must be a reason: the replica has seen a write whose client sent
+//! a context covering that dot, or covering another attempt of the same operation. This catches incomplete
+//! records, forged contexts and reused dots at the first replica that merges them, long before a client
+//! misses a value.
 //!
 //! Only a GC round that all replicas agreed to may forget dots, and only the dots of deleted values.
 //!
 //! A register state replaces the plain values and all earlier states. For registers, ballots must never
-//! decrease, and a state may refer only to known writes, earlier states and its own ballot. Until it has a
-//! first state, a register follows the rules for plain values.
+//! decrease, and a state may refer only to writes that some disk executed, earlier states and its own ballot.
+//! Until a register has accepted its first state, it follows the rules for plain values.
 //!
 //! While a node runs, each record is compared with the previous *applied* one. After a crash, it is compared
 //! with the last durable one.
@@ -34,12 +35,14 @@ pub struct KeyWrites {
     attempts: BTreeMap<OperationId, Vec<Dot>>,
     /// Dots of dead values that a GC round allowed all nodes to forget.
     forgotten: BTreeSet<Dot>,
-    /// The subset of `forgotten` that is known to have been part of a round.
+    /// The subset of `forgotten` that the observer saw a GC round remove. The other dots in `forgotten` are
+    /// only assumed to be gone.
     certified: BTreeSet<Dot>,
     /// The dots introduced by register states. They are derived from ballots, and clients send them back in
     /// contexts.
     ballot_dots: BTreeSet<Dot>,
-    /// Plain writes that a register state has replaced at some replica. They are forgotten when the register is closed.
+    /// Plain writes that a register state has replaced at some replica. They count as forgotten once
+    /// tombstone GC closes the register, which turns it back into a plain key.
     displaced: BTreeSet<Dot>,
 }
 
@@ -88,7 +91,7 @@ pub struct RecordSummary {
     pub promised: Option<Ballot>,
     /// The ballot of the register state; `None` if the siblings are plain values.
     pub accepted: Option<Ballot>,
-    /// The ballot up to which tombstone GC has closed the register.
+    /// The ballot up to which tombstone GC has closed the register, that is, turned it back into a plain key.
     pub closed: Option<Ballot>,
 }
 
@@ -175,8 +178,8 @@ impl KeyWrites {
     }
 
     /// Records that a replica removed a tombstone after a GC round confirmed that all replicas had it.
-    /// `summary` is `None` if the record has not been observed since a crash. Returns a description of any
-    /// violation.
+    /// `summary` is `None` if the replica has crashed and the observer has not seen the record since. Returns
+    /// a description of any violation.
     #[must_use]
     pub fn reaped(&mut self, summary: Option<&RecordSummary>) -> Option<String> {
         let Some(summary) = summary else {
@@ -254,7 +257,7 @@ impl KeyWrites {
         }
         match (before.accepted, after.accepted) {
             (None, None) => self.check_plain(before, after),
-            // The register was closed.
+            // Tombstone GC closed the register, so the key is a plain key again.
             (Some(_), None) => self.check_plain(&RecordSummary::default(), after),
             (state, _)
                 if state == after.accepted
@@ -267,7 +270,8 @@ impl KeyWrites {
     }
 
     fn check_plain(&self, before: &RecordSummary, after: &RecordSummary) -> Option<String> {
-        // The result of a GC round may survive a crash before the node has reported it as durable.
+        // The context may shrink if it loses only garbage-collected dots, because the result of a GC round
+        // may survive a crash even though the node never reported it as durable.
         if !after.context.dominates(&before.context) && self.lacks(Some(after), before) {
             let lost = before.context.iter().find(|dot| !after.context.covers(*dot))?;
             return Some(format!("it had seen {}, which its context no longer covers", self.name(lost)));
@@ -297,7 +301,8 @@ impl KeyWrites {
         None
     }
 
-    /// Whether a replica that holds `after` has seen this write superseded, or another attempt of its operation.
+    /// Whether a replica that holds `after` has seen a write that supersedes either this write or another
+    /// attempt of the same operation.
     fn is_explained(&self, dot: Dot, after: &RecordSummary) -> bool {
         if self.forgotten.contains(&dot) || self.is_superseded(dot, after) {
             return true;

@@ -1,9 +1,10 @@
 //! Invariant 14: a node durably raises its incarnation before its first dot or message, and keeps its
 //! identity.
 //!
-//! A node that restarts without its disk picks an incarnation above any that a majority of the other nodes
-//! knows. An earlier process that never reached any of them may have used a higher incarnation, so after a
-//! disk loss the new incarnation only has to differ from the last.
+//! A node that restarts without its disk asks a majority of the other nodes for its last incarnation, and
+//! picks a higher one. An earlier process that never reached any of those nodes may have used an even higher
+//! incarnation. So after a disk loss, the check only requires the new incarnation to differ from the previous
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ pub struct Starts {
     lost: BTreeSet<usize>,
 }
 
-/// An action that requires a durable start.
+/// An action that a node may take only once its incarnation and actor are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeAction {
     /// It reports that it has started.

@@ -1,8 +1,10 @@
-//! Invariant 25: a process exits when it reaches a member that knows that its node was recovered elsewhere.
+//! Invariant 25: if a node has been recovered elsewhere, its old process exits on reaching any member that
+//! knows of the recovery.
 //!
 //! Both processes count as the same replica, and any write that the old one acknowledges is lost with its
-//! disk. It must therefore exit as soon as a member can notify it of the recovery. Becoming unreadable is not
-//! enough: clients that write at consistency level one would still be told that their writes are stored.
+//! disk. It must therefore exit as soon as a member can notify it of the recovery. It is not enough for the
+//! old process to stop serving reads: clients that write at consistency level one would still be told that
+//! their writes are stored.
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ pub fn is_later(known: &Entry, own: &Entry) -> bool {
     known.amnesia > own.amnesia && known.age() > own.age()
 }
 
-/// Checks the old process of `node`, which is still running `since` after it reached `member`.
+/// Checks the old process of `node`, which is still running. `since` is the time since it reached `member`.
 #[must_use]
 pub fn check(node: &str, member: &str, since: Duration) -> Option<Violation> {
     (since > ENDS_WITHIN).then(|| {

@@ -82,14 +82,15 @@ impl Replies {
 struct Merged {
     /// Values that are certainly alive.
     surely: Vec<Sibling>,
-    /// Values whose operation has another attempt that is dead. They may still be alive, because a record
-    /// remembers only its most recent operations, so a merge may not have recognised the retry.
+    /// Values that may be either alive or dead: another attempt of the same operation has been superseded. A
+    /// merge normally drops such a value too. But a record remembers only its most recent operations, so the
+    /// merge may not have recognised the value as a retry.
     perhaps: Vec<Sibling>,
 }
 
 impl Merged {
-    /// A dot is alive if every record that covers it holds it. If one attempt of an operation is dead, the
-    /// operation is dead.
+    /// A dot is alive if every record whose context covers the dot also holds it as a sibling. If one attempt
+    /// of an operation is dead, the operation is dead.
     fn of(records: &[&Record]) -> Merged {
         let Some((first, others)) = records.split_first() else {
             return Merged { surely: Vec::new(), perhaps: Vec::new() };
@@ -235,7 +236,8 @@ mod tests {
 
     #[test]
     fn naive_merge_agrees_with_the_real_one() {
-        // If a record covers a dot that it does not hold, the merge returns too few values.
+        // The check accepts the result of the real merge, and rejects it if the replies do not hold its
+        // values.
         let both = record(&[(1, 1), (2, 2)]);
         let (mut replies, answer, context) = answered(&[Some(both.clone()), Some(both)]);
         assert_eq!(replies.check(&answer, context.as_ref()), None);

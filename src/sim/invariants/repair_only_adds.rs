@@ -61,7 +61,7 @@ fn list(context: &VersionVector) -> String {
     format!("[{}]", entries.join(" "))
 }
 
-/// Compares the writes that a node was asked to execute with those that it executed.
+/// Compares the writes that a node was asked to execute with the writes that it actually executed.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedWrites {
     tallies: BTreeMap<OperationId, Tally>,

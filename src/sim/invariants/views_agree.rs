@@ -19,11 +19,12 @@ pub struct View {
     pub version: Option<RingVersion>,
     /// The member entries that the ring is computed from, sorted by id.
     pub ring_members: Vec<Entry>,
-    /// The amnesia generation that the node uses for each ring member.
+    /// The amnesia generation that the node uses for each ring member: a number that increases whenever the
+    /// member loses records.
     pub generations: Vec<(NodeId, u32)>,
     /// A hash of all slot digests, and therefore of the replica sets. `None` if the node has no ring yet.
     pub ring: Option<u64>,
-    /// All known nodes that have not retired, with their health according to gossip.
+    /// All nodes that this node knows of and that have not retired, with their health according to gossip.
     pub members: Vec<(Entry, Health)>,
 }
 

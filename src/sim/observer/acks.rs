@@ -62,15 +62,16 @@ impl Observer {
     ) {
         let Some(&key) = self.writes.get(&dot) else { return };
         let writes_of_key = &self.key_writes[key];
-        // A machine that lost its disk or this record gets it back from the other replicas.
+        // Skip machines that have lost their disk or this record. They get the record back from the other
+        // replicas.
         let has_all_records =
             |host: usize| !self.hosts[host].has_lost_a_disk && !self.hosts[host].damaged_keys.contains(&key);
         for (host, named) in named.filter(|(host, _)| has_all_records(*host)) {
             self.acks_checked += 1;
             let held = self.hosts[host].on_disk(key);
             let is_delivered = || {
-                // Invariant 10 checked the replicas when the hint was removed. A ring change may have added
-                // one since.
+                // If the hint has been removed, invariant 10 checked the replicas at that time. Do not check
+                // them again, because a ring change may since have added a replica that lacks the write.
                 let replica = self.hosts[host].replicas.get(&key);
                 if replica.is_some_and(|replica| replica.delivered.covers(dot)) {
                     return true;

@@ -59,7 +59,8 @@ impl Observer {
                 replica.durable = summary;
             } else if *summary == RecordSummary::default() || !summary.extends(&replica.durable) {
                 // An unsynced removal may have survived the crash. Test for an empty summary too: removing a
-                // closed register loses no dot or open ballot, so `extends` still returns true.
+                // register that tombstone GC has closed loses no dot and no ballot still in use, so `extends`
+                // does not detect the removal.
                 replica.may_be_gone = true;
             }
         }
@@ -67,7 +68,8 @@ impl Observer {
             replica.applied = replica.durable.clone();
         }
         for (_, key, requested) in observed.pending.drain(..) {
-            // The disk may have executed the request, and the result may have survived the crash.
+            // The request got no reply, but the disk may have executed it, and the result may have survived
+            // the crash.
             if matches!(
                 requested,
                 DiskOperation::Remove

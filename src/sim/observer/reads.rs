@@ -26,16 +26,17 @@ pub(crate) enum Origin {
 /// The reads that one node coordinates.
 ///
 /// A message is attributed to a read by the input that caused it. A node starts a read while handling a
-/// single input, by sending a request either to the local disk or to other replicas. In the first case, the
-/// request id becomes known when the disk's reply makes the node contact other replicas. If the node contacts
-/// replicas at any other time and the request could belong to several reads, none of those reads is checked.
+/// single input, by sending a request either to the local disk or to other replicas. If it starts with the
+/// local disk, the observer learns the read's request id later, when the disk's reply makes the node contact
+/// other replicas. If the node contacts replicas at any other time and the request could belong to several
+/// reads, none of those reads is checked.
 #[derive(Default)]
 pub(super) struct Reads {
     own: Option<NodeId>,
     active: Vec<ActiveRead>,
     /// The read that the current input starts, if any.
     beginning: Option<ActiveRead>,
-    /// The ticket of the local read that the current input replies to.
+    /// If the current input is the disk's reply to a local read, the ticket of that read.
     replied: Option<Ticket>,
     /// Whether the current input can make a read contact more replicas. Requests sent at any other time do
     /// not belong to a read.
@@ -55,7 +56,8 @@ struct ActiveRead {
     request: Option<RequestId>,
     /// The first record that the local disk returned.
     own_record: Option<Record>,
-    /// Whether the read cannot be checked, e.g. because it may have used an unknown request id.
+    /// Whether the read cannot be checked, e.g. because it may have used a request id that the observer could
+    /// not attribute to it.
     is_unclear: bool,
     replies: Replies,
 }
@@ -137,7 +139,8 @@ impl Reads {
         if let Some(begun) = self.beginning.as_mut().filter(|begun| begun.key == *key) {
             begun.ticket = Some(ticket);
         } else {
-            // A read is repeated if its local reply predates a GC round.
+            // A node repeats its local read if the first result predates a GC round. We cannot tell which
+            // read of the key is repeating, so none of them is checked.
             let these = self.active.iter_mut().filter(|active| active.key == *key);
             these.for_each(|active| active.is_unclear = true);
         }
@@ -175,8 +178,8 @@ impl Reads {
         }
     }
 
-    /// A replica confirmed a hash, which must be that of the local record. The client history checks whether
-    /// the replica really has that record.
+    /// A replica confirmed a hash, which must be that of the local record. Whether the replica really has
+    /// that record is left to the history checkers.
     pub(super) fn equal(&mut self, from: NodeId, equal: &Equal) {
         if let Some(active) = self.active.iter_mut().find(|active| active.request == Some(equal.request))
             && let Some(own) = active.own_record.as_ref().filter(|own| own.hash(&active.key) == equal.hash)
@@ -212,7 +215,7 @@ impl Reads {
         let Answer::Read(read) = answer else { return None };
         // A duplicated message starts two reads with the same origin, and this response may belong to either.
         // The first response must match one of them. The other read cannot be checked, because we do not know
-        // which replies are its own.
+        // which replies belong to it.
         let (mut these, others): (Vec<ActiveRead>, Vec<ActiveRead>) =
             std::mem::take(&mut self.active).into_iter().partition(|active| active.origin == origin);
         self.active = others;

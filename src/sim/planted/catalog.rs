@@ -1,6 +1,6 @@
 //! The catalogue of planted bugs, with the checkers that find them.
 //!
-//! It drives the searches, and a test compares it with `docs/planted-bugs.md`.
+//! It drives the searches for seeds that expose each bug, and a test compares it with `docs/planted-bugs.md`.
 
 mod features;
 mod ring_changes;
@@ -25,7 +25,7 @@ pub(super) struct Entry {
     pub(super) profile: Profile,
     /// The checkers that may find it. Violations from other checkers are ignored.
     pub(super) checkers: &'static [Invariant],
-    /// The maximum number of seeds that a search may take, from any starting seed.
+    /// The maximum number of seeds that a search may need to find the bug, whichever seed it starts from.
     pub(super) budget: u64,
 }
 

@@ -32,7 +32,8 @@ pub(super) struct Profile {
     /// How long faults are injected, in seconds.
     pub(super) seconds: u64,
     pub(super) client_count: Option<u32>,
-    /// An additional fault. Without the bug, it causes no violation that the bug's checkers detect.
+    /// An additional fault. On its own, without the bug, the fault must not cause a violation in any of the
+    /// bug's checkers.
     pub(super) extra_fault: Option<ExtraFault>,
     pub(super) faults: fn(&mut Swarm),
     pub(super) clients: fn(&mut Clients),
@@ -41,7 +42,7 @@ pub(super) struct Profile {
 /// A fault that ordinary runs do not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExtraFault {
-    /// One node's data directory is backed up after a clean shutdown, and restored after later ones.
+    /// One node's data directory is backed up after a clean shutdown, and restored after later shutdowns.
     RestoredBackup,
     /// A replica occasionally drops a record before it reaches the disk, but still acknowledges it.
     UnmergedAcks,
@@ -230,8 +231,8 @@ pub(super) const TIMEOUTS: Profile = Profile {
     ..SWARM
 };
 
-/// Partitioned coordinators each fill keys with siblings. There are more keys than the healed majority writes
-/// in the liveness phase, because such a write resolves the siblings.
+/// Partitioned coordinators each fill keys with siblings. A write in the liveness phase resolves a key's
+/// siblings, so the profile uses more keys than that phase writes.
 pub(super) const SIBLINGS: Profile = Profile {
     description: "partitions; blind puts to 24 keys; at most 3 siblings",
     nodes: Some(5),

@@ -42,7 +42,8 @@ pub(super) fn late_hint(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let keeper = roles.others.first().copied().unwrap_or(b);
     vec![
         Step::Crash(c),
-        // Hints are only kept for nodes that are known to be down.
+        // Wait for failure detection, because a coordinator creates hints only for nodes that it believes to
+        // be down.
         Step::Wait(Duration::from_millis(rng.between(500, 4_000))),
         Step::Request(0, Task::PutBlind(MAJORITY), vec![a]),
         Step::Await(Trigger::Answered(0)),
@@ -77,9 +78,9 @@ pub(super) fn rebuilt_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// Two of five replicas have a write: the coordinator and one other. The other loses its disk, and rebuilds
-/// from replicas that are missing the write. One of those then receives the write, and a client reads from
-/// the remaining three.
+/// Two of five replicas have a write: the coordinator and one other. The second one loses its disk, and
+/// rebuilds from replicas that are missing the write. A third replica then receives the write, and a client
+/// reads from the three replicas that do not have it.
 pub(super) fn acknowledged_and_lost(roles: &Roles, _: &mut Rng) -> Vec<Step> {
     let &[a, b, c, d, e] = &roles.owners[..] else { return Vec::new() };
     vec![

@@ -8,9 +8,9 @@ use super::super::faults::both_ways;
 use super::super::workload::Task;
 use super::{Content, MAJORITY, Roles, Step, Trigger};
 
-/// A replica leaves after a write that another replica missed. Its successor copied the key before the write,
-/// and is paused throughout the joint stage. After the change, a read goes to the two nodes that missed the
-/// write.
+/// A replica leaves after a write that another replica missed. The node that takes over from the leaving
+/// replica copied the key before the write, and is paused throughout the joint stage. After the change, a
+/// read goes to the two nodes that missed the write.
 pub(super) fn write_after_the_copying(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let next = roles.others.first().copied().unwrap_or(c);
@@ -54,9 +54,9 @@ pub(super) fn former_owners_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Ste
     ]
 }
 
-/// A coordinator misses the joint stage, but another old replica does not. The coordinator writes to the two
-/// of them after the new replicas have copied the key. After the change, a client reads from the new
-/// replicas.
+/// A coordinator misses the joint stage, but another old replica does not. After the new replicas have copied
+/// the key, the coordinator stores a write on itself and on that old replica. After the change, a client
+/// reads from the new replicas.
 pub(super) fn coordinator_stays_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, _] = roles.three();
     let mut steps = vec![
@@ -73,7 +73,7 @@ pub(super) fn coordinator_stays_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step
 }
 
 /// Two replicas never learn of the joint stage. The new replicas copy the key from them, and one of the two
-/// then writes it. After the change, a client reads from the new replicas.
+/// old replicas then coordinates a write of the key. After the change, a client reads from the new replicas.
 pub(super) fn sources_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![

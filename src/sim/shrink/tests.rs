@@ -3,8 +3,8 @@
 use super::super::planted::{PlantMode, Planted};
 use super::*;
 
-/// Finds a run that detects the bug, and the invariant that it violates. A wrong outcome must be detected
-/// directly, not through its consequences.
+/// Finds a run that detects the bug, and the invariant that it violates. For the bug `UnknownAsNotApplied`,
+/// only a violation of the `Outcomes` invariant counts, not the bug's indirect consequences.
 fn failing(planted: Planted) -> (Options, Invariant) {
     let is_it = |invariant| planted != Planted::UnknownAsNotApplied || invariant == Invariant::Outcomes;
     let mut seeds =

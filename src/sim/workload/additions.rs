@@ -37,7 +37,8 @@ enum Awaited {
     Addition(Increment),
 }
 
-/// An increment. As in the client library, all attempts that may take effect go to the same node.
+/// An increment. As in the client library, retries go to the same node as long as an earlier attempt may
+/// still take effect.
 struct Increment {
     /// The counter's index in the history.
     counter: usize,

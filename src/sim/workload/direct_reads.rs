@@ -20,7 +20,7 @@ pub(super) const STREAM: u64 = 0x6469_7265_6374;
 /// How long the client waits for the replies.
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// Keys are chosen from this many recent writes, which some replica may have missed.
+/// Keys are chosen from this many of the most recent writes, because some replica may still be missing those.
 const LATEST: usize = 10;
 
 /// The fraction of reads that go to arbitrary nodes, as if the client had a stale topology.
@@ -63,8 +63,8 @@ impl DirectReader {
     }
 }
 
-/// Picks a majority of the key's replicas, according to a random node. A misdirected read gets the same
-/// number of arbitrary hosts, possibly with duplicates.
+/// Picks a majority of the key's replicas, using a random node's view of the ring. A misdirected read gets
+/// the same number of arbitrary hosts, possibly with duplicates.
 pub(super) fn draw_majority(key: &[u8], cluster: &ClusterView<'_>, rng: &mut Rng) -> Option<Vec<usize>> {
     let view = rng.pick(cluster.hosts)?.process.as_ref()?.node.ring_view()?;
     let owners = view.ring().owners(Slot::of_key(key));

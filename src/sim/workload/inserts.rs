@@ -24,7 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// The first write id, above those of all other clients.
 const FIRST_WRITE: u64 = 1_000_000_000;
 
-/// Existing keys are chosen from this many recent operations, which some replica may have missed.
+/// Existing keys are chosen from this many of the most recent operations, because some replica may still be
+/// missing those.
 const LATEST: usize = 20;
 
 /// Each entry is recorded in the history as a blind put, so all write checkers see it.

@@ -35,12 +35,13 @@ pub(crate) struct Profile {
     pub(crate) limits: Limits,
     /// The limit on requests in flight per node. Very low for some seeds.
     pub(crate) requests_max: usize,
-    /// How long a key must be idle before its tombstone can be garbage-collected. For some seeds, as short as
-    /// retries allow.
+    /// How long a key must be idle before its tombstone can be garbage-collected. Some seeds use the shortest
+    /// time for which retries are still safe.
     pub(crate) reap_rest: Duration,
     /// The limit on hint bytes per node. Very low for some seeds.
     pub(crate) hint_bytes_max: u64,
-    /// The deadline for an operation in the healed core, including all retries.
+    /// The deadline, including all retries, for an operation in the core: the majority of nodes that heals
+    /// first.
     pub(crate) core_deadline: Duration,
     /// The disks' page size in runs with crowded slots; see [`crowded_slots`](super::crowded_slots).
     pub(crate) page_keys: Option<usize>,

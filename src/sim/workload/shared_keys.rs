@@ -1,8 +1,8 @@
 //! Clients that use all features on the same keys. Enabled for some seeds.
 //!
-//! Each key gets two [features](Feature), occasionally more. With all of them at once, every key would become
-//! a register within a few operations. The clients often start at the same moment, so that their operations
-//! race while the key changes type.
+//! Each key gets two [features](Feature), occasionally more. If a key got all features at once, it would
+//! become a register within a few operations. The clients often start at the same moment, so that their
+//! operations race while the key changes type.
 
 mod choice;
 
@@ -37,12 +37,12 @@ const ATTEMPTS_MAX: u32 = 4;
 /// Operations start shortly after a multiple of this.
 const BEAT: Duration = Duration::from_millis(250);
 
-/// How long every third key is left idle halfway through its operations. For most seeds this is long enough
-/// for tombstone GC.
+/// Every third key is left idle for this long, halfway through its operations. For most seeds this is long
+/// enough for tombstone GC.
 const REST: Duration = Duration::from_secs(14);
 
 pub(super) struct Sharer {
-    /// The same for all clients, which derive the features of a key from it.
+    /// The seed from which the features of each key are derived. All these clients have the same one.
     seed: u64,
     rng: Rng,
     uses_expiry: bool,
@@ -117,7 +117,8 @@ impl Sharer {
     fn attempt(&mut self, pending: &mut Pending, cluster: &ClusterView<'_>) -> Vec<(usize, Request)> {
         let (sent, in_doubt) = (pending.attempts.sent(), pending.attempts.in_doubt());
         let is_increment = matches!(&pending.request, Request::Write(write) if write.mutation.is_increment());
-        // Like the client library, retry an increment on the same node as long as an attempt is in doubt.
+        // Like the client library, retry an increment on the same node as long as an earlier attempt may
+        // still take effect.
         if sent > 0 && (!is_increment || in_doubt == 0) {
             pending.host = self.rng.index(cluster.hosts.len());
         }

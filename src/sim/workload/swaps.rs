@@ -163,8 +163,8 @@ impl Swapper {
             };
             register.operations.iter().any(shows)
         };
-        // A plain write follows the rules for registers only until tombstone GC turns the key back into a
-        // plain key.
+        // Send a plain write only if the key is certainly still a register. Once tombstone GC has turned it
+        // back into a plain key, a plain write no longer follows the rules for registers.
         let is_surely_one =
             register.operations.iter().any(is_decided) && !register.operations.iter().any(ends);
         match self.seen.as_ref().filter(is_of_register).cloned() {
@@ -199,7 +199,8 @@ impl Swapper {
         }
     }
 
-    /// Stops waiting for the current operation and records what is known of its outcome.
+    /// Stops waiting for the current operation and records it as *unknown* if an attempt may still take
+    /// effect, or else as *not applied*.
     fn give_up(&mut self, now: Moment, history: &mut History) {
         let is_unknown = self.awaited.as_ref().is_some_and(|pending| pending.attempts.in_doubt() > 0);
         let result = if is_unknown { RegisterResult::Unknown } else { RegisterResult::NotApplied };
@@ -208,7 +209,8 @@ impl Swapper {
 
     fn written(&mut self, id: u64, written: Written, now: Moment, history: &mut History) {
         let Some(pending) = &mut self.awaited else { return };
-        // A blind put to a register is refused whatever the current value is.
+        // A register refuses a blind put whatever its current value is, so the refusal is not a failed
+        // condition.
         let is_blind = matches!(
             &pending.request,
             Request::Write(Write {

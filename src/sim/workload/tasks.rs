@@ -162,8 +162,8 @@ impl Workload {
         self.clients.len() - 1
     }
 
-    /// Makes a directed client abandon its current operation and start `task`, with one attempt per host in
-    /// `route`.
+    /// Makes a directed client (one that only executes tasks) abandon its current operation and start `task`,
+    /// with one attempt per host in `route`.
     pub(in super::super) fn run_task(
         &mut self,
         client: usize,
@@ -187,10 +187,10 @@ impl Workload {
     /// the future.
     ///
     /// Node time is the median of the clock readings that a node receives. If most clocks are off by hours
-    /// and some nodes reach only part of the cluster, the medians differ. Nodes refuse operations from the
-    /// future, because they would push the known operations out of a record's deduplication window. Only a
-    /// retry can be refused for this reason: the first attempt carries the time of the node that receives it,
-    /// and is not checked again when it is forwarded.
+    /// and some nodes reach only part of the cluster, the medians differ. Nodes refuse an operation from the
+    /// future, because its timestamp would push the operations that a record remembers out of the
+    /// deduplication window. Only a retry can be refused for this reason: the first attempt carries the time
+    /// of the node that receives it, and is not checked again when it is forwarded.
     pub(super) fn is_time_disputed(&self, client: usize, cluster: &ClusterView<'_>) -> bool {
         if self.clients[client].active.as_ref().is_none_or(|active| active.attempts <= 1) {
             return false;
@@ -211,8 +211,8 @@ impl Workload {
     }
 
     /// Whether a required write was refused only because the seed chose very low limits. With low limits, the
-    /// operation ids that a record keeps for deduplication (for up to a minute) can fill it on their own.
-    /// With the default limits, the write must still succeed.
+    /// operation ids that a record keeps for deduplication (for up to a minute) can fill the record on their
+    /// own. With the default limits, the write must still succeed.
     pub(super) fn is_full(&self, client: usize, code: Code) -> bool {
         let is_cap = matches!(code, Code::RecordTooLarge | Code::TooManySiblings);
         is_cap && self.clients[client].must_succeed_by.is_some() && self.profile.limits != Limits::default()

@@ -34,7 +34,8 @@ pub(super) struct Watcher {
     uncompared: VecDeque<Bytes>,
     /// Whether the next request is a poll, even if there are keys to list or read.
     is_poll_due: bool,
-    /// False in the final phase, so that the last expiries depend on timers and not on the scan after a resume.
+    /// False in the final phase, so that the watch has to find the last expiries through its timers. The scan
+    /// that follows a resume would find them too, and hide a broken timer.
     may_resume: bool,
     phase: Phase,
 }

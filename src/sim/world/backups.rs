@@ -1,10 +1,11 @@
 //! Machines that start from a stale copy of their disk: a restored backup, or two directories of one node
 //! that are used alternately.
 //!
-//! A copy is detectably stale if other nodes know more about the node than the copy contains. Either all of
-//! them have a newer durable boot record for it, or a running node *relies* on a write that the copy is
-//! missing, because it reported that write to a client. If no running node relies on the missing data, the
-//! copy cannot be detected; this is a documented limitation.
+//! A copy is detectably stale if other nodes know more about the node than the copy contains. That happens in
+//! two cases. In the first, all other nodes have durably stored a newer boot record for the node (its last
+//! start and log position). In the second, a running node *relies* on a write that the copy is missing: it
+//! has told a client that this node has the write. In any other case the copy cannot be detected; this is a
+//! documented limitation.
 //!
 //! A node on a stale copy must exit before it becomes readable or votes. Its operator then moves the
 //! directory aside and recovers the node. If all nodes that rely on the missing writes are down or
@@ -60,14 +61,16 @@ pub(super) struct Backups {
 /// A copy of a disk.
 struct DiskCopy {
     disk: Disk,
-    /// The directory, the incarnation and the highest log position of the copy.
+    /// How far the copy had got: the incarnation that created its directory, its latest incarnation, and its
+    /// highest log position.
     at: (Incarnation, Incarnation, Lsn),
-    /// The dependencies on writes and votes that the node has acknowledged since the copy was made.
+    /// The writes and votes that the node has acknowledged since the copy was made, each with the process
+    /// that relies on it.
     dependencies: Vec<(Dependent, Dependency)>,
 }
 
-/// A process that relies on data on another host's disk. Anything that it has not persisted is lost when it
-/// exits.
+/// A process that relies on data on another host's disk. When the process exits, it forgets any such
+/// dependency that it has not persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Dependent {
     pub(super) host: usize,
@@ -161,9 +164,9 @@ impl Backups {
             text
         });
         std::mem::swap(&mut cluster.hosts[index].disk, &mut copy.disk);
-        // The replaced disk may come back later, once the other nodes know of a newer directory. That disk
-        // has every write that was made under its own directory. If it is empty, any newer directory makes it
-        // stale.
+        // The replaced disk may come back later, once the other nodes know of a newer directory. The replaced
+        // disk has every write that was made in its own directory, so only a newer directory can make it
+        // stale. The same goes for an empty disk.
         let own = directory_incarnation(copy.disk.copy(&mut cluster.rng));
         let known = boot_records(&cluster.hosts, index).map(|boot_record| boot_record.directory);
         copy.at = (known.fold(own, Ord::max), Incarnation(u64::MAX), Lsn(u64::MAX));
@@ -194,8 +197,8 @@ impl Backups {
     }
 
     /// Whether the copy comes from an aborted recovery that no other node knows about, and is newer than the
-    /// current directory. To the other nodes it looks like the node's next recovery, and nothing that they
-    /// know contradicts that.
+    /// current directory. To the other nodes such a copy looks like the node's next recovery, and nothing
+    /// that they know contradicts that.
     fn is_ahead(&self, hosts: &Hosts, index: usize) -> bool {
         let Some(copy) = self.copies.get(&index) else { return false };
         let known = boot_records(hosts, index).map(|boot_record| boot_record.directory).max();
@@ -208,7 +211,8 @@ impl Backups {
         let is_newer = |boot_record: &BootRecord| {
             (boot_record.directory, boot_record.incarnation, boot_record.position) > copy.at
         };
-        // A scenario's unused hosts do not count. A node that is still leaving does: it may confirm the copy.
+        // A scenario's unused hosts do not count. A node that is still leaving does count, because it may
+        // confirm that the copy is up to date.
         let nodes = hosts.others(index).filter(|host| !hosts.are_scripted || host.id.is_some());
         boot_records(hosts, index).filter(is_newer).count() >= nodes.count()
     }
@@ -238,8 +242,9 @@ impl Backups {
         let Some(node) = hosts[by].node().filter(|_| !self.copies.is_empty()) else { return };
         for (id, dependency) in cause.dependencies(outputs) {
             let Some(on) = hosts.index_of(id).filter(|on| *on != by) else { continue };
-            // Until a node knows the other's current process, which takes one round trip, it cannot
-            // distinguish that process's acknowledgements from its predecessor's.
+            // Record the dependency only if this node has the boot record of the other node's current
+            // process, which takes one round trip. Until then it cannot distinguish that process's
+            // acknowledgements from those of the previous process.
             let boot_record = node.membership().boot_record_of(id);
             if boot_record.is_some_and(|boot_record| self.nonces.get(&on) == Some(&boot_record.nonce))
                 && let Some(copy) = self.copies.get_mut(&on)
@@ -249,9 +254,9 @@ impl Backups {
         }
     }
 
-    /// A second process of the node on `original` has confirmed the directory of the node on `index`. If that
-    /// directory is also a stale copy, the two look like nodes that restarted together, so only the remaining
-    /// members can detect it.
+    /// A clone or zombie of the node on `original` has confirmed that the directory of the node on `index` is
+    /// up to date. If that directory is a stale copy too, the two processes look like nodes that restarted
+    /// together, so only the remaining members can detect the copy.
     pub(super) fn confirmed_by_duplicate(&mut self, hosts: &mut Hosts, index: usize, original: usize) {
         self.dependents.entry(index).or_default().retain(|by| by.host != original);
         if hosts[index].copied == CopyState::KnownOutdated {
@@ -305,8 +310,8 @@ fn boot_records(hosts: &Hosts, index: usize) -> impl Iterator<Item = BootRecord>
     })
 }
 
-/// The incarnation that created a closed directory, as the next process will read it. This may be newer than
-/// what was reported to the last process as durable.
+/// The incarnation that created the directory on this closed disk, as the next process will read it. This may
+/// be newer than what was reported to the last process as durable.
 fn directory_incarnation(mut disk: Disk) -> Incarnation {
     let own = disk.open().ok().and_then(|meta| Recovered::parse(&meta).ok()?.own_boot_record);
     own.map(|own| own.claim().now.directory).unwrap_or_default()

@@ -170,7 +170,8 @@ impl Checkers {
         let Some(newest) = hosts[from].node().and_then(Node::ring_view).and(hosts.newest_view()) else {
             return;
         };
-        // A node that has since given up the slot may have handed the write over and removed it.
+        // Skip nodes that have since given up the slot, because they may have handed the write over and
+        // removed it.
         let acks = hosts.indexes_of(acks.iter().filter(|node| newest.slot(slot).is_owner(**node)));
         let acks = acks.into_iter().map(|host| (host, Named::Ack));
         let hinted = hosts.indexes_of(hinted).into_iter().map(|host| (host, Named::Hinted));
@@ -200,8 +201,9 @@ impl Checkers {
         if let Some((slot, view, _)) = removal.filter(|_| !is_replica)
             && let Some(newest) = hosts.newest_view()
         {
-            // The record is a hint. Former replicas are excluded: a node with an old ring may have an
-            // acknowledgement from one that has since handed its records over.
+            // The record is a hint. Check only the nodes that are still replicas. If the hint holder has an
+            // old ring, it may have been acknowledged by a former replica that has since handed its records
+            // over.
             let is_current = |id: &&NodeId| newest.slot(slot).is_owner(**id);
             let replicas = hosts.indexes_of(view.read_set().iter().filter(is_current));
             self.observer.hint_removal_requested(index, ticket, replicas);

@@ -36,7 +36,8 @@ impl Clients {
         Clients { workload, calls: None, actions: Vec::new(), count, keys }
     }
 
-    /// Makes a directed client execute a task, with one attempt on each host of `route`.
+    /// Makes a directed client (one that only executes tasks) execute a task, with one attempt on each host
+    /// of `route`.
     pub(super) fn run_task(
         &mut self,
         cluster: &Cluster,

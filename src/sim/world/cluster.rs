@@ -180,7 +180,8 @@ impl Cluster {
     /// Whether a host can safely lose its disk: there are enough other replicas, and none of them is missing
     /// data.
     pub(super) fn may_lose_disk(&self, index: usize) -> bool {
-        // If two of three nodes forget their votes on the ring, neither can restore them.
+        // If the ring changes, the other nodes must also still have their Paxos votes on it. If two of three
+        // nodes lost their votes, neither could restore its own.
         let votes = |host: &Host| host.node().is_some_and(|node| !node.has_forgotten_votes());
         self.hosts.len() >= 3
             && self.replicas.get() >= 3

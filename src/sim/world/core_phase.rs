@@ -8,9 +8,10 @@
 //!   └──────────────────────────┘   └───────────────────────┘    in one direction or in both
 //! ```
 //!
-//! The cluster must work with the nodes that are healthy. Every node in the core must serve every key that
-//! has a majority of its replicas in the core and readable. Partly failed nodes make this hard: some can send
-//! but not receive, and others are reachable from only part of the core.
+//! The cluster must work with the nodes that are healthy. Every node in the core must serve a key if a
+//! majority of the key's replicas are in the core and are readable (they count towards read quorums). Partly
+//! failed nodes make this hard: some can send but not receive, and others are reachable from only part of the
+//! core.
 
 use std::time::Duration;
 
@@ -115,7 +116,7 @@ fn freeze(cluster: &mut Cluster, index: usize, core: &[usize]) {
             cluster.network.cut(&links);
         }
     }
-    // Events of a paused host must be handled when everything heals.
+    // A paused host stays paused, so that its held events are handled when everything heals.
     if cluster.is_paused(index) {
         cluster.hosts[index].paused_until = Moment::NEVER;
     }
@@ -140,8 +141,8 @@ pub(super) fn keys_to_serve(cluster: &mut Cluster, workload: &Workload, core: &[
     };
     let mut keys: Vec<Bytes> = workload.keys().into_iter().filter(has_majority).collect();
     cluster.rng.shuffle(&mut keys);
-    // Each key gets a client. Stay within a node's request limit, or it would legitimately report
-    // overload.
+    // Each key gets a client. Use no more keys than a node's request limit, because with more clients a node
+    // could legitimately report overload.
     keys.truncate(KEYS_MAX.min(workload.requests_max()));
     keys
 }

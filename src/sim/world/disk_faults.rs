@@ -49,12 +49,12 @@ impl DiskFaults {
         }
     }
 
-    /// Whether a host can lose its disk while another is rebuilding, which takes four or five replicas. A
-    /// write acknowledged by a majority is then still on a third host, and a majority of five nodes remains
-    /// to recover both identities.
+    /// Whether a host can lose its disk while another is rebuilding, which requires at least four replicas
+    /// and five nodes. A write acknowledged by a majority is then still on a third host, and the remaining
+    /// nodes are still a majority, which is needed to recover both identities.
     ///
     /// A second loss is not allowed while any node runs from a stale copy or a corrupt disk, because the lost
-    /// node might be the one that would have detected it.
+    /// node might be the one that would have detected the problem.
     fn may_lose_second_disk(&self, cluster: &Cluster, index: usize) -> bool {
         let is_intact =
             |host: &Host| host.has_served && host.copied == CopyState::Original && !host.disk.is_rotten();
@@ -125,7 +125,8 @@ impl DiskFaults {
             None => None,
             Some(Loss::Random) => pick_record(cluster, index),
             Some(Loss::Of(key)) => {
-                // Flush first, or a copy of the record in the log would restore it.
+                // Flush first. If the log still had an unflushed copy of the record, that copy would undo the
+                // loss.
                 let flushed = cluster.hosts[index].disk.catch_up();
                 flushed.map_err(|error| format!("cannot flush its memtable: {error}"))?;
                 Some((Slot::of_key(&key), key))
@@ -142,7 +143,8 @@ impl DiskFaults {
 /// Flips a bit in a host's stored record of this key.
 pub(super) fn corrupt_record(cluster: &mut Cluster, index: usize, key: &Bytes) -> Result<(), String> {
     let (slot, disk) = (Slot::of_key(key), &mut cluster.hosts[index].disk);
-    // Flush first, or a copy of the record in the log would overwrite the corruption.
+    // Flush first. If the log still had an unflushed copy of the record, that copy would overwrite the
+    // corruption.
     disk.catch_up()?;
     disk.damage(slot, key);
     if !disk.is_rotten() {

@@ -7,13 +7,13 @@
 //!  n2' ──────▶ n1, n3      sends its boot record; a node that relies on data missing from the copy objects, and n2' exits
 //! ```
 //!
-//! Once a node has received a message from the clone, it sends the clone everything addressed to the
-//! original. This mirrors the transport, which prefers the connection with the higher incarnation when two
+//! Once a node has received a message from the clone, it sends all messages for the original to the clone
+//! instead. This mirrors the transport, which prefers the connection with the higher incarnation when two
 //! have the same identity. The original therefore gets no responses from such nodes while the clone runs.
 //!
-//! As in [`backups`](super::backups), the copy is always one that other nodes can detect, and the clone must
-//! exit before it becomes readable. If no node that could detect it is available, the simulated operator
-//! stops it at that point. The clone's network has no faults.
+//! As in [`backups`](super::backups), a copy is used only if other nodes can detect that it is stale, and the
+//! clone must exit before it becomes readable. If no node that could detect the copy is available, the
+//! simulated operator stops the clone when it is about to become readable. The clone's network has no faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,7 +71,7 @@ pub(super) struct DuplicateProcess {
     clock: Clock,
     disk: Disk,
     process: Process,
-    /// The hosts that send the node's messages to this process.
+    /// The hosts that have heard from this process, and so may route messages for its node to it.
     met: BTreeSet<usize>,
     kind: Kind,
     has_exited: bool,
@@ -249,7 +249,7 @@ impl Duplicates {
         }
     }
 
-    /// The second process, if the node on `from` sends it the messages for this destination.
+    /// The clone or zombie, if it receives the messages that the node on `from` addresses to `to`.
     pub(super) fn intercepting(
         &mut self,
         cluster: &Cluster,
@@ -265,7 +265,7 @@ impl Duplicates {
         })
     }
 
-    /// The zombie, if this client can reach nothing else.
+    /// The zombie, if this is the client on its side of the partition.
     pub(super) fn zombie_of_client(&self, client: usize) -> Option<&DuplicateProcess> {
         let duplicate = self.running.as_ref()?;
         matches!(&duplicate.kind, Kind::Zombie(zombie) if zombie.client == client).then_some(duplicate)
@@ -288,9 +288,10 @@ impl DuplicateProcess {
         from: NodeId,
         message: PeerMessage,
     ) {
-        // A member may have lost its newer boot record since the clone started. If a member then confirms the
-        // clone's boot claim, we no longer require detection through boot records, even if the lost record is
-        // learnt again later. Only nodes that rely on data missing from the copy must still detect the clone.
+        // A member may have lost its newer boot record since the clone started. If a member then confirms
+        // that the clone's directory is up to date, we no longer require boot records to expose the clone,
+        // even if the member later learns the lost record again. Only nodes that rely on data missing from
+        // the copy must still detect the clone.
         if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message
             && let Kind::Clone { state: state @ CopyState::KnownOutdated, .. } = &mut self.kind
             && *nonce == self.process.node.membership().claim().now.nonce
@@ -310,8 +311,8 @@ impl DuplicateProcess {
         deadline_ms: u32,
         request: Request,
     ) {
-        // A read at level one would return values from before the partition, even if all replicas have since
-        // acknowledged newer ones.
+        // Drop reads at level one, because they would return values from before the partition, even if all
+        // replicas have since acknowledged newer values.
         if !matches!(&request, Request::Read(Read { r: Level::One, .. })) {
             let input = Input::Client { session: SessionId(client as u64), id, deadline_ms, request };
             self.enqueue(cluster, DuplicateEvent::Input(Box::new(input)));

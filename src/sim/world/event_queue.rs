@@ -118,7 +118,7 @@ pub(super) enum Event {
     Resume {
         host: usize,
     },
-    /// A crash that follows a copy of the disk.
+    /// A host crashes shortly after its disk was copied.
     PowerLoss {
         host: usize,
         boot: u64,

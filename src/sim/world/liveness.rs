@@ -81,7 +81,8 @@ pub(super) fn await_ring_changes(world: &mut World) {
             return format!("{} has no ring", host::name(index));
         };
         let (version, stage) = (ring.version().0, ring.stage().name());
-        // Requests fail between nodes that disagree on amnesia generations.
+        // Report the amnesia generations (which count a node's data losses) too, because requests fail
+        // between nodes that disagree on them.
         let generations: Vec<u32> =
             ring.all_members().map(|member| node.membership().durable_amnesia_of(member)).collect();
         format!("{} has version {version}, {stage}, generations {generations:?}", host::name(index))
@@ -93,7 +94,8 @@ pub(super) fn await_ring_changes(world: &mut World) {
 
 /// Whether no ring change is in progress or proposed, and every node is a member.
 fn is_ring_settled(hosts: &Hosts) -> bool {
-    // A node that is restoring its vote may find a proposal that others accepted, and complete it.
+    // A node that is restoring its lost Paxos vote can still change the ring: it may find a proposal that
+    // other nodes accepted, and complete it.
     let is_quiet = |node: &&Node| !node.is_proposing_ring() && !node.has_forgotten_votes();
     hosts.iter().all(|host| {
         host.node().filter(is_quiet).and_then(Node::ring).is_some_and(|ring| {
@@ -148,8 +150,9 @@ pub(super) fn await_idle_anti_entropy(world: &mut World) {
         let (ring, before) = (versions(world), sent(world));
         world.run_for(IDLE_SPAN);
         if versions(world) != ring {
-            // A ring change accepted before healing has made progress, and new replicas have copied their
-            // slots.
+            // A ring change that was accepted before healing has made progress. New replicas have copied
+            // their slots, which inflates the count of records sent, so let the change finish and measure
+            // again.
             await_ring_changes(world);
             continue;
         }
@@ -165,10 +168,10 @@ pub(super) fn await_idle_anti_entropy(world: &mut World) {
 }
 
 /// Checks that the replicas of all keys are equal. The clients compare only the keys of the main workload,
-/// and not those of the probes, such as counters and registers.
+/// and not those of the probes (the clients that test one feature each, such as counters or registers).
 fn check_disks_equal(hosts: &mut Hosts) -> Option<Violation> {
-    // Skip corrupt disks: corruption is reported only once, and listing the keys here would take that report
-    // away from the node. Its peers list the same keys.
+    // Do not list the keys of corrupt disks. A disk reports corruption only once, so if it reported it here,
+    // the node would never find out. The other replicas have the same keys.
     let intact = hosts.iter_mut().filter(|host| !host.disk.is_rotten());
     let keys: BTreeSet<(_, Bytes)> = intact.flat_map(|host| host.disk.keys()).collect();
     let view = hosts.newest_view()?;

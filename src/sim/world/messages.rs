@@ -97,7 +97,7 @@ impl Connections {
     }
 }
 
-/// Whether a late duplicate is delivered. None are after the safety phase.
+/// Whether a late duplicate is delivered. After the safety phase, all late duplicates are dropped.
 pub(super) fn admit_late_copy(cluster: &mut Cluster, to: usize, message: &PeerMessage) -> bool {
     let is_delivered = cluster.in_safety_phase && cluster.hosts[to].is_listening();
     if is_delivered {

@@ -23,8 +23,8 @@ use crate::trace::About;
 /// How long a recovery waits before it asks the other nodes again.
 const RETRY_RECOVERY_AFTER: Duration = Duration::from_millis(500);
 
-/// Starts or recovers the node of a stopped host, and returns its first outputs. Returns none if the recovery
-/// has to wait for other nodes.
+/// Starts or recovers the node of a stopped host, and returns its first outputs. Returns an empty list if the
+/// recovery has to wait for other nodes.
 pub(super) fn start(
     cluster: &mut Cluster,
     backups: &mut Backups,
@@ -100,7 +100,8 @@ pub(super) fn handle_notice(
             return Some(Trigger::Serves(index));
         }
         // A node must not report its recovery before its Paxos vote is restored. The operator may replace
-        // another disk after this notice, and if too many votes are lost, they cannot be restored.
+        // another disk after this notice, and if too many nodes lack their votes at the same time, none of
+        // the votes can be restored.
         Notice::Rebuilt { .. } if host.node().is_some_and(Node::has_forgotten_votes) => {
             cluster.report_malfunction(index, "reported its recovery before it could vote on the ring");
         }

@@ -88,7 +88,7 @@ impl Recorder {
         } else {
             return self.take_frame(cluster, false);
         };
-        // Report a violation, because that stops a run in any phase.
+        // Report the error as a violation, because a violation stops a run in any phase.
         cluster.fail(Invariant::NoMalfunction, error.clone());
         self.error = Some(error);
     }

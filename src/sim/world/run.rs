@@ -60,7 +60,8 @@ fn liveness_phase(world: &mut World) {
     liveness::await_service(world, RECOVERY_MAX, "after healing");
     liveness::await_ring_changes(world);
     if world.cluster.swarm.changes_ring() && liveness::is_ring_stuck(&world.cluster.hosts) {
-        // The ring may be stuck in the middle of a change, in which case some slots stay unreadable.
+        // Too many Paxos votes were lost for the ring to change again. If that happened in the middle of a
+        // ring change, some slots stay unreadable, so skip the remaining checks.
         return;
     }
     world.run_for(SETTLING);
@@ -79,7 +80,8 @@ fn liveness_phase(world: &mut World) {
     liveness::check_slots_rebuilt(&mut world.cluster);
     liveness::await_equal_views(world);
     liveness::await_hints(world);
-    // A violation stops the run before the hints can be delivered.
+    // Count the remaining hints only if there was no violation, because a violation stops the run before the
+    // hints can be delivered.
     if world.cluster.is_ok() {
         world.clients.workload.history.hints = liveness::hints(&world.cluster.hosts).collect();
     }

@@ -110,8 +110,8 @@ impl ScheduleRunner {
         *self = ScheduleRunner { number: self.number, ..ScheduleRunner::default() };
     }
 
-    /// Stops waiting, if schedule `number` is still waiting before `next_step`. Returns false for the timeout
-    /// of an earlier step or another schedule.
+    /// Ends the wait, if schedule `number` is still waiting to execute `next_step`. Returns false for the
+    /// timeout of an earlier step or another schedule.
     pub(super) fn resume(&mut self, number: u64, next_step: usize) -> bool {
         let is_current = (self.number, self.next_step) == (number, next_step);
         if is_current {
@@ -210,8 +210,8 @@ impl ScheduleRunner {
     /// Continues the schedule if it is waiting for this trigger.
     pub(super) fn fire(&self, cluster: &mut Cluster, trigger: Option<Trigger>) {
         if trigger.is_some() && trigger == self.trigger {
-            // Resume just after the current event. The checkers treat an operation that starts at the moment
-            // another ends as concurrent with it.
+            // Resume just after the current event. If the next operation started at the very moment that the
+            // previous one ended, the checkers would treat the two as concurrent.
             self.wait(cluster, Duration::from_micros(1));
         }
     }

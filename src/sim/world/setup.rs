@@ -38,13 +38,14 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     let most = [3, 10, 10, 40][client_rng.index(4)];
     let client_count = options.clients.unwrap_or(client_rng.between(1, most) as u32);
     let profile = Profile::draw(&mut client_rng, options.keys, options.rate, client_count);
-    // A scenario must give the same results on real nodes.
+    // A scenario (a run without random clients) uses the default limits, because it must give the same
+    // results on real nodes.
     let mut profile =
         if client_count == 0 { profile.with_default_bounds() } else { profile.with_own_draws(options.seed) };
     #[cfg(test)]
     planted.tune_clients(&mut profile);
     if profile.sharers.is_some() && options.rate.is_none() {
-        // The shared-key clients replace some ordinary operations, so that the run takes no longer.
+        // Slow the ordinary clients down, so that the shared-key clients do not make the run more expensive.
         profile.think_max *= 2;
     }
     profile.clocks_agree = swarm.clocks_agree_within(1_000);

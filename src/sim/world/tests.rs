@@ -136,7 +136,8 @@ fn relied_on_a_moment_ago(seed: u64) -> World {
     let mut world = at_work(seed, 3);
     // Other nodes must be able to respond in time, and a random network may delay messages by four seconds.
     world.cluster.network = Network::new(3, NetworkConditions::good());
-    // The write rate is random, and writes from before the copy may be acknowledged after it.
+    // Try several times, because the write rate is random, and a write that is acknowledged after the copy
+    // was made may already be in the copy.
     for _ in 0..30 {
         world.backups.copy(&mut world.cluster, 0);
         // Shorter than the heartbeat interval.
@@ -218,7 +219,8 @@ fn zombie_exits_and_the_recovered_node_keeps_running() {
 fn node_that_cannot_restore_its_ring_vote_finishes_rebuilding_but_stays_unready() {
     let mut world = bootstrapped(1, 5);
     world.run_for(Duration::from_secs(2));
-    // With n3 paused, n1 and n2 get only two of the three promises that they need. Then n3 loses its disk.
+    // n1 and n2 lose their disks. With n3 paused, they get only two of the three promises that they need to
+    // restore their votes. Then n3 loses its disk.
     world.cluster.pause(2, Duration::from_secs(60));
     for hosts in [&[0, 1][..], &[2]] {
         for &host in hosts {

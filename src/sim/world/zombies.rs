@@ -6,13 +6,14 @@
 //!  n3 (old) ────────────▶   n1, n2      after healing, n3 (old) learns of the recovered process and exits
 //! ```
 //!
-//! The other nodes send the node's messages to the recovered process. This mirrors the transport, which
-//! prefers the connection with the higher incarnation when two have the same identity. To the old process
-//! they send only [`Membership::later_process`](starling_protocol::membership::Membership::later_process),
-//! except while the recovered process is down.
+//! The other nodes send all messages for this node to the recovered process. This mirrors the transport,
+//! which prefers the connection with the higher incarnation when two have the same identity. To the old
+//! process they send only
+//! [`Membership::later_process`](starling_protocol::membership::Membership::later_process), except while the
+//! recovered process is down.
 //!
-//! Writes that only the old process acknowledged during the partition count as lost with its disk when it
-//! exits.
+//! When the old process exits, its disk counts as lost. Writes that only the old process acknowledged during
+//! the partition are lost with it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,8 +46,8 @@ pub(super) struct Zombie {
     partitioned_until: Option<Moment>,
     /// When each host last told it about the recovered process.
     last_told: BTreeMap<usize, Moment>,
-    /// The first host that it reached after the partition and that knows of the recovery, as (host, boot,
-    /// time).
+    /// The zombie's first contact, after the partition, with a host that knows of the recovery: (host, boot
+    /// number, time).
     met: Option<(usize, u64, Moment)>,
 }
 

@@ -75,7 +75,7 @@ pub(in super::super) const WATCHED_CONFLICTS: Profile = Profile {
     ..WATCHES
 };
 
-/// Proposals that a minority accepts before a higher ballot discards them.
+/// A minority accepts a proposal, which a higher ballot then discards.
 pub(in super::super) const WATCHED_REGISTERS: Profile = Profile {
     description: "3 nodes; watched registers, each written by three clients; 20% of messages heavily delayed",
     client_count: Some(1),

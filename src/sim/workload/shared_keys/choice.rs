@@ -119,8 +119,8 @@ pub(super) fn draw(
 
 /// The feature of the next write; `None` for a read.
 fn draw_feature(features: &[Feature], shared: &SharedKey, rng: &mut Rng) -> Option<Feature> {
-    // A key becomes a register only once. To race with that, most CAS keys start as a plain value that all
-    // clients read.
+    // A key becomes a register only once. To make other operations race with that change, most CAS keys start
+    // as a plain value that all clients read.
     let starts_plain = match shared.operations.first() {
         _ if !features.contains(&Feature::CompareAndSet) => false,
         None => rng.chance(800),
@@ -137,7 +137,8 @@ fn draw_feature(features: &[Feature], shared: &SharedKey, rng: &mut Rng) -> Opti
     }
 }
 
-/// A condition on the value that the client has read, or on absence if it has not read exactly one.
+/// A condition on the value that the client has read, or on the key's absence if its last read did not return
+/// exactly one value.
 fn draw_condition(last_read: Option<&LastRead>, rng: &mut Rng) -> (Condition, Replaces) {
     if let Some(read) = last_read
         && let [only] = &read.answer.values[..]

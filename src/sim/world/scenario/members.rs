@@ -18,7 +18,7 @@ use crate::hosts::Hosts;
 /// How long a command waits for the ring change to start. After that, `wait` keeps requesting it.
 const BEGIN_MAX: Duration = Duration::from_secs(5);
 
-/// How often the request is repeated, because the node that leads ring changes forgets it after a few
+/// How often the request is repeated, because the node that leads ring changes forgets a request after a few
 /// seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 

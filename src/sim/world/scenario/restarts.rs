@@ -8,8 +8,8 @@ use super::*;
 /// How often a coordinator is killed; the nodes take turns.
 const RESTARTS: usize = 2_000;
 
-/// The maximum context size: 64 actors with operations in the last minute, 11 more that are not worth a GC
-/// round, and 10 that are added before a round completes.
+/// The maximum context size: 64 actors with operations in the last minute, 11 more that can accumulate before
+/// a GC round starts to compact the context, and 10 that are added before that round completes.
 const ENTRIES_MAX: usize = 64 + 11 + 10;
 
 /// Three nodes that are all replicas of the key.
