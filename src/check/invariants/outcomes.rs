@@ -99,6 +99,13 @@ mod tests {
     fn unknown_write_may_be_held_but_failed_write_may_not() {
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..10).failed_put(2, &[], 0..10).read(&[1], 20..30).final_reads(&[]);
+        builder.held(&[&[1], &[], &[]]);
         assert_eq!(check(&builder.history), []);
+        builder.held(&[&[1], &[2], &[]]);
+        let violations = check(&builder.history);
+        assert_eq!(violations.len(), 1);
+        let evidence = &violations[0].evidence;
+        assert!(evidence.starts_with(&format!("{} of", WriteId(2))), "{evidence}");
+        assert!(evidence.ends_with("holds it at the end"), "{evidence}");
     }
 }
