@@ -175,9 +175,9 @@ impl Selection<'_> {
         let last =
             entries.len().saturating_sub(if self.named.is_empty() { LINES_MAX * 2 / 3 } else { LAST_LINES });
         for (index, one) in entries.into_iter().enumerate() {
-            let says =
+            let names_write =
                 self.named.first().is_some_and(|id| words(&one.line.text).any(|word| word == id.to_string()));
-            if one.mark.is_some() || one.line.topic == Topic::Fault || says || index >= last {
+            if one.mark.is_some() || one.line.topic == Topic::Fault || names_write || index >= last {
                 kept.extend(folded(&mut away));
                 kept.push(one);
             } else {

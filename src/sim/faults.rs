@@ -204,30 +204,30 @@ impl Swarm {
         let mut swarm = Swarm { interval, span_max, from_the_start, ..Swarm::calm() };
         // Draw every value, even for disabled kinds, so that the same random numbers are consumed whichever
         // kinds are enabled.
-        let mut hardness = |kind: FaultKind, choices: &[u64], calm: u64| {
+        let mut severity = |kind: FaultKind, choices: &[u64], calm: u64| {
             let hard = one_of(rng, choices);
             if kinds.contains(&kind) { hard } else { calm }
         };
         let conditions = &mut swarm.conditions;
-        conditions.delay_spread = Duration::from_micros(hardness(
+        conditions.delay_spread = Duration::from_micros(severity(
             FaultKind::Delay,
             &[1_000, 10_000, 100_000],
             micros(conditions.delay_spread),
         ));
-        conditions.tail_per_mille = hardness(FaultKind::Delay, &[0, 10, 50], 0) as u32;
-        conditions.loss_per_mille = hardness(FaultKind::Loss, &[10, 50, 300], 0) as u32;
-        conditions.duplicate_per_mille = hardness(FaultKind::Duplicate, &[50, 500], 0) as u32;
-        swarm.skew_ms = hardness(FaultKind::Skew, &[10, 400, 2_000, 3_600_000], 0);
-        swarm.drift_ppm = hardness(FaultKind::Drift, &[50, 1_000], 0) as u32;
-        swarm.jump_ms = hardness(FaultKind::Jump, &[300, 2_000, 3_600_000], 0);
-        swarm.crash_after_applied_per_mille = hardness(FaultKind::CrashApplied, &[2, 10], 0) as u32;
-        swarm.crash_after_durable_per_mille = hardness(FaultKind::CrashDurable, &[2, 10], 0) as u32;
-        swarm.sync_max = Duration::from_millis(hardness(FaultKind::Sync, &[5, 30, 200], 1));
-        swarm.client_loss_per_mille = hardness(FaultKind::ClientLoss, &[10, 100], 0) as u32;
-        swarm.lost_disk_per_mille = hardness(FaultKind::LostDisk, &[50, 150, 300], 0) as u32;
-        swarm.echo_per_mille = hardness(FaultKind::Echo, &[2, 20, 100], 0) as u32;
+        conditions.tail_per_mille = severity(FaultKind::Delay, &[0, 10, 50], 0) as u32;
+        conditions.loss_per_mille = severity(FaultKind::Loss, &[10, 50, 300], 0) as u32;
+        conditions.duplicate_per_mille = severity(FaultKind::Duplicate, &[50, 500], 0) as u32;
+        swarm.skew_ms = severity(FaultKind::Skew, &[10, 400, 2_000, 3_600_000], 0);
+        swarm.drift_ppm = severity(FaultKind::Drift, &[50, 1_000], 0) as u32;
+        swarm.jump_ms = severity(FaultKind::Jump, &[300, 2_000, 3_600_000], 0);
+        swarm.crash_after_applied_per_mille = severity(FaultKind::CrashApplied, &[2, 10], 0) as u32;
+        swarm.crash_after_durable_per_mille = severity(FaultKind::CrashDurable, &[2, 10], 0) as u32;
+        swarm.sync_max = Duration::from_millis(severity(FaultKind::Sync, &[5, 30, 200], 1));
+        swarm.client_loss_per_mille = severity(FaultKind::ClientLoss, &[10, 100], 0) as u32;
+        swarm.lost_disk_per_mille = severity(FaultKind::LostDisk, &[50, 150, 300], 0) as u32;
+        swarm.echo_per_mille = severity(FaultKind::Echo, &[2, 20, 100], 0) as u32;
         let flush = u64::from(FLUSH_PER_MILLE);
-        swarm.flush_per_mille = hardness(FaultKind::Sync, &[flush, flush / 10, 1], flush) as u32;
+        swarm.flush_per_mille = severity(FaultKind::Sync, &[flush, flush / 10, 1], flush) as u32;
         conditions.reorders = kinds.contains(&FaultKind::Reorder);
         swarm.single_kinds = kinds.iter().copied().filter(|kind| !kind.is_condition()).collect();
         swarm.kinds = kinds;

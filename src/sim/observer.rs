@@ -169,7 +169,7 @@ impl Observer {
             self.hosts[host].reads.may_ask_more();
         }
         if matches!(input, Input::Disk(DiskReply::Durable { .. })) {
-            self.hosts[host].reads.may_begin_anew();
+            self.hosts[host].reads.may_restart();
         }
         match input {
             Input::Disk(reply) => self.disk_replied(host, now, reply, dots),
@@ -298,7 +298,7 @@ impl Observer {
         match message {
             PeerMessage::Fetch { request, key, .. } => self.hosts[host].reads.fetches(*request, key),
             PeerMessage::Forward { request, ask: Request::Write(write), .. } => {
-                if let Some(evidence) = self.hosts[host].expected_writes.passed_on(*request, write.operation)
+                if let Some(evidence) = self.hosts[host].expected_writes.forwarded(*request, write.operation)
                 {
                     self.report(Invariant::RepairOnlyAdds, host, &write.key, (now, now), &evidence);
                 }

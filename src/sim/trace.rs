@@ -90,7 +90,7 @@ impl Trace {
     }
 
     /// Records a line with a topic, if the recording mode includes it.
-    fn tell(
+    fn add_line(
         &mut self,
         at: Moment,
         about: About<'_>,

@@ -227,7 +227,7 @@ impl Workload {
                     if code == Some(Code::BadRequest) && self.is_time_disputed(client, cluster) {
                         self.start_over(client, cluster.now, actions);
                     } else if code.is_some_and(|code| self.is_full(client, code)) {
-                        self.drop_owed_operation(client, cluster.now, actions);
+                        self.waive_required_operation(client, cluster.now, actions);
                     } else {
                         self.failed(client, cluster, actions);
                     }
@@ -326,7 +326,7 @@ impl Workload {
             attempts: 0,
             must_succeed_by,
         });
-        let until = must_succeed_by.unwrap_or(cluster.now + self.profile.patience);
+        let until = must_succeed_by.unwrap_or(cluster.now + self.profile.deadline);
         self.clients[client].active = Some(ActiveOperation {
             index,
             request,

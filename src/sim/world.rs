@@ -517,7 +517,7 @@ impl World {
         // replies too.
         cluster.checkers.sent(&cluster.hosts, from, to, cluster.queue.now(), &message);
         if let Some(duplicate) = self.duplicates.intercepting(cluster, from, destination) {
-            return duplicate.tell(cluster, &self.backups, sender, message);
+            return duplicate.deliver(cluster, &self.backups, sender, message);
         }
         let is_dropped = self.schedule.loses(to, &message);
         self.connections.send(cluster, sender, (from, to), message, is_dropped);

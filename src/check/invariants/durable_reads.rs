@@ -96,8 +96,8 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
                 seconds(read.ended),
                 read.client,
             );
-            let begun = writes.get(*id).map_or(first.invoked, |write| write.operation.invoked);
-            return Some(Violation::of_key(Invariant::DurableReads, key, (begun, read.ended), evidence));
+            let start = writes.get(*id).map_or(first.invoked, |write| write.operation.invoked);
+            return Some(Violation::of_key(Invariant::DurableReads, key, (start, read.ended), evidence));
         }
     }
     None

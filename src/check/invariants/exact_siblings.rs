@@ -55,8 +55,8 @@ pub fn check(history: &History) -> Vec<Violation> {
             Some((wrong.0, format!("at the end {node} holds {}; {}", list(record), wrong.1)))
         });
         if let Some((id, evidence)) = found {
-            let begun = writes.get(id).map_or(last.invoked, |write| write.operation.invoked);
-            let span = (begun, last.ended);
+            let start = writes.get(id).map_or(last.invoked, |write| write.operation.invoked);
+            let span = (start, last.ended);
             violations.push(Violation::of_key(Invariant::ExactSiblings, key, span, evidence));
         }
     }

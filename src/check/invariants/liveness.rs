@@ -14,9 +14,9 @@ pub fn check(history: &History) -> Vec<Violation> {
             matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_) | Ending::Equal);
         // Skip a comparison in which all replicas replied but differed, because the convergence checker
         // reports it.
-        let is_told = operation.action == Action::Compare && history.final_reads.contains_key(&operation.key);
+        let differs = operation.action == Action::Compare && history.final_reads.contains_key(&operation.key);
         let is_reported = violations.iter().any(|violation| violation.key.as_ref() == Some(&operation.key));
-        if went_well && operation.ended <= must_succeed_by || is_told || is_reported {
+        if went_well && operation.ended <= must_succeed_by || differs || is_reported {
             continue;
         }
         let evidence = format!(

@@ -59,8 +59,8 @@ pub fn check(history: &History) -> Vec<Violation> {
                 seconds(read.ended),
                 seconds(since),
             );
-            let begun = writes.get(id).map_or(since, |write| write.operation.invoked);
-            violations.push(Violation::of_key(Invariant::NoResurrection, key, (begun, read.ended), evidence));
+            let start = writes.get(id).map_or(since, |write| write.operation.invoked);
+            violations.push(Violation::of_key(Invariant::NoResurrection, key, (start, read.ended), evidence));
         }
     }
     violations
@@ -128,8 +128,8 @@ mod tests {
         let second = 1_000_000;
         for (overwritten_at, expected) in [(20, 1), (61, 0)] {
             let mut builder = HistoryBuilder::new(3);
-            let begun = overwritten_at * second;
-            builder.put(1, &[], 0..10).put(2, &[1], begun..begun + 10);
+            let start = overwritten_at * second;
+            builder.put(1, &[], 0..10).put(2, &[1], start..start + 10);
             builder.read_of(Level::All, &[1, 2], 70 * second..71 * second);
             assert_eq!(check(&builder.history).len(), expected, "overwritten at {overwritten_at} s");
         }

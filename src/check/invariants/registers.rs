@@ -33,7 +33,7 @@ fn problem(register: &Register) -> Option<Violation> {
     let evidence = match version_that_fell(operations) {
         Some(evidence) => evidence,
         None if has_order(operations) => return None,
-        None => format!("these operations are not linearizable: {}", story(operations)),
+        None => format!("these operations are not linearizable: {}", describe(operations)),
     };
     let span = (operations.first()?.started, operations.iter().map(|operation| operation.started).max()?);
     Some(Violation::of_key(Invariant::Registers, &register.key, span, evidence))
@@ -142,7 +142,7 @@ fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
     }
 }
 
-fn story(operations: &[RegisterOperation]) -> String {
+fn describe(operations: &[RegisterOperation]) -> String {
     let line = |operation: &RegisterOperation| {
         let (from, to) = (seconds(operation.started), seconds(operation.ended));
         format!("{from} to {to} {:?} {:?}", operation.action, operation.result)

@@ -18,7 +18,7 @@ pub(super) struct Writes<'a> {
     /// Deletes without a context, which read the key themselves.
     blind_deletes: Vec<IndexedWrite<'a>>,
     /// The sorted start times of the writes that may have taken effect.
-    begun: Vec<Moment>,
+    starts: Vec<Moment>,
     retries_are_exact: bool,
     /// The dot under which every reader saw each value. `None` if readers saw the value under several dots,
     /// or if the write's response did not include its dot.
@@ -31,7 +31,7 @@ impl<'a> Writes<'a> {
             by_id: BTreeMap::new(),
             successors: BTreeMap::new(),
             blind_deletes: Vec::new(),
-            begun: Vec::new(),
+            starts: Vec::new(),
             retries_are_exact: history.retries_are_exact,
             dots: BTreeMap::new(),
         };
@@ -61,11 +61,11 @@ impl<'a> Writes<'a> {
                 Basis::Nothing => {}
             }
             if write.is_possible() {
-                writes.begun.push(write.operation.invoked);
+                writes.starts.push(write.operation.invoked);
             }
             writes.by_id.insert(write.id, write);
         }
-        writes.begun.sort_unstable();
+        writes.starts.sort_unstable();
         writes
     }
 
@@ -140,7 +140,7 @@ impl<'a> Writes<'a> {
     pub(super) fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
         let Some(write) = self.get(id) else { return true };
         let invoked = write.operation.invoked;
-        let before = |moment| self.begun.partition_point(|begun| *begun < moment);
+        let before = |moment| self.starts.partition_point(|start| *start < moment);
         let outlived = invoked + OPERATION_LIFETIME - CLOCKS_DIFFER_MAX;
         before(until) - before(invoked - CLOCKS_DIFFER_MAX) <= OPERATIONS_MAX
             && before(until) <= before(outlived)

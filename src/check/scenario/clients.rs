@@ -392,7 +392,7 @@ impl Clients {
     }
 
     /// Sets the time by which the operation had to succeed.
-    pub(super) fn mark_owed(&mut self, index: usize, by: Duration) {
+    pub(super) fn set_deadline(&mut self, index: usize, by: Duration) {
         self.history.operations[index].must_succeed_by = Some(moment(by));
     }
 

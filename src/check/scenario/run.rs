@@ -51,7 +51,7 @@ impl Outcome {
 
     /// The result of a scenario that could not start.
     #[must_use]
-    pub fn not_begun(why: String) -> Outcome {
+    pub fn not_started(why: String) -> Outcome {
         Outcome { lines: vec![why.clone()], failures: vec![why], ..Outcome::default() }
     }
 }
@@ -64,7 +64,7 @@ pub fn run_on(scenario: &Scenario, target: &mut dyn ScenarioTarget, write: &mut 
         Ok(clients) => clients,
         Err(why) => {
             write(&why);
-            return Outcome::not_begun(why);
+            return Outcome::not_started(why);
         }
     };
     let mut run = ScenarioRun {
@@ -317,7 +317,7 @@ impl ScenarioRun<'_> {
             if self.target.now() > deadline {
                 // Record the missed deadline, so that the liveness or convergence checker reports the
                 // failure.
-                self.clients.mark_owed(index, deadline);
+                self.clients.set_deadline(index, deadline);
                 return self.write_line(&report_text::detail(key_name, "the replicas did not converge"));
             }
         }

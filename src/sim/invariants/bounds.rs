@@ -113,13 +113,13 @@ impl Caps {
         })
     }
 
-    /// Checks a new request at a node with `under_way` requests in flight. A node at its limit must respond
+    /// Checks a new request at a node with `in_flight` requests in flight. A node at its limit must respond
     /// immediately. Returns a description of any violation.
     #[must_use]
-    pub fn check_admission(&self, under_way: usize, was_answered: bool) -> Option<String> {
-        (under_way >= self.requests && !was_answered).then(|| {
+    pub fn check_admission(&self, in_flight: usize, was_answered: bool) -> Option<String> {
+        (in_flight >= self.requests && !was_answered).then(|| {
             format!(
-                "it had {under_way} requests in flight (limit {}), but did not refuse another",
+                "it had {in_flight} requests in flight (limit {}), but did not refuse another",
                 self.requests
             )
         })

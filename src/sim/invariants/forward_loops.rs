@@ -22,7 +22,7 @@ pub struct ForwardCounts {
 
 impl ForwardCounts {
     /// Records that a node forwarded this attempt.
-    pub fn passed_on(&mut self, write: &Write) -> Option<Violation> {
+    pub fn forwarded(&mut self, write: &Write) -> Option<Violation> {
         let times = self.times.entry((write.operation, write.attempt)).or_default();
         *times += 1;
         (*times == TIMES_MAX).then(|| {
@@ -55,8 +55,8 @@ mod tests {
         };
         let mut forward_counts = ForwardCounts::default();
         // Neither many attempts nor a few repeats count as a loop.
-        assert_eq!((1..1_000).find_map(|attempt| forward_counts.passed_on(&write(attempt))), None);
-        let reports = (0..300).filter_map(|_| forward_counts.passed_on(&write(1)));
+        assert_eq!((1..1_000).find_map(|attempt| forward_counts.forwarded(&write(attempt))), None);
+        let reports = (0..300).filter_map(|_| forward_counts.forwarded(&write(1)));
         assert_eq!(reports.count(), 1);
     }
 }

@@ -64,7 +64,7 @@ mod tests {
             |named, held, are_whole| check(("n1", named), held, dot(1), &writes_of_key, || are_whole);
         for named in [Named::Ack, Named::Hinted] {
             assert_eq!(check_one(named, Some(&with), false), None);
-            assert!(check_one(named, Some(&without), false).is_some_and(|told| told.contains("names n1")));
+            assert!(check_one(named, Some(&without), false).is_some_and(|text| text.contains("names n1")));
             assert!(check_one(named, None, false).is_some());
         }
         assert!(check_one(Named::Ack, None, true).is_some(), "a replica is not a hint holder");

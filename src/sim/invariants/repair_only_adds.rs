@@ -74,7 +74,7 @@ struct Tally {
     by_clients: usize,
     by_nodes: BTreeSet<(NodeId, RequestId, u32)>,
     executed: usize,
-    passed_on: BTreeSet<RequestId>,
+    forwarded: BTreeSet<RequestId>,
 }
 
 impl ExpectedWrites {
@@ -89,8 +89,8 @@ impl ExpectedWrites {
     }
 
     /// The node forwards an attempt, perhaps several times.
-    pub fn passed_on(&mut self, request: RequestId, operation: OperationId) -> Option<String> {
-        self.tallies.entry(operation).or_default().passed_on.insert(request);
+    pub fn forwarded(&mut self, request: RequestId, operation: OperationId) -> Option<String> {
+        self.tallies.entry(operation).or_default().forwarded.insert(request);
         self.check_tally(operation)
     }
 
@@ -118,11 +118,11 @@ impl ExpectedWrites {
     fn check_tally(&self, operation: OperationId) -> Option<String> {
         let tally = self.tallies.get(&operation)?;
         let asked = tally.by_clients + tally.by_nodes.len();
-        (tally.executed + tally.passed_on.len() > asked).then(|| {
+        (tally.executed + tally.forwarded.len() > asked).then(|| {
             format!(
                 "it was asked for {asked} attempts of {operation:?}, but executed {} and forwarded {}",
                 tally.executed,
-                tally.passed_on.len()
+                tally.forwarded.len()
             )
         })
     }
@@ -196,9 +196,9 @@ mod tests {
         assert_eq!(expected_writes.issued(dot(1)), None);
         assert_eq!(expected_writes.executed(dot(1), OPERATION), None);
         expected_writes.asked_by(NodeId(2), RequestId(5), 1, OPERATION);
-        assert_eq!(expected_writes.passed_on(RequestId(9), OPERATION), None);
+        assert_eq!(expected_writes.forwarded(RequestId(9), OPERATION), None);
         assert_eq!(
-            expected_writes.passed_on(RequestId(9), OPERATION),
+            expected_writes.forwarded(RequestId(9), OPERATION),
             None,
             "may be forwarded to a second replica"
         );

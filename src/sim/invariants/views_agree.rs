@@ -101,7 +101,7 @@ pub fn check_healed(views: &[View]) -> Option<Violation> {
         }
         if view.members != first.members {
             let differing = view.members.iter().zip(&first.members).find(|(one, other)| one != other);
-            let told = match differing {
+            let detail = match differing {
                 Some(((one, _), (other, _))) => format!(
                     "the entry of {} has (incarnation, version) {:?} and {:?}",
                     one.name,
@@ -110,7 +110,7 @@ pub fn check_healed(views: &[View]) -> Option<Violation> {
                 ),
                 None => format!("{} and {} members", view.members.len(), first.members.len()),
             };
-            return Some(format!("{} and {} have different views: {told}", view.name, first.name));
+            return Some(format!("{} and {} have different views: {detail}", view.name, first.name));
         }
         (view.ring.is_none() || view.ring != first.ring)
             .then(|| format!("{} and {} have different rings, or none", view.name, first.name))

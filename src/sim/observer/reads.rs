@@ -43,7 +43,7 @@ pub(super) struct Reads {
     may_ask_more: bool,
     /// Whether the current input can restart reads because the slot digest changed. Requests cannot be
     /// attributed to reads in that case.
-    may_begin_anew: bool,
+    may_restart: bool,
     numbers: BTreeSet<RequestId>,
 }
 
@@ -69,14 +69,14 @@ impl Reads {
 
     /// The node handles a new input.
     pub(super) fn begin(&mut self, read: Option<(Origin, &Bytes, usize, Moment)>) {
-        if let Some(begun) = self.beginning.take()
-            && (begun.ticket.is_some() || begun.request.is_some())
+        if let Some(new_read) = self.beginning.take()
+            && (new_read.ticket.is_some() || new_read.request.is_some())
         {
-            self.active.push(begun);
+            self.active.push(new_read);
         }
         self.replied = None;
         self.may_ask_more = false;
-        self.may_begin_anew = false;
+        self.may_restart = false;
         self.beginning = read.map(|(origin, key, needed, since)| ActiveRead {
             origin,
             key: key.clone(),
@@ -96,12 +96,12 @@ impl Reads {
     }
 
     /// Notes that the current input may switch the node to a new ring.
-    pub(super) fn may_begin_anew(&mut self) {
-        self.may_begin_anew = true;
+    pub(super) fn may_restart(&mut self) {
+        self.may_restart = true;
     }
 
-    fn begin_anew(&mut self, key: &Bytes) {
-        if self.may_begin_anew {
+    fn skip_if_restarted(&mut self, key: &Bytes) {
+        if self.may_restart {
             let these = self.active.iter_mut().filter(|active| active.key == *key);
             these.for_each(|active| active.is_unclear = true);
         }
@@ -135,9 +135,9 @@ impl Reads {
 
     /// The node reads from the local disk.
     pub(super) fn reads_own(&mut self, ticket: Ticket, key: &Bytes) {
-        self.begin_anew(key);
-        if let Some(begun) = self.beginning.as_mut().filter(|begun| begun.key == *key) {
-            begun.ticket = Some(ticket);
+        self.skip_if_restarted(key);
+        if let Some(new_read) = self.beginning.as_mut().filter(|new_read| new_read.key == *key) {
+            new_read.ticket = Some(ticket);
         } else {
             // A node repeats its local read if the first result predates a GC round. We cannot tell which
             // read of the key is repeating, so none of them is checked.
@@ -148,10 +148,10 @@ impl Reads {
 
     /// The node sends a fetch to another replica.
     pub(super) fn fetches(&mut self, request: RequestId, key: &Bytes) {
-        self.begin_anew(key);
+        self.skip_if_restarted(key);
         let is_new = self.numbers.insert(request);
-        if let Some(begun) = &mut self.beginning {
-            begun.request = Some(request);
+        if let Some(new_read) = &mut self.beginning {
+            new_read.request = Some(request);
         } else if let Some(ticket) = self.replied
             && let Some(active) = self.active.iter_mut().find(|active| active.ticket == Some(ticket))
         {
@@ -242,9 +242,9 @@ fn wrong_with(
             Ok(context) => context,
             Err(error) => return Some(format!("its context is invalid: {error}")),
         };
-    let mut told: Vec<String> = Vec::new();
+    let mut problems: Vec<String> = Vec::new();
     for active in these {
-        told.push(active.replies.check(read, context.as_ref())?);
+        problems.push(active.replies.check(read, context.as_ref())?);
     }
-    told.into_iter().next()
+    problems.into_iter().next()
 }

@@ -207,7 +207,7 @@ pub(super) const RETRIES: Profile = Profile {
     clients: |clients| {
         calm(clients);
         clients.attempt = Duration::from_millis(250);
-        clients.patience = Duration::from_millis(3_000);
+        clients.deadline = Duration::from_millis(3_000);
         clients.attempts_max = 4;
         clients.weights = [20, 40, 5, 10, 20, 0, 0];
     },
@@ -225,7 +225,7 @@ pub(super) const TIMEOUTS: Profile = Profile {
     clients: |clients| {
         calm(clients);
         clients.attempt = Duration::from_millis(300);
-        clients.patience = Duration::from_millis(900);
+        clients.deadline = Duration::from_millis(900);
         clients.attempts_max = 3;
     },
     ..SWARM
@@ -442,7 +442,7 @@ pub(super) const LATE_ATTEMPTS: Profile = Profile {
     clients: |clients| {
         (ECHOES.clients)(clients);
         clients.attempt = Duration::from_secs(5);
-        clients.patience = Duration::from_secs(20);
+        clients.deadline = Duration::from_secs(20);
         clients.attempts_max = 4;
         clients.odd_level_per_mille = 500;
     },
@@ -598,7 +598,7 @@ fn single_faults(kinds: &[FaultKind], interval_ms: u64, span_max_ms: u64) -> Swa
 fn calm(clients: &mut Clients) {
     clients.think_max = Duration::from_millis(100);
     clients.attempt = Duration::from_millis(500);
-    clients.patience = Duration::from_millis(1_500);
+    clients.deadline = Duration::from_millis(1_500);
     clients.attempts_max = 2;
     clients.odd_level_per_mille = 0;
     clients.atomic_per_mille = 0;

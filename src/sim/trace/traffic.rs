@@ -54,7 +54,7 @@ impl Trace {
     pub(in super::super) fn asked(&mut self, at: Moment, client: usize, to: usize, request: &Request) {
         let who = || format!("c{} -> {}", client + 1, host::name(to));
         let about = key_of_request(request).map_or(About::Chatter, |key| About::Key(key));
-        self.tell(at, about, Topic::Asked, who, || show_request(request));
+        self.add_line(at, about, Topic::Asked, who, || show_request(request));
     }
 
     /// A node responds to a client. `key` is the request's key, if known.
@@ -68,7 +68,7 @@ impl Trace {
     ) {
         let who = || format!("{} -> c{}", host::name(from), client + 1);
         let about = key.map_or(About::Chatter, |key| About::Key(key));
-        self.tell(at, about, Topic::Answered, who, || show_answer(answer));
+        self.add_line(at, about, Topic::Answered, who, || show_answer(answer));
     }
 
     /// A node sends a message to a peer.
@@ -89,7 +89,7 @@ impl Trace {
         let key = self.key_in(to, message);
         let about = key.as_ref().map_or(About::Chatter, |key| About::Key(key));
         let who = || format!("{} -> {}", host::name(from), host::name(to));
-        self.tell(at, about, Topic::Sent, who, || {
+        self.add_line(at, about, Topic::Sent, who, || {
             let outcome = match outcome {
                 SendOutcome::Lost => ", lost".to_owned(),
                 SendOutcome::Unheard => format!(", lost: {} is down", host::name(to)),
@@ -116,7 +116,7 @@ impl Trace {
         let key = key_of(message).cloned().or_else(|| self.key_in(to, message));
         let about = key.as_ref().map_or(About::Chatter, |key| About::Key(key));
         let who = || format!("{} <- {}", host::name(to), from.map_or("?".to_owned(), host::name));
-        self.tell(at, about, Topic::Received, who, || show_message(message));
+        self.add_line(at, about, Topic::Received, who, || show_message(message));
     }
 
     /// A node sends a request to its disk.
@@ -142,7 +142,7 @@ impl Trace {
         };
         let about = key.as_ref().map_or(About::Chatter, |key| About::Key(key));
         let is_recorded = matches!(self.recording, Recording::Key(_)) && self.wants(&about);
-        self.tell(at, about, Topic::Disk, || host::name(index), || show_disk_reply(reply));
+        self.add_line(at, about, Topic::Disk, || host::name(index), || show_disk_reply(reply));
         if is_recorded {
             self.reply_keys.disk_contents.entry(index).or_default().learn(reply);
         }

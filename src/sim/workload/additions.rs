@@ -16,7 +16,7 @@ use super::{ClientAction, ClusterView};
 pub(super) const STREAM: u64 = 0x636f_756e;
 
 /// How long the client waits for a response.
-const PATIENCE: Duration = Duration::from_millis(700);
+const TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The maximum number of attempts per increment.
 const ATTEMPTS_MAX: u32 = 8;
@@ -167,9 +167,9 @@ impl Probe for Adder {
         };
         self.awaited = Some(next);
         // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
-        let deadline_ms = 4 * PATIENCE.as_millis() as u32;
+        let deadline_ms = 4 * TIMEOUT.as_millis() as u32;
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {

@@ -18,7 +18,7 @@ use super::{ClientAction, ClusterView};
 pub(super) const STREAM: u64 = 0x6469_7265_6374;
 
 /// How long the client waits for the replies.
-const PATIENCE: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Keys are chosen from this many of the most recent writes, because some replica may still be missing those.
 const LATEST: usize = 10;
@@ -90,7 +90,7 @@ impl Probe for DirectReader {
         if self.is_stopped {
             return None;
         }
-        let again_at = Some(cluster.now + PATIENCE);
+        let again_at = Some(cluster.now + TIMEOUT);
         let Some(key) = self.draw_key(history) else { return again_at };
         let Some(hosts) = draw_majority(&key, cluster, &mut self.rng) else { return again_at };
         let (index, first) = (history.operations.len(), self.requests + 1);

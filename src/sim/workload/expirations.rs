@@ -17,7 +17,7 @@ use super::{ClientAction, ClusterView};
 pub(super) const STREAM: u64 = 0x6578_7069;
 
 /// How long the client waits for a response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The longest time to live, in milliseconds.
 const TTL_MS_MAX: u64 = 20_000;
@@ -75,9 +75,9 @@ impl Probe for Expirer {
             }
         };
         self.awaited = Some((place, cluster.now));
-        let deadline_ms = PATIENCE.as_millis() as u32;
+        let deadline_ms = TIMEOUT.as_millis() as u32;
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {

@@ -19,7 +19,7 @@ use super::{ClientAction, ClusterView};
 pub(super) const STREAM: u64 = 0x6275_6c6b;
 
 /// How long the client waits for a response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The first write id, above those of all other clients.
 const FIRST_WRITE: u64 = 1_000_000_000;
@@ -105,9 +105,9 @@ impl Probe for Inserter {
         let host = self.rng.index(cluster.hosts.len());
         let operation = OperationId { started: cluster.time(host), nonce: self.rng.bits() };
         let (request, deadline_ms) =
-            (Request::Insert(Insert { entries, operation, w }), PATIENCE.as_millis() as u32 / 2);
+            (Request::Insert(Insert { entries, operation, w }), TIMEOUT.as_millis() as u32 / 2);
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {

@@ -16,7 +16,7 @@ use super::{ClientAction, ClusterView};
 pub(super) const STREAM: u64 = 0x6c69_7374;
 
 /// How long the client waits for a page.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Lister {
     rng: Rng,
@@ -39,7 +39,7 @@ enum Phase {
     /// Listing pages continuously.
     Running,
     /// The final phase, in which one full listing must complete.
-    Owed,
+    Final,
     Done,
 }
 
@@ -69,10 +69,10 @@ impl Probe for Lister {
             client,
             host: self.rng.index(cluster.hosts.len()),
             id: self.requests,
-            deadline_ms: PATIENCE.as_millis() as u32,
+            deadline_ms: TIMEOUT.as_millis() as u32,
             request: Request::ListKeys(ListKeys { range, keys_max }),
         });
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {
@@ -83,11 +83,11 @@ impl Probe for Lister {
                 Some(through) => [through, &b"\0"[..]].concat().into(),
                 None => Bytes::new(),
             };
-            if listed.through.is_none() && self.phase == Phase::Owed {
+            if listed.through.is_none() && self.phase == Phase::Final {
                 self.phase = Phase::Done;
                 history.owes_listing = false;
             }
-            if self.phase == Phase::Owed {
+            if self.phase == Phase::Final {
                 pause = Duration::from_millis(1);
             }
             history.listings.push(page(client, range, listed, (invoked, now)));
@@ -96,7 +96,7 @@ impl Probe for Lister {
     }
 
     fn begin_final_phase(&mut self, history: &mut History) {
-        (self.phase, self.from, self.awaited) = (Phase::Owed, Bytes::new(), None);
+        (self.phase, self.from, self.awaited) = (Phase::Final, Bytes::new(), None);
         history.owes_listing = true;
     }
 
@@ -105,7 +105,7 @@ impl Probe for Lister {
     }
 
     fn is_idle(&self) -> bool {
-        self.phase != Phase::Owed
+        self.phase != Phase::Final
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct Profile {
     /// How long a client waits for an attempt before retrying.
     pub(crate) attempt: Duration,
     /// How long it waits for an operation in total.
-    pub(crate) patience: Duration,
+    pub(crate) deadline: Duration,
     /// The maximum number of attempts per operation.
     pub(crate) attempts_max: u32,
     /// The fraction of operations with a consistency level other than majority.
@@ -88,7 +88,7 @@ impl Profile {
             // Pauses are uniform, so the mean is half of the longest.
             think_max: Duration::from_micros((2_000_000 * u64::from(clients) / rate).max(2_000)),
             attempt: Duration::from_millis(attempt),
-            patience: Duration::from_millis(attempt * rng.between(1, 5)),
+            deadline: Duration::from_millis(attempt * rng.between(1, 5)),
             attempts_max: rng.between(1, 4) as u32,
             odd_level_per_mille: [0, 100, 400][rng.index(3)],
             atomic_per_mille: [0, 200, 700][rng.index(3)],

@@ -30,7 +30,7 @@ pub(super) const STREAM: u64 = 0x7368_6172_6564;
 const CLIENTS: u64 = 3;
 
 /// How long a client waits for a response before retrying.
-const PATIENCE: Duration = Duration::from_millis(700);
+const TIMEOUT: Duration = Duration::from_millis(700);
 
 const ATTEMPTS_MAX: u32 = 4;
 
@@ -225,11 +225,11 @@ impl Probe for Sharer {
             self.requests += 1;
             pending.attempts.add(self.requests);
             // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
-            let deadline_ms = 3 * PATIENCE.as_millis() as u32;
+            let deadline_ms = 3 * TIMEOUT.as_millis() as u32;
             actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
         }
         self.pending = Some(pending);
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {

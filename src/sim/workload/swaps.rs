@@ -22,7 +22,7 @@ pub(super) const STREAM: u64 = 0x7377_6170;
 const CLIENTS: u64 = 3;
 
 /// How long a client waits for a response before retrying.
-const PATIENCE: Duration = Duration::from_millis(900);
+const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The longest time to live, in milliseconds. Most values are overwritten or read within that time.
 const TTL_MS_MAX: u64 = 5_000;
@@ -93,10 +93,10 @@ impl Swapper {
         let is_plain = |operation: &RegisterOperation| {
             matches!(operation.action, RegisterAction::Write { expects: None, .. })
         };
-        let begun = &history.registers[register].operations;
+        let earlier = &history.registers[register].operations;
         if self.phase.unread().is_none()
-            && begun.len() < 3
-            && !begun.iter().any(is_plain)
+            && earlier.len() < 3
+            && !earlier.iter().any(is_plain)
             && self.rng.chance(400)
         {
             action = Some((None, None, Some(self.value())));
@@ -298,7 +298,7 @@ impl Probe for Swapper {
             return None;
         }
         if self.awaited.is_none() && self.phase.unread().is_none() && rests(history, cluster.now) {
-            return Some(cluster.now + PATIENCE);
+            return Some(cluster.now + TIMEOUT);
         }
         let mut pending = match self.awaited.take() {
             Some(pending) => pending,
@@ -316,9 +316,9 @@ impl Probe for Swapper {
         let request = pending.request.clone();
         self.awaited = Some(pending);
         // The node's deadline outlasts the client's, so retries overlap with earlier attempts.
-        let deadline_ms = 3 * PATIENCE.as_millis() as u32;
+        let deadline_ms = 3 * TIMEOUT.as_millis() as u32;
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {

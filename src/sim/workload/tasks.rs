@@ -219,7 +219,7 @@ impl Workload {
     }
 
     /// Waives the current required operation, and moves the client on to the next.
-    pub(super) fn drop_owed_operation(
+    pub(super) fn waive_required_operation(
         &mut self,
         client: usize,
         now: Moment,

@@ -20,7 +20,7 @@ use super::{ClientAction, ClusterView};
 pub(super) const STREAM: u64 = 0x0077_6174_6368;
 
 /// How long the client waits for a response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Watcher {
     rng: Rng,
@@ -126,9 +126,9 @@ impl Probe for Watcher {
         // Like the client library, poll occasionally during a long series of reads.
         let is_poll = matches!(request, Request::PollChanges(_));
         self.is_poll_due = self.phase != Phase::Comparing && (is_poll || self.rng.chance(100));
-        let (host, deadline_ms) = (self.rng.index(cluster.hosts.len()), PATIENCE.as_millis() as u32);
+        let (host, deadline_ms) = (self.rng.index(cluster.hosts.len()), TIMEOUT.as_millis() as u32);
         actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
-        Some(cluster.now + PATIENCE)
+        Some(cluster.now + TIMEOUT)
     }
 
     fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {

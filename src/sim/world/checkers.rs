@@ -137,7 +137,7 @@ impl Checkers {
                 violations.extend(records.iter().filter_map(|item| dots.passed(&item.key, &item.record)));
             }
             PeerMessage::Forward { ask: Request::Write(write), .. } => {
-                violations.extend(forward_counts.passed_on(write));
+                violations.extend(forward_counts.forwarded(write));
             }
             _ => {}
         }

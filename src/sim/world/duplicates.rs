@@ -281,7 +281,7 @@ impl Duplicates {
 
 impl DuplicateProcess {
     /// Sends a message to this process.
-    pub(super) fn tell(
+    pub(super) fn deliver(
         &mut self,
         cluster: &mut Cluster,
         backups: &Backups,

@@ -15,7 +15,7 @@ use super::backups::Backups;
 use super::cluster::Cluster;
 use super::disk_faults::DiskFaults;
 use super::event_queue::Event;
-use super::scenario::FOR_GOOD;
+use super::scenario::FOREVER;
 use crate::host::{self, CopyState, Process};
 use crate::schedules::Trigger;
 use crate::trace::About;
@@ -179,7 +179,7 @@ fn denied(cluster: &mut Cluster, index: usize) {
 
 /// A node has left the ring, and exits.
 fn retired(cluster: &mut Cluster, backups: &mut Backups, index: usize, has_handed_over: bool) {
-    let down = if cluster.hosts.are_scripted { FOR_GOOD } else { cluster.down_time() };
+    let down = if cluster.hosts.are_scripted { FOREVER } else { cluster.down_time() };
     cluster.crash(index, down, "exits after leaving the ring");
     if has_handed_over {
         cluster.replace_disk(index);

@@ -37,7 +37,7 @@ pub(super) use calls::Calls;
 const SLOWNESS: u64 = 100_000;
 
 /// The duration of a kill or pause: effectively for ever, until the scenario ends it.
-pub(super) const FOR_GOOD: Duration = Duration::from_secs(1 << 40);
+pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
 /// Runs a scenario on a new simulated cluster.
 pub(crate) fn simulate(
@@ -104,7 +104,7 @@ impl SimTarget {
     fn run(&mut self, scenario: &Scenario, say: &mut dyn FnMut(&str)) -> Outcome {
         if let Err(why) = self.bootstrap() {
             say(&why);
-            return Outcome::not_begun(why);
+            return Outcome::not_started(why);
         }
         let mut outcome = run_on(scenario, self, say);
         for violation in std::mem::take(&mut self.world.cluster.checkers.violations) {
@@ -156,7 +156,7 @@ impl SimTarget {
         if !is_running || self.world.cluster.is_paused(host) {
             return Err(format!("{} is not running", host::name(host)));
         }
-        self.world.cluster.pause(host, FOR_GOOD);
+        self.world.cluster.pause(host, FOREVER);
         Ok(())
     }
 
@@ -225,12 +225,12 @@ impl ScenarioTarget for SimTarget {
                     if self.world.cluster.hosts[host].process.is_none() {
                         return Err(format!("{} is not running", host::name(host)));
                     }
-                    self.world.cluster.crash(host, FOR_GOOD, "is killed");
+                    self.world.cluster.crash(host, FOREVER, "is killed");
                 }
             }
             Command::Wipe(names) => {
                 for host in self.hosts(names) {
-                    self.world.cluster.crash(host, FOR_GOOD, "is killed");
+                    self.world.cluster.crash(host, FOREVER, "is killed");
                     self.world.cluster.lose_disk(host);
                 }
             }
@@ -244,7 +244,7 @@ impl ScenarioTarget for SimTarget {
                     if self.world.backups.disk(host).is_none() {
                         return Err(format!("there is no backup of {}", host::name(host)));
                     }
-                    self.world.cluster.crash(host, FOR_GOOD, "is killed");
+                    self.world.cluster.crash(host, FOREVER, "is killed");
                     self.world.backups.restore(&mut self.world.cluster, host);
                 }
             }

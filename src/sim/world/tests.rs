@@ -270,8 +270,8 @@ fn panic_is_a_violation_and_other_seeds_still_run() {
     }
     // The evidence names the node that panicked.
     let host = reports[0].violations[0].evidence.split(' ').nth(3).unwrap().to_owned();
-    let story = reports[0].failure.as_ref().map(ToString::to_string).unwrap_or_default();
-    assert!(story.contains(&format!("the node on {host} panics: planted for a test")), "{story}");
+    let trace = reports[0].failure.as_ref().map(ToString::to_string).unwrap_or_default();
+    assert!(trace.contains(&format!("the node on {host} panics: planted for a test")), "{trace}");
 }
 
 #[test]

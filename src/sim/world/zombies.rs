@@ -34,7 +34,7 @@ use crate::workload::Task;
 pub(super) const THINK_MS: (u64, u64) = (50, 1_000);
 
 /// How often a host tells a zombie about the recovered process.
-const TOLD_EVERY: Duration = Duration::from_secs(1);
+const NOTIFY_EVERY: Duration = Duration::from_secs(1);
 
 /// A zombie's partition, its client, and its contacts with the other nodes.
 pub(super) struct Zombie {
@@ -45,7 +45,7 @@ pub(super) struct Zombie {
     /// The earliest end of the partition. `None` once it has healed.
     partitioned_until: Option<Moment>,
     /// When each host last told it about the recovered process.
-    last_told: BTreeMap<usize, Moment>,
+    notified_at: BTreeMap<usize, Moment>,
     /// The zombie's first contact, after the partition, with a host that knows of the recovery: (host, boot
     /// number, time).
     met: Option<(usize, u64, Moment)>,
@@ -62,7 +62,7 @@ pub(super) fn is_candidate(cluster: &Cluster, index: usize) -> bool {
 impl Zombie {
     pub(super) fn new(original: usize, client: usize, partitioned_until: Moment) -> Zombie {
         let partitioned_until = Some(partitioned_until);
-        Zombie { original, client, partitioned_until, last_told: BTreeMap::new(), met: None }
+        Zombie { original, client, partitioned_until, notified_at: BTreeMap::new(), met: None }
     }
 
     /// Starts an operation of the zombie's client, usually a write at consistency level one.
@@ -101,10 +101,10 @@ impl Zombie {
         if self.met.is_none() && known.is_some_and(|known| one_process::is_later(known, own)) {
             self.met = Some((to, cluster.hosts[to].boot, now));
         }
-        let is_due = self.last_told.get(&to).is_none_or(|at| now.since(*at) >= TOLD_EVERY);
+        let is_due = self.notified_at.get(&to).is_none_or(|at| now.since(*at) >= NOTIFY_EVERY);
         let message = peer.membership().later_process(node.id(), own.incarnation);
         let message = message.filter(|_| is_due && cluster.hosts[self.original].is_listening())?;
-        self.last_told.insert(to, now);
+        self.notified_at.insert(to, now);
         Some(Input::Peer { from: peer.id(), message: PeerMessage::Gossip(message) })
     }
 

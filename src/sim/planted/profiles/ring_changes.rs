@@ -79,7 +79,7 @@ pub(in super::super) const FIVE_REPLICAS: Profile = Profile {
     clients: |clients| {
         (LOST_DISKS.clients)(clients);
         clients.attempt = Duration::from_secs(5);
-        clients.patience = Duration::from_secs(5);
+        clients.deadline = Duration::from_secs(5);
     },
     ..OVERLAPPING_LOSSES
 };

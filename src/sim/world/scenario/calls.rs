@@ -184,14 +184,14 @@ impl Calls {
                 return;
             }
         };
-        let may_pass = !matches!(call.request, Request::Insert(_))
-            && problem.as_ref().is_none_or(|problem| may_pass(problem.code));
+        let may_retry = !matches!(call.request, Request::Insert(_))
+            && problem.as_ref().is_none_or(|problem| may_retry(problem.code));
         call.partial_answer.problem = problem.or(call.partial_answer.problem.take());
         call.failures += 1;
         let pause = RETRY_PAUSES.0.saturating_mul(1 << call.failures.min(10)).min(RETRY_PAUSES.1);
-        call.next_at = if may_pass { now + pause } else { Moment::NEVER };
+        call.next_at = if may_retry { now + pause } else { Moment::NEVER };
         let at = call.next_at.min(call.until);
-        if !may_pass && call.awaited.is_empty() {
+        if !may_retry && call.awaited.is_empty() {
             return self.fail(number, now);
         }
         actions.push(ClientAction::Wake { client: number, at });
@@ -220,7 +220,7 @@ impl Calls {
 }
 
 /// Whether a retry, later or through another node, may succeed.
-fn may_pass(code: Code) -> bool {
+fn may_retry(code: Code) -> bool {
     matches!(
         code,
         Code::Unavailable
