@@ -24,8 +24,9 @@ impl DecodeError {
     }
 }
 
-/// The maximum size of a frame, record or log entry. A record can come close, because each replica of its key
-/// may have added as much as the [limits](crate::config::Limits::RECORD_BYTES_MAX_CEILING) allow.
+/// The maximum size of a frame, record or log entry. A record can come close to this size, because each
+/// replica of its key may have added as much data as the
+/// [limits](crate::config::Limits::RECORD_BYTES_MAX_CEILING) allow.
 pub const DECODED_BYTES_MAX: u64 = 32 << 20;
 
 fn options() -> impl Options {

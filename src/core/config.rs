@@ -19,7 +19,7 @@ pub struct NodeConfig {
     pub name: Name,
     /// The addresses that other nodes connect to, in order of preference.
     pub addresses: Vec<SocketAddr>,
-    /// Addresses of nodes to contact before any member is known, and occasionally afterwards.
+    /// Addresses to contact while this node knows no other member, and occasionally afterwards.
     pub seeds: Vec<SocketAddr>,
     /// Seeds are configured, but none has resolved to an address yet. The node waits for them instead of
     /// bootstrapping its own cluster.
@@ -31,8 +31,8 @@ pub struct NodeConfig {
     pub joins: bool,
     /// The replication factor. Used only when this node takes part in bootstrapping a cluster.
     pub replicas: Replicas,
-    /// After data loss, whether to serve the remaining data of slots that have no other replica. Default
-    /// false.
+    /// What to do after data loss in a slot that has no other replica to rebuild from: if true, the node
+    /// serves the data that is left. Default false.
     pub accept_loss: bool,
     /// The node's failure zone.
     pub zone: Zone,
@@ -115,7 +115,8 @@ pub struct MembershipConfig {
     pub observers: usize,
     /// How long a monitored node may be silent before other nodes are asked to ping it. Default 2 s.
     pub silence_max: Duration,
-    /// How long a suspect has to refute a suspicion before it takes effect. Default 3 s.
+    /// How much time a suspected node is given to refute the suspicion before it is declared down. Default 3
+    /// s.
     pub suspicion: Duration,
     /// The maximum number of departed or failed members kept in the member table. Default 4,096.
     pub book_max: usize,
@@ -164,8 +165,8 @@ impl Default for ReplicationConfig {
 /// fast it repairs differences.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExchangeConfig {
-    /// The interval between sessions with a replica that is in sync. Default 30 s. A replica that has just
-    /// come back, or is known to have missed a write, is compared sooner.
+    /// The interval between sessions with a replica that is in sync. Default 30 s. The node starts a session
+    /// sooner if the replica has just come back, or if the node knows that the replica missed a write.
     pub cycle: Duration,
     /// The maximum number of records sent per second. Listing 32 keys counts as one record. Default 10,000.
     pub keys_per_second: u64,
@@ -179,8 +180,8 @@ impl Default for ExchangeConfig {
     }
 }
 
-/// Tombstone GC ("reap") settings. A node tracks the deletes that it sees, so those do not wait for the
-/// sweep.
+/// Tombstone GC ("reap") settings. A node keeps track of the deletes that it sees, so it can collect their
+/// tombstones without waiting for the periodic sweep to find them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReapConfig {
     /// The duration of one sweep over the slots for which this node is the first replica. The sweep finds
@@ -239,7 +240,7 @@ impl Limits {
     pub const RECORD_BYTES_MAX_CEILING: u64 = (DECODED_BYTES_MAX - (1 << 20)) / Replicas::MAX as u64;
 
     /// The lowest allowed `record_bytes_max`: enough for one value of the maximum size, a context of the
-    /// maximum length, and one mark for each of [`OPERATIONS_MAX`] operations.
+    /// maximum length, and the deduplication marks of [`OPERATIONS_MAX`] operations.
     #[must_use]
     pub fn record_bytes_max_floor(&self) -> u64 {
         let entries = self.context_entries_max as u64;

@@ -38,8 +38,8 @@ random_id!(
     Actor
 );
 random_id!(
-    /// The id that rendezvous hashing uses for a node, initially the node's own id. A replacement inherits
-    /// the failed node's place, so it takes over exactly that node's slots.
+    /// The id that rendezvous hashing uses for a node, initially the node's own id. A node that replaces
+    /// another inherits the old node's place, so it takes over exactly that node's slots.
     Place
 );
 random_id!(

@@ -1,8 +1,8 @@
 //! Planted bugs: deliberate faults that prove the simulator's checkers can detect them. Compiled into tests
 //! only.
 //!
-//! Bugs in the protocol itself are each one [`planted!`](crate::planted!) line. The others are implemented in
-//! the simulated disk, network or node startup. `sim/planted/catalog.rs` describes each bug, where it was
+//! Each bug in the protocol itself is a single [`planted!`](crate::planted!) line. The others are implemented
+//! in the simulated disk, network or node startup. `sim/planted/catalog.rs` describes each bug, where it was
 //! seen, and which checkers find it.
 
 use std::cell::Cell;
@@ -151,8 +151,8 @@ pub enum Planted {
 }
 
 thread_local! {
-    /// A thread-local, because a simulation runs on one thread and the functions that change records take no
-    /// configuration.
+    /// The active bug. It is a thread-local because the functions that change records have no configuration
+    /// parameter to pass it in. That suffices, since a simulation runs on one thread.
     static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
 }
 

@@ -51,8 +51,8 @@ impl StoredValue {
         if computed == self.hash() { Ok(computed) } else { Err(Damaged) }
     }
 
-    /// The hash in the value's header, unverified; zero if the value is too short. Use it only for values
-    /// that were just encoded or verified, or that another checksum covers.
+    /// The hash in the value's header, unverified; zero if the value is too short. Use it only if the value
+    /// was just encoded or verified, or is protected by another checksum.
     #[must_use]
     pub fn hash(&self) -> RecordHash {
         claimed_hash(&self.0)
@@ -65,7 +65,8 @@ impl StoredValue {
         (claimed_hash(bytes), record.ok_or(Damaged))
     }
 
-    /// The kinds of sibling in the record. An unreadable record counts as mixed.
+    /// Whether the record's siblings are values, deletions or a mix of both. An unreadable record counts as
+    /// mixed.
     #[must_use]
     pub fn key_state(&self) -> KeyState {
         let (_, record) = StoredValue::open_trusted(&self.0);

@@ -74,9 +74,9 @@ pub struct Now {
 
 /// The hybrid timestamp in a dot: 48 bits of milliseconds since the Unix epoch, followed by a 16-bit counter.
 ///
-/// Merging plain values never compares timestamps of different actors, so clock skew loses no write. Timestamps
-/// also order siblings for display, select the value for `--latest` reads, and serve as the version in
-/// conditional writes.
+/// Clock skew cannot lose a write, because merging plain values never compares the timestamps of different
+/// actors. Timestamps also order siblings for display, select the value for `--latest` reads, and serve as
+/// the version in conditional writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 

@@ -7,8 +7,8 @@
 //! address        0xfd · offset (8 bytes) · length (4) · XXH3 of the block (8), little-endian
 //! ```
 //!
-//! The file is copy-on-write. A crash rolls sled back to some state since its last sync, and every block that
-//! such a state refers to is intact:
+//! The file is copy-on-write. A crash can roll sled back to any state since its last sync. Every block that
+//! such a state refers to is still intact, for these reasons:
 //! * A block is synced before its address is written to sled.
 //! * The space of a replaced block is *retired*, and is freed only after sled's next sync.
 //! * Adjacent blocks share sectors. We assume that a write torn by a power failure preserves the bytes it
@@ -40,9 +40,9 @@ const NAME: &str = "blocks";
 /// Blocks are aligned to this many bytes, to avoid leaving tiny gaps. Smaller blocks stay in sled.
 pub(super) const ALIGNMENT: usize = 256;
 
-/// sled is synced once the retired space reaches a quarter of the file, clamped to these bounds. Retired
-/// space cannot be reused before that sync, so updates grow the file in the meantime. The upper bound must
-/// therefore fit in the free space that a node reserves.
+/// sled is synced once the retired space reaches a threshold: a quarter of the file's size, clamped to these
+/// bounds. Retired space cannot be reused before that sync, so updates grow the file in the meantime. The
+/// upper bound must therefore fit in the free space that a node reserves.
 const RETIRED_BYTES_MIN: u64 = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 const RETIRED_BYTES_MAX: u64 = 128 << 20;
 
@@ -196,8 +196,8 @@ impl BlockFile {
         space.retired_bytes = 0;
     }
 
-    /// Returns free space to the file system by punching holes. Filling a hole is slower than overwriting, so
-    /// this is done only when the disk is full.
+    /// Returns free space to the file system by punching holes. This is done only when the disk is full,
+    /// because a later write into a hole is slower than overwriting allocated space.
     pub(super) fn release_free_space(&self) -> io::Result<()> {
         let (Some(file), space) = (self.file.get(), self.space()) else { return Ok(()) };
         let metadata = file.metadata()?;

@@ -1,9 +1,9 @@
 //! Packs adjacent entries of an ordered map into *blocks*, because a sled operation takes about as long for a
 //! 4 KiB value as for a few bytes.
 //!
-//! A block is stored under its last key, so a key belongs to the first block whose last key is not smaller. A
-//! store written before blocks existed is simply a map in which every block has a single entry, so no
-//! migration is needed.
+//! A block is stored under its last key, so a key belongs to the first block whose last key is greater than
+//! or equal to it. A store written before blocks existed is simply a map in which every block has a single
+//! entry, so no migration is needed.
 //!
 //! ```text
 //! before a split                    f: [a b d e f]
@@ -13,8 +13,9 @@
 //!
 //! sled's atomic batches stall all readers, so they are not used. Instead, writes are ordered so that after
 //! each one, every key has either its old or its new value, both for readers and after a crash. A crash may
-//! leave *shadowed* entries: stale copies of keys that now belong to an earlier block. They are never read,
-//! and are dropped before their block is split or the preceding block is removed.
+//! leave *shadowed* entries: stale copies of keys that now belong to an earlier block. They are never read. A
+//! block's shadowed entries are dropped before that block is split, and before the preceding block is
+//! removed.
 
 mod encoding;
 mod staged;
@@ -36,13 +37,14 @@ pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 /// A block's last key and its new bytes, or `None` to remove it.
 pub(super) type Write = (Bytes, Option<Bytes>);
 
-/// An ordered map of blocks with a single writer. A crash may lose the most recent writes, but never an
-/// earlier write without all later ones.
+/// An ordered map of blocks with a single writer. A crash may lose the most recent writes, but if a write
+/// survives, so do all earlier ones.
 pub(super) trait BlockMap {
     type Error: From<DamagedBlock>;
 
-    /// Iterates over blocks and their keys, starting at `from`. Not a snapshot, since blocks may split during
-    /// iteration, but each block was the immediate successor of the previous one at some point.
+    /// Iterates over blocks and their keys, starting at `from`. The iterator is not a snapshot, since blocks
+    /// may split during iteration. It guarantees only that each block it yields was, at some moment, the
+    /// first block after the previously yielded key.
     fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>>;
 
     /// Applies the writes in order.
@@ -142,8 +144,8 @@ fn unshadowed<'a, 'b, M: BlockMap>(
     Ok(entries)
 }
 
-/// Removes a block. Its key range passes to the next block, so that block's shadowed entries are dropped
-/// first to keep old values from reappearing.
+/// Removes a block. Its key range passes to the next block, whose shadowed entries would then reappear with
+/// their old values. Those entries are therefore dropped first.
 fn remove<M: BlockMap>(map: &mut Staged<'_, M>, last_key: &[u8]) -> Result<(), M::Error> {
     if let Some((next_key, next)) = map.first(Bound::Excluded(last_key))? {
         let entries = decode(&next_key, &next)?;

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
 
-/// A checkpoint is due once this long has passed without record reads, record writes or checkpoints. Under
-/// load, a checkpoint costs more CPU time than it would save in log replay at the next start. On an idle node
-/// it delays no requests.
+/// A checkpoint is due once this long has passed without record reads, record writes or checkpoints. An idle
+/// node can make a checkpoint without delaying any requests. On a busy node, checkpoints this frequent would
+/// cost more CPU time than they save in log replay at the next start.
 pub(super) const QUIET_SPAN: Duration = Duration::from_secs(30);
 
 pub(super) struct CheckpointSchedule {

@@ -5,7 +5,7 @@
 //!    ▲                                            ▲
 //!  all updates                                  updates to keys already copied
 //!
-//!  then: verify the copy against the log's sums, sync it, replace the file `current`, delete the old store
+//!  then: verify the copy against the slot checksums, sync it, replace the file `current`, delete the old store
 //! ```
 //!
 //! The store thread runs every step, one chunk at a time between flush batches, so no key changes while it is
@@ -92,8 +92,9 @@ pub(super) struct Compaction {
     /// The store is not compacted again until it exceeds this size on disk. Set when a compaction finishes or
     /// is aborted.
     tolerated_bytes: u64,
-    /// The size of the live data when `tolerated_bytes` was set. The tolerance shrinks with the live data;
-    /// otherwise an emptied store would never release its space.
+    /// The size of the live data when `tolerated_bytes` was set. If the live data shrinks below this size,
+    /// the tolerated size is scaled down in proportion. With a fixed tolerance, an emptied store would never
+    /// release its space.
     tolerated_for_live: u64,
     /// Whether the node was refusing writes when the compaction began.
     began_on_full_disk: bool,
@@ -137,8 +138,8 @@ impl Compaction {
             return;
         }
         self.began_on_full_disk = free < options.free_space_floor;
-        // Estimate the size of the copy as the smaller of the original's size and `limit`. If that is too
-        // low, the compaction aborts when space runs out.
+        // Estimate the size of the copy as the smaller of the original's size and `limit`. If the estimate is
+        // too low, the compaction aborts when space runs out.
         if free < self.free_bytes_min(options).saturating_add(disk_bytes.min(limit)) {
             tracing::warn!(
                 taken = disk_bytes,
@@ -237,8 +238,9 @@ impl Compaction {
                 self.count += 1;
             }
             CompactionEvent::Removed => {
-                // Compact again only after the store has grown by half. With small records, even sled's
-                // smallest possible file may exceed the limit.
+                // Compact again only after the store has grown by half. The size limit alone could trigger
+                // endless compactions, because with small records even a freshly compacted sled file may
+                // exceed it.
                 self.tolerated_bytes = disk_bytes + disk_bytes / 2;
                 tracing::info!(
                     taken = disk_bytes,
@@ -272,9 +274,9 @@ impl Compaction {
         }
     }
 
-    /// The free space that a compaction must leave. Normally this is the floor, so that the compaction does
-    /// not make the node refuse writes. If the node was already refusing them, the limit is lower, because
-    /// compacting may be the only way to recover.
+    /// The free space that a compaction must leave. Normally this is `free_space_floor`, so that the
+    /// compaction does not make the node refuse writes. If the node was already refusing writes, the
+    /// compaction may use more of the space, because compacting may be the only way to recover.
     fn free_bytes_min(&self, options: &DiskOptions) -> u64 {
         if self.began_on_full_disk { options.free_space_reserve() } else { options.free_space_floor }
     }
@@ -293,7 +295,8 @@ impl Compaction {
         match self.phase {
             Phase::CreatingCopy | Phase::Copying | Phase::Comparing(_) => self.phase = Phase::Aborting,
             Phase::Requested => self.phase = Phase::Idle,
-            // The switch may be in progress, and after it only cleanup is left.
+            // Nothing to abort. In `Switching` the store thread may already be making the copy current, and
+            // in the later phases only cleanup is left.
             Phase::Idle | Phase::Switching | Phase::RemovingOld | Phase::Aborting => {}
         }
     }

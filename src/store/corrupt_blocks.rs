@@ -47,7 +47,8 @@ impl Disk {
     }
 
     /// Call after the engine has executed a request. If the request hit a corrupt block, a page of keys in
-    /// the reply may be incomplete, so it is replaced by `None`. `listed` is the slot of a `List` request.
+    /// the reply may be incomplete, so the page is replaced by `None`. `listed` is the slot of a `List`
+    /// request.
     pub(super) fn check_for_corrupt_blocks(
         &mut self,
         listed: Option<Slot>,

@@ -7,7 +7,7 @@
 //! DIR/store/   the first store; compaction replaces it with `store-2` and so on (see `stores`)
 //! DIR/large/   large records, one per file (see `large_records`)
 //! DIR/cluster  the name of the cluster that the data belongs to (`starling_server::cluster_name`)
-//! DIR/failed   left by a disk failure: data that the next start can read may never have reached the disk
+//! DIR/failed   left by a disk failure: the page cache may hold data that never reached the disk
 //! DIR/reset    the secret for resetting connections to the previous process (`starling_server::reset_secret`)
 //! ```
 
@@ -207,8 +207,8 @@ impl Directory {
         loop {
             match lock.try_lock() {
                 Ok(()) => break,
-                // A killed process may not have exited yet, and a child between fork and exec holds its
-                // parent's lock.
+                // Retry, because the lock may be released soon. A killed process may not have exited yet, and
+                // a child process holds its parent's lock between fork and exec.
                 Err(TryLockError::WouldBlock) if started.elapsed() < LOCK_TIMEOUT => {
                     thread::sleep(LOCK_RETRY_INTERVAL)
                 }
@@ -355,8 +355,8 @@ fn write_format(folder: &Path, format: u32, LogId(log): LogId) -> io::Result<()>
     file.sync_all()?;
     fs::rename(&temporary, &path)?;
     sync_folder(folder)?;
-    // Parent directories may be new too. Any that cannot be opened belong to another user, so we did not
-    // create them.
+    // Parent directories may be new too. Errors are ignored: a parent that we cannot open belongs to another
+    // user, so we did not create it.
     for above in fs::canonicalize(folder)?.ancestors().skip(1) {
         let _ = sync_folder(above);
     }

@@ -1,5 +1,5 @@
-//! Stores each large record in its own file, leaving a *stub* in sled. This is because sled reads, writes and
-//! caches whole pages of up to 16 records, however large the records are.
+//! Stores each large record in its own file, leaving a *stub* in sled. Large records are kept out of sled
+//! because it reads, writes and caches whole pages of up to 16 records, however large the records are.
 //!
 //! ```text
 //! DIR/large/SS/SLOT-HASH   the stored value; SS is the slot divided by 64, and all numbers are hexadecimal
@@ -41,8 +41,8 @@ const SLOTS_PER_FOLDER: u16 = 64;
 /// How many files are written, and kept open, before they are synced together.
 const OPEN_FILES_MAX: usize = 64;
 
-/// No record file is created below this many free inodes. The directories need up to 257, and the log and
-/// sled need a few more.
+/// No record file is created when the file system has fewer free inodes than this. The directories need up to
+/// 257, and the log and sled need a few more.
 const INODES_RESERVED: u64 = 1_024;
 
 /// The placeholder that sled stores for a large record.

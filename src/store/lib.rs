@@ -16,8 +16,8 @@
 //! then flushes the latest record of each key to the store, in batches.
 //!
 //! The store thread also checks the store against the slot checksums in the log (`Sums`: each slot's record
-//! count and the sum of its record hashes). It first covers the slots that the warm-up at startup did not
-//! reach (*verification*), then cycles slowly through all slots (*scrub*).
+//! count and the sum of its record hashes). It first checks the slots that the warm-up did not have time to
+//! check at startup (*verification*), then cycles slowly through all slots (*scrub*).
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
@@ -97,8 +97,8 @@ pub struct Disk {
     events: Receiver<Event>,
     directory: Directory,
     options: DiskOptions,
-    /// When the log thread got its current job; `None` while it is idle. The next field is the same for the
-    /// store thread.
+    /// When the log thread got its current job; `None` while it is idle. `store_busy_since` is the equivalent
+    /// for the store thread.
     writer_busy_since: Option<Instant>,
     store_busy_since: Option<Instant>,
     /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
@@ -106,8 +106,8 @@ pub struct Disk {
     checkpoints: CheckpointSchedule,
     scrub: Scrub,
     compaction: Compaction,
-    /// Whether maintenance takes priority over flushing. Toggled on every job, so that both make progress on
-    /// a busy node.
+    /// Whether maintenance (verification, scrub and compaction) takes priority over flushing. Toggled on
+    /// every job, so that both make progress on a busy node.
     prefers_maintenance: bool,
     suspect_slots: SuspectSlots,
     /// [`DiskRequest::DropCorrupt`] requests (drop a slot's corrupt records) waiting for the store thread to go
@@ -310,7 +310,8 @@ impl Disk {
         self.write_end_marker()
     }
 
-    /// Closes a fully synced log by writing an end marker.
+    /// Closes a fully synced log by writing an end marker, an empty group. The marker keeps the next start
+    /// from mistaking corruption in the last entries for a torn write.
     fn write_end_marker(mut self) -> Result<(), Poisoned> {
         let end_markers_synced = self.end_markers_synced;
         self.writer.send(WriterJob::WriteEndMarker(Group::end_marker(self.engine.synced_through())));
@@ -346,7 +347,8 @@ impl Disk {
     }
 
     /// Whether new writes are refused as overloaded. Writes that other replicas have already applied are
-    /// accepted up to a higher limit, because refusing them would make the replicas diverge.
+    /// still accepted until the backlog reaches a higher limit, because refusing them would make the replicas
+    /// diverge.
     #[must_use]
     pub fn is_saturated(&self) -> bool {
         self.backlog_bytes() > self.options.backlog_bytes_max / 4 * 3

@@ -1,4 +1,4 @@
-//! The segmented write-ahead log: preallocated files, one sync per group.
+//! The segmented write-ahead log: preallocated files, and one sync per *group* of entries (group commit).
 //!
 //! ```text
 //! log/00000000000000000007.seg   closed; kept until the store has all of its entries
@@ -10,12 +10,12 @@
 //! Files are zero-filled in advance because a sync that must also persist a new file length or new blocks
 //! costs a file system journal commit: 4 ms instead of 0.2 ms, measured on a busy machine. The zeros are
 //! written in steps, so that neither the first write nor a new segment waits for a whole segment of them. A
-//! recycled file needs none.
+//! recycled file needs no zeros.
 //!
 //! Each step of zeros in the current segment costs a journal commit too, and delays the groups queued behind
-//! it. A log that has no file to recycle (a *spare*) therefore prepares a new one between groups, and grows
-//! it to match the used length of the current segment. The new spare needs no sync until it becomes a
-//! segment.
+//! it. The next segment therefore comes from a *spare*, a file that is already allocated. If there is no old
+//! segment to recycle as a spare, the log prepares a new file between groups, and grows it to match the used
+//! length of the current segment. The new spare needs no sync until it becomes a segment.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -41,7 +41,7 @@ const NEW_SPARE: &str = "00000000000000000000.spare";
 const IDLE_SPARES: usize = 1;
 
 /// How many closed segments are kept so that the next start can rebuild the change history for watches. Every
-/// start closes a segment.
+/// start of the node closes the current segment, however little it holds.
 const HISTORY_SEGMENTS: usize = 2;
 
 /// The log of one data directory. Owned by the writer thread.
@@ -55,7 +55,8 @@ pub(super) struct SegmentedLog {
     current: Segment,
     closed: Vec<ClosedSegment>,
     spares: Vec<PathBuf>,
-    /// The [`NEW_SPARE`] file while this process is writing it. It is not listed in `spares` then.
+    /// The [`NEW_SPARE`] file while this process is writing it. During that time it is not listed in
+    /// `spares`.
     new_spare: Option<SegmentFile>,
 }
 
@@ -190,7 +191,7 @@ impl SegmentedLog {
         }
     }
 
-    /// Deletes the new spare. The log works without it, and may need the space.
+    /// Deletes the new spare after an error. The log works without a spare, and may need the disk space.
     fn give_up_new_spare(&mut self, error: &io::Error) -> io::Result<bool> {
         if std::mem::take(&mut self.current.prepares_successor) {
             tracing::warn!(%error, "cannot preallocate the next log segment");
@@ -200,7 +201,8 @@ impl SegmentedLog {
     }
 
     /// Extends the new spare by one step, if a spare is needed and is still shorter than the used part of the
-    /// current segment. No spare is prepared until at least one step of the current segment is used.
+    /// current segment. No spare is prepared until the current segment holds at least [`SPARE_STEP_BYTES`] of
+    /// entries.
     fn fill_new_spare(&mut self) -> io::Result<bool> {
         let wanted = self.current.file.len();
         if wanted < SPARE_STEP_BYTES || !self.spares.is_empty() || !self.current.prepares_successor {
@@ -225,8 +227,8 @@ impl SegmentedLog {
     /// Their files are kept for recycling, because the same load will need as many again before the next
     /// checkpoint.
     ///
-    /// Up to [`HISTORY_SEGMENTS`] of these segments are not freed if they have entries after `history_floor`,
-    /// which watches may still need.
+    /// Watches may still need the entries after `history_floor`. A segment with such entries is not freed if
+    /// it is among the [`HISTORY_SEGMENTS`] newest closed segments.
     pub(super) fn free(&mut self, low_water: Lsn, history_floor: Lsn) -> io::Result<()> {
         // Free segments oldest first and without gaps, so that a crash leaves no hole in the log.
         let below = |position| self.closed.iter().take_while(|closed| closed.last <= position).count();

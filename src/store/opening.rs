@@ -59,7 +59,7 @@ impl Expected {
             key == APPLIED_LSN_KEY
                 && value.try_into().is_ok_and(|bytes| u64::from_be_bytes(bytes) >= self.low_water.0)
         };
-        // With a low-water mark of zero the log still has all entries, and the store need not contain anything.
+        // If `low_water` is zero, the log still has all entries, and the store need not contain anything.
         let covers = (self.low_water > Lsn(0)).then_some(&covers_low_water as _);
         sled_files::inspect(folder, SEGMENT_BYTES as u64, is_full_inspection, covers)
     }
@@ -69,8 +69,8 @@ impl Expected {
 ///
 /// On a read error this fails without changing any file, since the files may be readable at the next start.
 /// If the last run ended in a disk failure, the files are inspected in full regardless of size, and then
-/// rewritten in place. The failed write may have left pages that the OS can read but will never write; see
-/// [`rewrite_file`].
+/// rewritten in place. The rewrite is needed because the failed write may have left pages in the page cache
+/// that the OS will never write to disk; see [`rewrite_file`].
 pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Result<OpenedStore, OpenError> {
     let number = stores.current()?;
     let folder = stores.folder(number);

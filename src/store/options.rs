@@ -17,13 +17,13 @@ pub struct DiskOptions {
     /// Make a checkpoint after this time if there are new entries. Default 5 minutes. A node also makes one
     /// after 30 s without record reads or writes.
     pub checkpoint_interval: Duration,
-    /// Flush the memtable when it exceeds this size. Until a flush or checkpoint, overwriting a record costs
-    /// the store nothing. Capped at half of `backlog_bytes_max` and four fifths of `cache_bytes`. Default 160
-    /// MiB.
+    /// Flush the memtable when it exceeds this size. However often a record is overwritten between two
+    /// flushes, the store writes it only once. Capped at half of `backlog_bytes_max` and four fifths of
+    /// `cache_bytes`. Default 160 MiB.
     pub memtable_bytes: u64,
     /// Refuse updates as overloaded when the memtable and the unsynced log entries exceed this size, which
-    /// means that the log or the store cannot keep up. New writes are refused at three quarters of it.
-    /// Default 320 MiB.
+    /// means that the log or the store cannot keep up. New client writes are refused earlier, at three
+    /// quarters of this size. Default 320 MiB.
     pub backlog_bytes_max: u64,
     /// Refuse updates other than deletes when the file system has fewer free bytes than this. Default 512
     /// MiB.
@@ -40,9 +40,9 @@ pub struct DiskOptions {
     pub history_bytes: u64,
     /// Store records of at least this size in separate files. Default 32 KiB; zero disables this.
     pub large_record_bytes: u64,
-    /// Start packing records into blocks once the node has this many, or more than fit in memory. Starling
-    /// 0.1.0 cannot read blocks. Default 50,000. Zero means never start, but a store that already uses blocks
-    /// keeps using them.
+    /// Start packing records into blocks once the node has this many records, or more records than fit in
+    /// memory. Starling 0.1.0 cannot read blocks. Default 50,000. Zero means never start, but a store that
+    /// already uses blocks keeps using them.
     pub blocks_from_records: u64,
     /// Compact the store when its size on disk exceeds this percentage of the live data. Default 300; zero
     /// disables compaction.
@@ -61,8 +61,9 @@ impl DiskOptions {
         self.cache_bytes / 5 * 4
     }
 
-    /// The size of sled's cache: only a quarter of its share, because sled uses more memory than it accounts
-    /// for. sled rejects a tiny cache, hence the minimum.
+    /// The cache size to configure in sled. sled's share of `cache_bytes` is a fifth, but it is given only a
+    /// quarter of that share, because it uses more memory than it accounts for. sled rejects a tiny cache,
+    /// hence the minimum.
     pub(super) fn page_cache_bytes(&self) -> u64 {
         (self.cache_bytes / 20).max(1 << 20)
     }

@@ -74,7 +74,7 @@ mod imp {
 
     pub(crate) const MEDIUM_ERRORS: &[Errno] = &[Errno::EIO, Errno::EDEVERR];
 
-    /// Uses `statfs`, because the counts of `statvfs` have only 32 bits here.
+    /// Uses `statfs`, because the counts of `statvfs` have only 32 bits on macOS.
     pub(crate) fn available(path: &Path) -> io::Result<Available> {
         let space = statfs(path)?;
         let bytes = space.blocks_available() * u64::from(space.block_size());
@@ -86,7 +86,7 @@ mod imp {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// macOS has no such hint.
+    /// Does nothing, because macOS has no hint that starts writeback.
     pub(crate) fn start_writeback(_: &File) {}
 
     /// Calls `fcntl(F_PUNCHHOLE)`, which nix does not wrap.

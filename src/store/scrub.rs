@@ -8,7 +8,8 @@ use starling_core::ring::slot::{SLOTS, Slot};
 const PIECE_SLOTS_MAX: u64 = 256;
 
 /// The approximate size of a chunk, small enough not to delay flushes noticeably. The first pass after a
-/// start uses [`FIRST_PIECE_BYTES`] instead, the most that a flush can afford to wait for.
+/// start uses the larger [`FIRST_PIECE_BYTES`] instead, which is the most that can be read without delaying a
+/// flush for too long.
 const PIECE_BYTES: u64 = 256 << 10;
 const FIRST_PIECE_BYTES: u64 = 4 << 20;
 
@@ -20,7 +21,7 @@ const PIECE_INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 1 } e
 /// sled can open a corrupt file without an error and silently drop keys, and data that is never read can rot
 /// on disk, so all slots are reread continuously. The first pass after a start runs as fast as flushing
 /// allows, because a slot with missing records goes undetected until it is checked. That pass skips the slots
-/// that the warm-up has read. Later passes are slow.
+/// that the warm-up has already verified during startup. Later passes are slow.
 #[derive(Debug)]
 pub(super) struct Scrub {
     next: u16,

@@ -1,8 +1,8 @@
 //! A log segment's file, written with direct I/O if the file system supports it.
 //!
 //! The log is only read at startup, so going through the page cache would just cost CPU on every sync and
-//! evict the store's pages. Direct writes must be whole blocks from aligned memory. A partial last block is
-//! therefore rewritten along with the next bytes, as the page cache would do.
+//! evict the store's pages. Direct writes must be whole blocks from aligned memory. If an append ends partway
+//! through a block, the next append therefore rewrites that block, as the page cache would.
 
 use std::fs::File;
 use std::io;
@@ -41,7 +41,8 @@ impl SegmentFile {
         let length = file.metadata()?.len();
         let filled = length - length % BLOCK_BYTES as u64;
         let is_direct = os::set_direct(&file, true).is_ok();
-        // A recycled file may be longer than needed. All of it is used, which saves writing zeros.
+        // A recycled file may be longer than needed. The segment then uses the whole file, which saves
+        // writing zeros.
         let capacity = capacity.next_multiple_of(BLOCK_BYTES as u64).max(filled);
         Ok(SegmentFile {
             file,

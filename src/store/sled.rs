@@ -5,8 +5,8 @@
 //! * A kill during a snapshot leaves an empty `snap.*.generating`. sled would treat it as the newest snapshot
 //!   and fail on every start, so it is deleted before opening.
 //! * Corrupt files make sled panic, even while opening. Every call runs under `catch_unwind`.
-//! * After an error `flush` may hang forever, and dropping the database flushes. So sled is never called
-//!   again and the database is leaked; the process is about to exit anyway.
+//! * After an error `flush` may hang forever, and dropping the database flushes. So after an error we never
+//!   call sled again, and we leak the database; the process is about to exit anyway.
 //! * Concurrent `flush_async` calls deadlock, and batches cost more than inserts. Neither is used.
 //! * A truncated file opens without an error but is missing keys. Only verifying the contents detects that;
 //!   see [`sums_of`](starling_protocol::storage::store::sums_of).
@@ -60,8 +60,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts to get sled's lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The key that stores the applied LSN. It sorts after all records, because slot numbers are far below
-/// 0xffff.
+/// The key that stores the *applied LSN*, the log position up to which the store has all entries. It sorts
+/// after all records, because slot numbers are far below 0xffff.
 pub(super) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 
 /// A block of records is split when it exceeds this size.
@@ -135,8 +135,9 @@ impl SledStore {
                     store.find_blocks()?;
                     return Ok(store);
                 }
-                // We hold the data directory's lock, so whoever holds sled's will release it soon: either the
-                // threads of a database that was just closed, or a child between fork and exec.
+                // We hold the data directory's lock, so no other node is using this store, and sled's own
+                // lock will be released soon. It is held either by the threads of a database that was just
+                // closed, or by a child process between fork and exec.
                 Ok(Err(error))
                     if error.to_string().contains(LOCK_ERROR_TEXT) && started.elapsed() < LOCK_TIMEOUT =>
                 {
@@ -198,7 +199,8 @@ impl SledStore {
         }
     }
 
-    /// Enables the features of this data directory format, here and in compaction copies.
+    /// Enables the features of this data directory format, both in this store and in any copy that a
+    /// compaction makes of it.
     pub(super) fn set_format(&self, format: u32) {
         self.format.store(format, Ordering::Relaxed);
     }
@@ -362,8 +364,9 @@ impl SledStore {
         }
     }
 
-    /// Copies the records after the store key `after`, in order, until `bytes_max` is reached. Returns the
-    /// number of bytes copied and the store key of the last record, or `None` if no records are left.
+    /// Copies the records and key index entries after the store key `after`, in order, until `bytes_max` is
+    /// reached. Returns the number of bytes copied and the last store key copied. The key is `None` if
+    /// nothing is left to copy.
     pub(super) fn copy_to(
         &self,
         copy: &SledStore,
@@ -389,7 +392,7 @@ impl SledStore {
         self.failure.get_or_init(|| (error, is_damaged_data)).0.clone()
     }
 
-    /// Fails if any call has failed, or any sync on one of sled's own threads.
+    /// Fails if a call to sled has failed, or if a sync has failed on one of sled's own threads.
     pub(super) fn check(&self) -> Result<(), StoreError> {
         if let Err(errno) = self.database_sync.check() {
             let reason = format!("cannot sync {}: {}", self.folder.display(), io::Error::from(errno));

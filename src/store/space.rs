@@ -11,15 +11,15 @@ use super::{DiskOptions, os};
 /// Minimum interval between two queries of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How many free bytes to keep for each unflushed byte.
+/// How many bytes of free disk space are needed for each byte that has not been flushed to the store yet.
 const FLUSH_SPACE_FACTOR: u64 = 8;
 
 /// This much unflushed data is always allowed, because flushing it fits in the disk space that the free-space
 /// floor reserves.
 const DEFERRED_BYTES_MIN: u64 = 16 << 20;
 
-/// Writes are refused below this many free inodes. These last inodes are reserved for log segments, sled's
-/// snapshots and the files needed to restart.
+/// Writes are refused when the file system has fewer free inodes than this. These last inodes are reserved
+/// for log segments, sled's snapshots and the files needed to restart.
 const INODE_FLOOR: u64 = 32;
 
 /// The result of the last query of the file system's free space.
@@ -83,8 +83,8 @@ impl FreeSpace {
         self.refusal
     }
 
-    /// The free bytes that a compaction can count on. It creates files, so this is zero if inodes have run
-    /// out.
+    /// The free bytes that a compaction can count on. A compaction creates files, so this is zero if inodes
+    /// have run out.
     pub(super) fn bytes_for_compaction(&self) -> u64 {
         if self.free_inodes < INODE_FLOOR { 0 } else { self.free_bytes }
     }
@@ -94,8 +94,9 @@ impl FreeSpace {
         self.free_bytes
     }
 
-    /// How much unflushed data may build up in the memtable or the log. A flush takes several times its size
-    /// on disk, and must still fit if writes have meanwhile brought the free space down to the floor.
+    /// How much unflushed data may build up in the memtable or the log. Flushing that data needs several
+    /// times its size in disk space. The flush must still fit if writes have meanwhile brought the free space
+    /// down to `free_space_floor`.
     pub(super) fn deferred_bytes_max(&self, options: &DiskOptions) -> u64 {
         (self.free_bytes.saturating_sub(options.free_space_floor) / FLUSH_SPACE_FACTOR)
             .max(DEFERRED_BYTES_MIN)

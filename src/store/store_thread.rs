@@ -1,5 +1,5 @@
-//! The store thread. It flushes the memtable in batches, makes checkpoints, verifies the
-//! store against the log's sums, and compacts it. No other thread writes to the store while it has a job.
+//! The store thread. It flushes the memtable in batches, makes checkpoints, verifies the store against the
+//! slot checksums in the log, and compacts it. No other thread writes to the store while it has a job.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -233,7 +233,7 @@ impl StoreThread {
         if let Some(copy) = &mut self.copy {
             // Keys that have not been copied yet will be copied later with their new contents, so skip their
             // updates. Removals are always applied to the copy, because it may already have the key's index
-            // entry.
+            // entry even if it does not have the record.
             batch.retain(|new| new.value.is_none() || copy.includes(new));
             copy.store.index(&flush_batch.states)?;
             copy.store.replace(&batch, flush_batch.through)?;
@@ -242,8 +242,9 @@ impl StoreThread {
     }
 
     fn skip_in_verification(&mut self, sizes: &[(Slot, u64)]) {
-        // Skip no slots if the node has ever had large records. A crash may leave files without a stub, which
-        // only verification removes, and stubs without a file, whose size the warm-up does not know.
+        // Skip no slots if the node has ever had large records. A crash may leave a file without its stub,
+        // and only verification removes such files. It may also leave a stub without its file, and the
+        // warm-up does not know that record's size.
         if self.large_records.has_had_files() {
             return;
         }
@@ -287,8 +288,8 @@ impl StoreThread {
         differing.retain(|slot| compared.contains(*slot));
         if which == WhichStore::Current && has_files {
             records.sort_unstable();
-            // Keep the files of skipped slots: such a slot may have received the node's first large record
-            // since startup.
+            // Keep the files of the slots that this verification skipped: such a slot may have received the
+            // node's first large record since startup.
             let is_needed = |slot, hash| {
                 !compared.contains(slot)
                     || differing.contains(&slot)

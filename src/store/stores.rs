@@ -27,8 +27,8 @@ const NUMBERS_TRIED_MAX: usize = 8;
 /// The name prefix of a corrupt store that is being kept.
 pub(super) const CORRUPT_PREFIX: &str = "corrupt-";
 
-/// An empty file that marks its store as corrupt and so protects it from deletion. A marker is used because
-/// the store can be renamed only once it is no longer current.
+/// An empty file that marks its store as corrupt and so protects it from deletion. The store gets the
+/// [`CORRUPT_PREFIX`] only later, because it cannot be renamed while it is current.
 const CORRUPT_MARKER: &str = "corrupt";
 
 /// The stores of one data directory.

@@ -1,11 +1,12 @@
 //! The warm-up: verifies slots before the node serves, which also fills the record cache and the key filter.
 //!
-//! Otherwise the first request for each slot would wait for that slot's verification, as would every request
-//! queued behind it. It is better to start late: a slow node holds up its clients and their quorums, whereas
-//! a node that has not started yet does not.
+//! Without a warm-up, the first request for each slot would wait for that slot's verification, as would every
+//! request queued behind it. It is better to start late: clients and quorums wait for a slow node, whereas
+//! they skip a node that has not started yet.
 //!
-//! The store thread's verification skips these slots, unless the node has had large records. Reading them
-//! again would slow down the first requests.
+//! The store thread's first verification pass skips the slots that the warm-up found intact, because reading
+//! them again would slow down the first requests. The exception is a node that has ever had large records,
+//! where the pass skips nothing.
 
 use std::time::{Duration, Instant};
 

@@ -7,11 +7,11 @@ use crate::id::ReapEpoch;
 /// from resurrecting a value whose tombstone has been garbage-collected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordAge {
-    /// The slot's *raised* epoch on the node that read the record, at the time of the read. For a record
-    /// merged from several replies, this is the lowest of their epochs.
+    /// The slot's *raised* epoch (the last GC round agreed to) on the node that read the record, at the time
+    /// of the read. For a record merged from several replies, this is the lowest of their epochs.
     pub read: ReapEpoch,
-    /// The slot's *committed* epoch on the receiver. If the key is absent there, it may have been
-    /// garbage-collected as recently as this round.
+    /// The slot's *committed* epoch (the last GC round completed) on the receiver. If the receiver has no
+    /// record of the key, this round or an earlier one may have removed it.
     pub committed: ReapEpoch,
 }
 

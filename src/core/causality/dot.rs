@@ -10,9 +10,10 @@ use crate::time::Timestamp;
 /// Identifies one write by the actor that coordinated it and that actor's hybrid timestamp. A dot is never
 /// reused; the simulator asserts this on every issue and every merge.
 ///
-/// Acknowledged writes would be silently destroyed if a node reused a dot, or if it lost one of its writes
-/// and then wrote the key again as the same actor, because the new dot would cover the lost one. That is why
-/// a node takes a new [`Actor`] whenever it restarts.
+/// A node takes a new [`Actor`] whenever it restarts, because keeping the old one could silently destroy
+/// acknowledged writes in two ways. The node could issue the same dot twice. Or it could lose one of its
+/// writes and then write the key again: the new dot would cover the lost write, so the other replicas would
+/// drop it.
 ///
 /// A dot is encoded as one `u128` with the timestamp in the upper half. That is faster than two integers, and
 /// records contain many dots.

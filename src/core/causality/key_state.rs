@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 /// A one-byte summary of a record's siblings, stored in the key index.
 ///
-/// Merging never creates siblings. So the key exists if every replica has only values, and does not exist if
-/// every replica has only deletions. In any other case the records must be merged to find out.
+/// The summaries of a key's replicas often show whether the key exists, because a merge only keeps or drops
+/// siblings and never creates new ones. The key exists if every replica has only values, and does not exist
+/// if every replica has only deletions. In any other case the records must be merged to find out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u8", from = "u8")]
 pub enum KeyState {

@@ -49,7 +49,8 @@ fn assert_pair_laws(a: &Record, b: &Record, issued: &BTreeSet<Dot>) {
         let dead_before = a.is_dead(dot) || b.is_dead(dot);
         assert!(!dead_before || join.is_dead(dot), "a dead dot stays dead");
         if join.is_dead(dot) && !dead_before {
-            // A merge may kill a dot only if another attempt of its operation was already dead on one side.
+            // A merge may supersede a dot that was alive only if another attempt of its operation was already
+            // dead on one side.
             let of = |dot| a.operations().of(dot).or(b.operations().of(dot));
             let operation = of(dot).expect("a dot killed by a merge belongs to an operation");
             let other_died =
@@ -85,7 +86,7 @@ fn assert_laws(world: &Run, within_window: bool) {
     }
 }
 
-/// Once marks have been dropped, merging is associative except for whether retries are superseded.
+/// Once marks have been dropped, the merge order may affect whether a retry is superseded, but nothing else.
 fn assert_nearly_associative(a: &Record, b: &Record, c: &Record) {
     let (left, right) = (a.merged(b).merged(c), a.merged(&b.merged(c)));
     assert_eq!(left.context(), right.context());

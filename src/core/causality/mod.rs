@@ -24,7 +24,8 @@
 //!
 //! * The counters are hybrid timestamps. They need not be contiguous, and a node need not remember the last
 //!   one across a restart.
-//! * A node takes a new actor every time it starts, so a restored backup can never reissue a dot.
+//! * A node takes a new *actor*, the writer id in its dots, every time it starts, so a restored backup can
+//!   never reissue a dot.
 
 mod age;
 mod context;

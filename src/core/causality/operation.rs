@@ -22,9 +22,10 @@ pub const OPERATIONS_MAX: usize = 64;
 
 /// Identifies a client's operation across all its attempts.
 ///
-/// The start time is in node time, which clients learn during the handshake, so a client's own clock does not
-/// matter. Nodes refuse an id whose start time is too far in the future, because that operation would evict
-/// all other operations from the key's window.
+/// The start time is in *node time*, the median of the nodes' wall clocks. Clients learn it during the
+/// handshake, so a client's own clock does not matter. Nodes refuse an id whose start time is too far in the
+/// future: a record remembers only the operations that started shortly before its newest one, so such an id
+/// would evict all the others.
 ///
 /// Encoded as one `u128`, like a [`Dot`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -65,13 +66,14 @@ pub struct OperationMark {
 
 /// The marks of a key's recent operations.
 ///
-/// The set holds a *window* of operations, each with all its attempts: those that started within
-/// [`OPERATION_LIFETIME`] of the newest one, up to the newest [`OPERATIONS_MAX`]. The window is part of the
-/// encoding, and decoding rejects marks outside it.
+/// The set holds a *window* of operations, with the marks of all their attempts. An operation is in the
+/// window if it started within [`OPERATION_LIFETIME`] of the newest operation, and is among the
+/// [`OPERATIONS_MAX`] newest. The window is part of the encoding, and decoding rejects marks outside it.
 ///
 /// Sets merge by union and are then pruned to the window. Pruning depends only on the set itself, so the
-/// resulting marks are the same for any merge order. However, the order can determine whether a mark
-/// supersedes a sibling before it is pruned; see [`Record`](super::Record).
+/// resulting marks are the same for any merge order. The resulting siblings can differ, however: a mark can
+/// cause a retry's sibling to be superseded, and in another merge order that mark may already have been
+/// pruned. See [`Record`](super::Record).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Marks")]
 pub struct Operations(Marks);

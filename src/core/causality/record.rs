@@ -47,9 +47,10 @@ pub struct Sibling {
 /// attempt of a recent operation, which is used to recognise retries.
 ///
 /// Records form a join-semilattice under [`merge`](Record::merge), which is commutative, associative,
-/// idempotent and monotonic. A merge loses no information from either side, and a value that either side saw
-/// superseded stays superseded. Equal records have equal encodings. `laws.rs` checks these laws against a
-/// naive reference implementation, exhaustively for short runs and randomly for longer ones.
+/// idempotent and monotonic. A merge loses no information from either side, and a value that is superseded on
+/// either side stays superseded. Equal records have equal encodings. `laws.rs` checks these laws against a
+/// naive reference implementation, exhaustively for short sequences of operations and randomly for longer
+/// ones.
 ///
 /// Cloning is cheap, because clones share their contents until one is modified. A record is sent to all
 /// replicas of its key and is rarely modified twice.
@@ -67,14 +68,15 @@ pub struct Sibling {
 ///
 /// * merging is commutative, idempotent and absorbing (`b ⊔ (a ⊔ b) = a ⊔ b`);
 /// * contexts and marks merge associatively;
-/// * every order supersedes at least what plain version vectors would;
+/// * in any order, merging supersedes at least the values that plain version vectors would supersede;
 /// * replicas converge if they keep exchanging records until nothing changes.
 ///
-/// A client's context carries no marks. Suppose a replica applies a put whose context covers writes that it
-/// has not yet merged. The replica learns that those writes are superseded, but not which operations they
-/// belong to, so it cannot supersede a retry of one of them that has a different dot. Until the marks reach
-/// it, a read could return the overwritten value next to the new one. To prevent this, such a put is refused
-/// as [`Behind`](Refusal::Behind) until its coordinator has read from a majority.
+/// A client's context carries no marks. Suppose a put's context covers a write that the replica has not yet
+/// merged. If the replica applied the put, it would learn that the write is superseded, but not which
+/// operation the write belongs to. A retry of that operation has a different dot, so the replica would keep
+/// the retry's value. Until the missing mark arrived, a read could return the overwritten value next to the
+/// new one. To prevent this, such a put is refused as [`Behind`](Refusal::Behind) until its coordinator has
+/// read from a majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "DecodedParts")]
 pub struct Record {
@@ -106,13 +108,14 @@ pub enum Change {
     Merge {
         /// The other replica's record.
         record: Record,
-        /// The receiving node's actor. If `record` covers more of this actor's writes than the node has, the
-        /// node has lost data.
+        /// The receiving node's actor. If `record` covers a write by this actor that the stored record does
+        /// not, the node has lost one of its own writes.
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
     },
-    /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since.
+    /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
+    /// replicas agreed.
     Compact(Compact),
 }
 
@@ -122,14 +125,15 @@ pub struct Put {
     /// The context that the client sent, which covers the values that it has read.
     pub context: VersionVector,
     /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
-    /// issued, because a record that contains a later dot of this actor implicitly covers this one.
+    /// issued, because once a record has a later dot of the same actor, its context covers this dot too.
     pub dot: Dot,
     /// The value, or `None` to delete.
     pub value: Option<Bytes>,
     /// The operation that this attempt belongs to.
     pub operation: OperationId,
-    /// The result of a majority read. It is merged first, before checking for an earlier attempt. If `None`,
-    /// a context that covers writes this replica has not merged is refused as [`Behind`](Refusal::Behind).
+    /// The result of a majority read. It is merged into the stored record before the check for an earlier
+    /// attempt. If there is no base, and `context` covers writes that this replica has not merged, the put is
+    /// refused as [`Behind`](Refusal::Behind).
     pub base: Option<Record>,
     /// The GC epochs that determine whether `base` is too old to merge.
     pub age: RecordAge,
@@ -166,7 +170,7 @@ pub enum Applied {
         dot: Dot,
         /// Whether merging the base changed the record.
         changed: bool,
-        /// Whether the base covers writes of the put's actor that this node has lost; see [`Change::Merge`].
+        /// Whether the base proves that this node has lost some of its own writes; see [`Change::Merge`].
         amnesia: bool,
     },
     /// The change was refused, and the record is unchanged.
@@ -192,8 +196,9 @@ impl Record {
         &self.parts.operations
     }
 
-    /// The tombstone GC round after which this record was created, or in which it was last compacted. Records
-    /// read before that round may contain data that it removed, so they are never merged into this one.
+    /// The tombstone GC round after which this record was created, or in which it was last compacted. A
+    /// record that was read before that round is never merged into this one, because it may contain data that
+    /// the round removed.
     #[must_use]
     pub fn epoch(&self) -> ReapEpoch {
         self.parts.epoch
@@ -233,7 +238,7 @@ impl Record {
         }
     }
 
-    /// Whether the write `dot` is known and superseded.
+    /// Whether this record has seen the write `dot`, and that write has been superseded.
     #[must_use]
     pub fn is_dead(&self, dot: Dot) -> bool {
         self.parts.context.covers(dot) && self.find(dot).is_err()
@@ -316,15 +321,15 @@ impl Record {
         if is_register {
             return Applied::Refused(Refusal::Register);
         }
-        // An earlier attempt may have been applied through another coordinator, and a second dot could
-        // resurrect a superseded value. Check this before the refusals below: an operation that was already
-        // applied must not be reported as refused.
+        // An earlier attempt may have been applied through another coordinator and then overwritten. Applying
+        // the put again under a second dot could resurrect its value. Look for that attempt before the
+        // refusals below: an operation that was already applied must not be reported as refused.
         if let Some(dot) = record.operations().find(put.operation) {
             return Applied::Adopted { record, dot, changed, amnesia };
         }
-        // A client's context that covers more than the record does not prove data loss ("amnesia"), because
-        // it may cover writes that tombstone GC has removed here. But it can never legitimately cover the dot
-        // that was just issued.
+        // The client's context may cover writes that the record is missing. That is no proof of data loss
+        // ("amnesia"), because tombstone GC may have removed those writes from this replica. But the context
+        // can never legitimately cover the dot that was just issued.
         let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
         planted!(EqualDotsDropped => let (amnesia, is_used) = (false, false));
         if amnesia || is_used {
@@ -344,7 +349,7 @@ impl Record {
     }
 
     /// Creates an empty record for an absent key. The key may have been garbage-collected in round `epoch`,
-    /// so records read before that round will not be merged into it.
+    /// so records read before that round will not be merged into the new record.
     fn empty_since(epoch: ReapEpoch) -> Record {
         Record { parts: Arc::new(Parts { epoch, ..Parts::default() }) }
     }
@@ -417,7 +422,8 @@ impl Record {
     /// The general case of [`merge`](Record::merge), where each record may have writes that the other is
     /// missing.
     fn join(&mut self, other: &Record) -> bool {
-        // Marks outside the window are pruned again and do not count as a change, so compare the final sets.
+        // Keep the old marks to compare with the final ones. A mark from `other` that falls outside the
+        // window is added and then pruned, and must not count as a change.
         let marks = self.parts.operations.clone();
         let mut changed = false;
         let (mine, theirs) = (Arc::make_mut(&mut self.parts), &other.parts);
@@ -427,8 +433,8 @@ impl Record {
         changed |= mine.siblings.len() < held;
         for sibling in theirs.siblings.iter() {
             match mine.siblings.binary_search_by_key(&sibling.dot, |s| s.dot) {
-                // A dot identifies one value, and the simulator asserts this. If it were ever violated, pick
-                // the same winner on both sides so that they still converge.
+                // A dot identifies one value, and the simulator asserts this. Should one dot ever have two
+                // values, both replicas pick the greater value, so that they still converge.
                 Ok(at) if mine.siblings[at].value < sibling.value => {
                     mine.siblings[at] = sibling.clone();
                     changed = true;
@@ -469,13 +475,14 @@ impl Record {
         if self.has_ballots() || other.has_ballots() {
             return !self.clone().merge(other);
         }
-        // Merging only grows contexts, so if ours does not dominate, the result is known without a copy.
+        // If our context does not dominate the other one, a merge would extend it. In that case the result is
+        // false, and no trial merge on a copy is needed.
         self.context().dominates(other.context())
             && (self.includes_without_merging(other) || !self.clone().merge(other))
     }
 
     /// A cheap check that `other` adds nothing. It can return a false negative when `other` has marks that
-    /// were pruned here.
+    /// this record has pruned.
     fn includes_without_merging(&self, other: &Record) -> bool {
         let (mine, theirs) = (&self.parts, &other.parts);
         mine.epoch >= theirs.epoch
@@ -494,12 +501,12 @@ impl Record {
 }
 
 impl Parts {
-    /// If any attempt of an operation is superseded, supersedes all its attempts. Otherwise an attempt made
-    /// through another coordinator could arrive after an overwrite or delete and resurrect the value. Returns
-    /// whether any sibling was removed.
+    /// If any attempt of an operation is superseded, supersedes all its attempts. Without this rule, an
+    /// attempt made through another coordinator could arrive after an overwrite or delete and resurrect the
+    /// value. Returns whether any sibling was removed.
     ///
-    /// One pass is enough, because each dot belongs to one operation. Few operations have a second attempt,
-    /// and nothing is allocated.
+    /// One pass is enough, because each dot belongs to one operation. The pass is cheap: few operations have
+    /// a second attempt, and it allocates nothing.
     fn supersede_all_attempts(&mut self) -> bool {
         let Parts { context, siblings, operations, .. } = self;
         let held = siblings.len();

@@ -24,7 +24,7 @@
 //! proposer.
 //!
 //! Starling uses this module to agree on ring versions. Conditional writes run CASPaxos on records instead,
-//! and share only the ballots.
+//! and use only [`Ballot`] and [`BallotIssuer`] from this module.
 
 mod proposer;
 #[cfg(test)]
@@ -49,7 +49,8 @@ pub struct Ballot {
     pub actor: Actor,
 }
 
-/// Issues unique ballots. A node has one issuer for ring changes and one for registers.
+/// Issues unique ballots. A node has one issuer for ring changes and one for registers (keys that use
+/// conditional writes).
 ///
 /// Ballots are unique because the actor is new every time the node starts, and the round increases with every
 /// ballot. If two values were proposed at the same ballot, some voters could accept one and some the other,
@@ -67,8 +68,9 @@ impl BallotIssuer {
         BallotIssuer { actor, last_round: 0 }
     }
 
-    /// Creates the issuer for registers on a node with this actor. Register ballots double as dots, so it
-    /// derives a different actor to keep them distinct from the node's plain writes.
+    /// Creates the issuer for registers on a node with this actor. A register's ballot also serves as the dot
+    /// of the value written at that ballot. The issuer therefore derives a different actor, so that these
+    /// dots differ from those of the node's plain writes.
     #[must_use]
     pub fn for_registers(actor: Actor) -> BallotIssuer {
         BallotIssuer::new(Actor(actor.0.rotate_left(32)))
@@ -77,8 +79,8 @@ impl BallotIssuer {
     /// Issues a ballot higher than `seen`, with a round of at least `least_round`.
     ///
     /// If an earlier ballot pushed the round more than `ahead_max` beyond `least_round`, the issuer switches
-    /// to a new actor and resets its round. Otherwise one register with a very high ballot would inflate the
-    /// ballots of all other registers.
+    /// to a new actor and resets its round. Without this reset, one register with a very high ballot would
+    /// inflate the ballots of all other registers.
     pub fn issue_from(&mut self, least_round: u64, ahead_max: u64, seen: Option<Ballot>) -> Ballot {
         if self.last_round > least_round.saturating_add(ahead_max) {
             // Adding an odd constant cycles through all 64-bit values before repeating.

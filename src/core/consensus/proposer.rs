@@ -15,7 +15,7 @@ const RESEND_AFTER: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The maximum backoff after the first rejection; it doubles with each further one. The actual delay is
-/// random, because two proposers could otherwise pre-empt each other forever.
+/// random, because two proposers with equal delays could pre-empt each other forever.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 /// Runs ballots until a value is chosen, which may be its own value or another proposer's.

@@ -8,10 +8,10 @@ use crate::id::NodeId;
 /// Reconstructs a safe voter state by running phase 1 against the other voters. The node must not vote until
 /// this completes.
 ///
-/// Every majority that this node voted in also contained other voters, and any majority of the others
-/// includes at least one of them. That voter reports what was accepted, and promises to reject lower ballots.
-/// After that, a reply that this node sent before it lost its disk can no longer complete a majority. The
-/// node then makes the same promise itself.
+/// Recovery needs promises from a majority of the other voters. These voters overlap with every majority that
+/// this node voted in before it lost its disk. A voter in the overlap reports what was accepted, and promises
+/// to reject lower ballots. From then on, a delayed reply from before the disk loss can no longer complete a
+/// majority. The node then makes the same promise itself.
 ///
 /// If a value was accepted, it may already be chosen. In that case the node proposes it, and runs recovery
 /// again for the next decision.

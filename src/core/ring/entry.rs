@@ -61,7 +61,8 @@ impl fmt::Debug for Name {
 /// Whether a member stores slots. Within one [`Phase`] generation, `Active` supersedes `Learning`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Stage {
-    /// Known to the cluster but not a replica of any slot: waiting for a ring change to admit it, or retired.
+    /// The node is in the member table but stores no slots. It is either waiting for a ring change to admit
+    /// it, or has left the ring.
     #[default]
     Learning,
     /// In the ring.
@@ -89,8 +90,8 @@ impl Phase {
     pub const RETIRED: Phase = Phase { generation: 2, stage: Stage::Learning };
 }
 
-/// One member's entry in the member table. Only the member itself updates it, by raising (incarnation,
-/// version). The exception is `phase`, which other nodes may advance too.
+/// One member's entry in the member table. Only the member itself updates the entry, and every update
+/// increases the pair (incarnation, version). The exception is `phase`, which other nodes may advance too.
 ///
 /// Entries merge as a CRDT: `phase` takes the maximum, and all other fields come from the entry with the
 /// higher (incarnation, version). Member tables therefore converge regardless of the order of updates.
@@ -112,9 +113,9 @@ pub struct Entry {
     pub incarnation: Incarnation,
     /// Counts updates within an incarnation. The member raises it to refute a false suspicion, for example.
     pub version: u32,
-    /// The amnesia generation, which increases whenever the member loses data. It is hashed into the slot
-    /// digests that requests carry, so peers refuse requests from any old process that is still running under
-    /// the same identity.
+    /// The amnesia generation, which increases whenever the member loses data. Requests between nodes carry a
+    /// slot digest, and the digest covers this number. Peers therefore refuse requests from any process that
+    /// is still running with the member's id and an older generation.
     pub amnesia: u32,
     /// Where the member is in its life cycle.
     pub phase: Phase,

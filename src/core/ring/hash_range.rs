@@ -13,8 +13,8 @@ const SLOT_BITS: u32 = SLOTS.ilog2();
 /// All keys whose hashes share a bit prefix.
 ///
 /// Ranges are numbered like a binary heap: the whole circle is 1, and the halves of range `a` are `2a` and
-/// `2a + 1`. A range's number is therefore its prefix with a one bit in front. The number of a whole slot has
-/// 15 bits, and longer numbers denote parts of a slot.
+/// `2a + 1`. In binary, a range's number is therefore a 1 followed by the range's prefix. The number of a
+/// whole slot has 15 bits, and longer numbers denote parts of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct HashRange(u32);

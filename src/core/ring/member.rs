@@ -42,8 +42,8 @@ impl Zone {
     pub const BYTES_MAX: usize = 64;
 
     /// Validates a zone name: 1 to [`Zone::BYTES_MAX`] bytes of letters, digits, ASCII punctuation and inner
-    /// spaces. Invisible characters are rejected, so that two names that look alike on a terminal are the
-    /// same zone.
+    /// spaces. Invisible characters are rejected, because they would let two different zones look the same on
+    /// a terminal.
     pub fn new(name: impl Into<String>) -> Result<Zone, BadZone> {
         let name = name.into();
         if name.is_empty() || name.len() > Self::BYTES_MAX {

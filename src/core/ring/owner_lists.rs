@@ -1,7 +1,7 @@
 //! The table from slot to replica list, with each distinct list stored once.
 //!
-//! Every request reads this table, so it should fit in the CPU cache. With three replicas, three nodes have
-//! only six distinct lists, and ten nodes 720.
+//! Every request reads this table, so it should fit in the CPU cache. With three replicas per slot, a cluster
+//! of three nodes has only six distinct lists, and a cluster of ten has 720.
 
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 //!
 //! Placement uses weighted rendezvous hashing (Thaler and Ravishankar, 1998). Think of it as an auction:
 //! every member makes a pseudo-random *bid* for every slot, and the N cheapest bids win. A join or a removal
-//! barely affects the bids of the other members, so few slots move other than those that a joining node must
-//! gain or a leaving node must shed.
+//! barely affects the bids of the other members, so it moves little more than the slots that the joining node
+//! must gain or the leaving node must shed.
 //!
 //! The drawback is that loads vary randomly. A cap on each member's load (bounded loads: Mirrokni, Thorup and
 //! Zadimoghaddam, 2016) prevents the highest loads, at the price of moving some slots between members that
@@ -47,8 +47,9 @@ use crate::id::NodeId;
 ///
 /// Each node's load is capped at its [fair share](Ring::fair_share) times a factor, rounded to whole slots.
 /// The factor is 1.05 up to 100 members and rises linearly to a maximum of 1.25 at 1,000. It starts at 1.10
-/// instead when zones compete for slots, which is usually the case if there are several zones but not exactly
-/// N. A node exceeds its cap only if every node that could complete a slot's replica set is already full.
+/// instead of 1.05 when *zones compete*, meaning that some of a slot's replicas could go to more than one
+/// zone. That is usually the case if there are several zones but not exactly N. A node exceeds its cap only
+/// if every node that could complete a slot's replica set is already full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     replicas: Replicas,
@@ -64,8 +65,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Computes the ring for these members. Node ids should be unique; of any duplicates, the greatest is
-    /// kept.
+    /// Computes the ring for these members. Node ids should be unique. If several members have the same id,
+    /// only the one that sorts last is kept.
     ///
     /// Two members with the same place make identical bids, and only their node ids break the tie. A node and
     /// its replacement should therefore never be members at the same time.
@@ -191,9 +192,9 @@ fn in_order(members: &[RingMember]) -> Vec<RingMember> {
 /// Computes each member's load cap.
 ///
 /// Random variation grows with the square root of the load, so it matters more when each node has few slots.
-/// At 1,000 nodes, a cap of 1.05 would displace every third slot, and a join would move 1.7 times the
-/// minimum. The cap therefore widens as the ring grows. It starts wider when zones compete for slots, because
-/// zone quotas displace slots too.
+/// At 1,000 nodes, a cap of 1.05 times the fair share would displace every third slot, and a join would move
+/// 1.7 times as many slots as necessary. The cap therefore widens as the ring grows. It starts wider when
+/// zones compete for slots, because zone quotas displace slots too.
 ///
 /// Each cap is rounded up or down pseudo-randomly, based on the member's place. If all caps were rounded up,
 /// a join that lowers the cap from 56 slots to 55 would push a slot out of every full node at once. Measured
@@ -207,7 +208,8 @@ fn caps(targets: &PlacementTargets, seeds: &[u64]) -> Vec<u32> {
     let beyond_small = (seeds.len() as u64).clamp(SMALL, LARGE) - SMALL;
     let per_mille = small_per_mille + (LARGE_PER_MILLE - small_per_mille) * beyond_small / (LARGE - SMALL);
     let cap = |(share, seed): (&u64, &u64)| {
-        // Add a pseudo-random fraction of a slot, derived from the seed differently from the bids.
+        // Add a pseudo-random fraction of a slot before truncating. It comes from the same seed as the
+        // member's bids, but is hashed differently.
         let rounding = score::mix(*seed) >> (u64::BITS - SHARE_BITS);
         // A share is at most 2⁴⁶, so the shifted result is far below 2³².
         let cap = (share * per_mille / 1_000 + rounding) >> SHARE_BITS;

@@ -10,7 +10,8 @@ use thiserror::Error;
 ///
 /// It is fixed at bootstrap and is part of the cluster's identity: nodes with different values would always
 /// reject each other's requests. Choose an odd number, because the next even one costs another copy without
-/// tolerating more failures. With 3 replicas a majority survives the loss of one node; with 5, of two.
+/// tolerating more failures. With 3 replicas a majority survives the loss of one node, and with 5 it survives
+/// the loss of two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Replicas(NonZeroU8);

@@ -9,8 +9,8 @@ use super::slot_set::SlotSet;
 use super::view::SlotView;
 use crate::id::NodeId;
 
-/// A hash of the [slot digests](super::view::SlotDigest) of all slots that two nodes share. It covers their
-/// configuration, not their data. A node refuses an anti-entropy session if its own hash differs.
+/// A hash of the [slot digests](super::view::SlotDigest) of all slots that two nodes share. It covers the
+/// slots' configuration, not their data. A node refuses an anti-entropy session if its own hash differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PairDigest(pub u64);
 

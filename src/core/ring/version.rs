@@ -132,8 +132,8 @@ pub struct VersionedRing {
     version: RingVersion,
     members: RingMembers,
     stage: RingStage,
-    /// Former members, sorted. They can never rejoin under the same id, because their acknowledgements and
-    /// promises have been forgotten.
+    /// Former members, sorted. They can never rejoin under the same id, because the cluster no longer keeps
+    /// track of what they acknowledged and promised.
     retired: Vec<NodeId>,
     /// The retired nodes that may still hold the only copy of a record, sorted.
     #[serde(default)]
@@ -311,7 +311,8 @@ impl VersionedRing {
     }
 
     /// Starts a change to the member list `next`. The members in `lost` leave without handing off their data.
-    /// `given_up` is the subset of `lost` that nothing waits for.
+    /// `given_up` is the subset of `lost` that is force-removed: the change does not wait for these members,
+    /// even if data is lost as a result.
     pub fn prepare_without(
         &self,
         next: RingMembers,
@@ -421,8 +422,8 @@ impl VersionedRing {
 }
 
 /// How many of these replicas must be read to see every write acknowledged by a majority, that is, enough to
-/// intersect every majority. Force-removed replicas have no data; if too few replicas remain, all of them
-/// must be read.
+/// intersect every majority. The replicas in `given_up` were force-removed and cannot be read. If that leaves
+/// too few, all the remaining replicas must be read.
 #[must_use]
 pub fn enough_owners(owners: &[NodeId], given_up: &[NodeId]) -> usize {
     let left = owners.iter().filter(|owner| !given_up.contains(owner)).count();

@@ -23,10 +23,10 @@ use crate::id::{ClusterId, NodeId};
 /// A hash of a slot's configuration (not of its data). Requests between nodes carry it, and a node whose own
 /// digest differs refuses the request.
 ///
-/// The replica list alone is not enough, because a replica may have lost its data since it acknowledged a
-/// write. The hash therefore covers the cluster id, the replica sets, and each replica's amnesia generation.
-/// In ring version 1 it also covers the replicas' phases; in later versions it covers the version number
-/// instead.
+/// Hashing only the replica list would not be enough, because a replica may have lost its data since it
+/// acknowledged a write. The hash therefore covers the cluster id, the replica sets, and each replica's
+/// amnesia generation, a number that increases whenever the replica loses data. In ring version 1 it also
+/// covers the replicas' phases; in later versions it covers the version number instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotDigest(pub u64);
 
@@ -68,7 +68,7 @@ struct RingState {
 struct OwnerChange {
     /// The ring after the change.
     next: Arc<Ring>,
-    /// For each slot, its old replicas followed by those that it gains.
+    /// For each slot, its old replicas followed by the replicas that the change adds.
     holders: Vec<Box<[NodeId]>>,
     /// The slots whose replica set changes.
     changed: SlotSet,
@@ -326,8 +326,9 @@ impl RingView {
         Arc::clone(self.0.owner_sets.get_or_init(|| Arc::new(of_all())))
     }
 
-    /// The nodes that store a slot: its replicas, plus the nodes that are acquiring it in the current change
-    /// and copy it before requests depend on them. Not to be confused with hint holders.
+    /// The nodes that store a slot: its replicas, plus any nodes that become replicas in the current change.
+    /// Such a node copies the slot before requests start to depend on it. Not to be confused with hint
+    /// holders.
     #[must_use]
     #[inline]
     pub fn holders(&self, slot: Slot) -> &[NodeId] {

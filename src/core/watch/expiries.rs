@@ -1,4 +1,5 @@
-//! The expiry timers of a watch. Nodes log nothing when a value expires, so the client reads the key at that time.
+//! The expiry timers of a watch. Nodes log nothing when a value expires, so the client sets a timer for the
+//! expiry time and reads the key when it fires.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,8 @@
 //! A key's states reach the client from two sources: the replicas' logs, which may lag, and majority reads,
 //! which may be ahead of the logs. Contexts alone cannot order them, because contexts also shrink: a register
 //! forgets old writers, and tombstone GC compacts plain keys. So a state from a log is delivered only if it
-//! provably follows the last delivered one. Otherwise the client reads the key, unless the state is known to
-//! be a duplicate or older.
+//! provably follows the last delivered one, and is dropped if it is provably the same or older. If the filter
+//! cannot prove either, the client reads the key.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::wire::client::ReadAnswer;
 /// The filter remembers at least this many of the most recently changed keys.
 const KEYS_MIN: usize = 32_768;
 
-/// The same limit while the watch is catching up, when a read may be far ahead of the logs.
+/// Replaces `KEYS_MIN` while the watch is catching up, when a read may be far ahead of the logs.
 const KEYS_MIN_WHILE_BEHIND: usize = 8 * KEYS_MIN;
 
 /// The last delivered state of each key, indexed by the key's hash.
@@ -43,7 +43,8 @@ pub(super) enum Order {
 
 #[derive(Debug)]
 struct Summary {
-    /// Empty if unknown, as after a read of a key that was garbage-collected.
+    /// The state's context. Empty if the client does not know it, for example after reading a key that was
+    /// garbage-collected.
     context: VersionVector,
     lineage: Option<Lineage>,
     values: usize,
@@ -105,8 +106,9 @@ impl Summary {
             },
             (_, Some(Lineage::Register(version))) if *version > self.newest() => Order::Newer,
             (Some(Lineage::Plain(_)), Some(Lineage::Register(_))) if self.values_hash != new.values_hash => {
-                // The first state of a register discards plain writes that no majority had, so the next read
-                // must be delivered even if its context is smaller.
+                // When a key becomes a register, its first state discards plain writes that had not reached a
+                // majority. The result of the next read must therefore be delivered even if its context is
+                // smaller than the last one, so forget the last context.
                 self.context = VersionVector::new();
                 Order::Unknown
             }
@@ -120,7 +122,8 @@ impl Summary {
             Some(Lineage::Plain(live)) => live,
             _ => &self.context,
         };
-        // A key that was written again after tombstone GC has nothing in common with its tombstone.
+        // If a key is written again after tombstone GC, its new context does not cover the writes in the
+        // tombstone's context, but all its dots are newer.
         let is_recreated = || self.values == 0 && new.context.iter().all(|dot| dot.at > self.newest());
         match (new.context.dominates(live), self.context.dominates(&new.context)) {
             (true, true) => self.order_of_same_writes(new),
@@ -141,13 +144,14 @@ impl Summary {
                 order => order,
             };
         }
-        // The context may have shrunk while the value was waiting to expire.
+        // A smaller context normally means an older state. But the context may have shrunk between the write
+        // and its expiry, and the expiry must still be delivered.
         let has_expired = is_expiry_due && read.values < self.values;
         if self.context.dominates(&read.context) && !has_expired { Order::Older } else { Order::Newer }
     }
 
     /// Orders two views of the same writes, which can differ only in expired values. A node whose clock is
-    /// behind still returns those values.
+    /// behind may still return a value that another node has reported as expired.
     fn order_of_same_writes(&self, new: &Summary) -> Order {
         match new.values.cmp(&self.values) {
             Ordering::Less => Order::Newer,

@@ -12,7 +12,8 @@ use crate::wire::changes::{ChangePage, Checkpoint, PollChanges, WatchCursor};
 use crate::wire::client::ReadAnswer;
 use crate::wire::keys::{KEYS_MAX, KeyRange, ListKeys, ListedKeys};
 
-/// The maximum total size of the undecided keys in a checkpoint, which must fit into an HTTP header.
+/// The maximum total size of the *undecided* keys in a checkpoint: keys that the client still has to read.
+/// The limit exists because a checkpoint must fit into an HTTP header.
 const UNDECIDED_BYTES_MAX: usize = 2 << 10;
 
 /// The state of one watch.
@@ -106,8 +107,9 @@ impl WatchState {
             }
         }
         self.undecided.extend(page.undecided);
-        // The scan after a resume cannot find a key that was garbage-collected, and checkpoints do not store
-        // timers. So read each collected key whose expiry may not have been reported yet.
+        // `page.collected` lists garbage-collected keys whose value may have expired. Read each one whose
+        // expiry may not have been reported yet. While resuming, that is all of them, because checkpoints do
+        // not store timers and the scan cannot find a key that no longer has a record.
         let is_resuming = self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Resume);
         let is_owed =
             |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
@@ -142,9 +144,10 @@ impl WatchState {
         scan.rest = rest.map(|(rest, last)| KeyRange { from: [&last, &b"\0"[..]].concat().into(), ..rest });
     }
 
-    /// The keys to read from a majority now, most urgent first. A read skips the states between the cursor
-    /// and the present, so reads wait until the watch has caught up, unless the undecided keys no longer fit
-    /// in a checkpoint.
+    /// The keys to read from a majority now, most urgent first. A read returns the key's present state, so it
+    /// would skip any states that the watch has yet to fetch from the logs. Reads therefore wait until the
+    /// watch has caught up. The exception is undecided keys, which are read earlier if they no longer fit in
+    /// a checkpoint.
     pub fn unread(&self) -> impl Iterator<Item = &Bytes> {
         let undecided = (!self.is_behind || !self.undecided_keys_fit()).then_some(&self.undecided);
         let others = self.expired.keys().chain(self.scan.iter().flat_map(|scan| &scan.unread));

@@ -10,13 +10,14 @@
 //!
 //! A restored backup, or a second process running on a copy of a directory, gets a new incarnation and a new
 //! actor like any other start, so it never reuses a dot. But such a process is missing the writes
-//! acknowledged since the copy was made, and cannot detect that by itself. The other members can: each keeps
-//! the latest [`BootRecord`] of every peer that has counted towards quorums, and updates it from
+//! acknowledged since the copy was made, and cannot detect that by itself. The other members can detect it:
+//! each keeps the latest [`BootRecord`] of every peer that has counted towards quorums, and updates it from
 //! [`LogProgress`]. On startup, a node sends them its [`BootClaim`] before it serves its slots.
 //!
-//! A run that never counted towards a quorum (never had a "vote") acknowledged nothing, so it is not
-//! recorded. A copy started while the original is still running is therefore rejected by the members that
-//! know a later boot record, and the remaining members do not record it.
+//! Members record a run only once it counts towards quorums (has a "vote"), because until then it has
+//! acknowledged nothing. This matters when a copy is started while the original is still running. The members
+//! that know a later boot record reject the copy, so it gets no vote, and the remaining members never record
+//! it.
 //!
 //! Within one data directory, log positions and incarnations only increase. A node that returns without its
 //! disk creates a new directory, numbered higher than all previous ones.
@@ -72,16 +73,17 @@ pub struct BootClaim {
     pub now: BootRecord,
     /// The end of the log when this run started.
     pub began: Lsn,
-    /// The last previous run in this directory that counted towards quorums, with its final position.
+    /// Of the earlier runs in this directory, the most recent one that counted towards quorums, with its
+    /// final log position.
     pub last: Option<BootRecord>,
     /// Whether the current run has durably recorded that it counts towards quorums.
     pub votes: bool,
 }
 
 impl BootClaim {
-    /// Whether this process has all the data that was durable according to `remembers`, a peer's boot record
-    /// for this node. If not, the process is running on an older copy of the directory, or alongside another
-    /// process with the same identity.
+    /// `remembers` is a peer's boot record for this node. Returns whether this process has all the data that
+    /// the node had made durable according to that record. If not, the process is running on an older copy of
+    /// the directory, or alongside another process with the same identity.
     #[must_use]
     pub fn comes_after(&self, remembers: &BootRecord) -> bool {
         let BootClaim { now, last, .. } = self;
@@ -126,8 +128,8 @@ mod tests {
         for missed in [
             // The copy was made during a run that went on writing.
             boot(2, 22, 301),
-            // The peer saw a later position of a run that the copy descends from, so another process wrote
-            // it.
+            // The peer remembers an earlier run at a log position beyond the end of the copy's log, so
+            // another process must have written those entries.
             boot(1, 11, 301),
             // A later run that the copy does not know about.
             boot(3, 34, 310),

@@ -38,7 +38,7 @@ pub struct ChangePage {
     /// Keys that may have changed in ways that this page does not show. The client reads them before it
     /// continues.
     pub undecided: Vec<Bytes>,
-    /// Keys that were garbage-collected and may have had an expired value.
+    /// Keys whose records were garbage-collected, and may have held a value that expired.
     #[serde(default)]
     pub collected: Vec<Bytes>,
     /// The cursor for the next poll.
@@ -54,8 +54,8 @@ pub struct ChangePage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyChange {
     pub key: Bytes,
-    /// The result that a read would have returned. Its frozen encoding has no expiry times, so they are
-    /// separate fields.
+    /// The result that a read would have returned. The encoding of `ReadAnswer` is frozen and omits expiry
+    /// times, so the next two fields carry them.
     state: ReadAnswer,
     expires: Option<WallTime>,
     #[serde(default)]
@@ -111,7 +111,7 @@ pub struct WatchCursor {
     pub cluster: ClusterId,
     /// The ring version whose members are listed in `logs`.
     pub ring: RingVersion,
-    /// The latest node time at which the watch was known to have seen every committed write.
+    /// The node time at which the watch last caught up, meaning that it had seen every committed write.
     pub caught_up_at: WallTime,
     pub logs: BTreeMap<NodeId, LogCursor>,
 }
@@ -178,8 +178,8 @@ pub enum HistoryMessage {
     /// Queries the receiver's change history.
     Ask {
         request: RequestId,
-        /// The data directory whose log the query's LSN refers to. A node with a different directory replies
-        /// from the start of its log.
+        /// The data directory that the query's LSN belongs to. If the receiver now has a different directory,
+        /// that LSN is meaningless, and the reply begins at the start of the receiver's log.
         directory: Option<Incarnation>,
         query: HistoryQuery,
     },

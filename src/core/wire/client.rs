@@ -137,7 +137,8 @@ impl Request {
             Request::ListKeys(ListKeys { range, .. }) => {
                 (range.from.len() + range.to.as_ref().map_or(0, Bytes::len), 0, 0)
             }
-            // An insert has many keys. The link rejects it if it is too large as a whole.
+            // An insert has many keys. The client's connection rejects the request if it is too large as a
+            // whole.
             Request::Insert(_)
             | Request::InvalidWrite(_)
             | Request::Topology
@@ -263,8 +264,8 @@ pub struct Written {
     /// Whether the write took effect.
     pub outcome: Outcome,
     /// The causal context for the next write to this key. If the written value is now the key's only value,
-    /// this is the record's context. Otherwise it is the context that was sent, and the client has to read
-    /// the key to resolve the conflict.
+    /// this is the record's context. If the key has other values too, this is the context that the client
+    /// sent, and the client has to read the key to resolve the conflict.
     pub context: Option<ContextToken>,
     /// The dot that identifies the write, if known.
     pub dot: Option<Dot>,
@@ -277,8 +278,9 @@ pub struct Written {
     pub hinted: Vec<NodeId>,
     /// Why the write was not committed.
     pub problem: Option<Problem>,
-    /// The key's actual state, if the write's precondition failed. The outcome is then *committed* if the
-    /// failure is final for every attempt, or *not applied* if it applies only to this attempt.
+    /// The key's actual state, if the write's precondition failed. In that case an outcome of *committed*
+    /// means that the failure is final, so no attempt of the operation can succeed. *Not applied* means only
+    /// that this attempt failed.
     ///
     /// Requires protocol version 2.
     #[serde(skip)]
@@ -295,7 +297,7 @@ pub struct ReadAnswer {
     /// Whether the key has a tombstone, as opposed to no record at all.
     pub deleted: bool,
     /// The causal context for the next write to this key; `None` if no replica that replied has a record of
-    /// it.
+    /// the key.
     pub context: Option<ContextToken>,
     /// The replicas whose replies were merged.
     pub replies: Vec<NodeId>,
@@ -344,7 +346,8 @@ pub struct Topology {
     pub replicas: Replicas,
     /// All known members, including the responding node.
     pub members: Vec<MemberView>,
-    /// The node's wall clock. Operation ids are timestamped in node time.
+    /// The node time: the node's wall clock, corrected by its offset from the median of the nodes' clocks.
+    /// Clients use it to timestamp operation ids.
     pub time: WallTime,
     /// Changes whenever any field other than `time` does. Compare it to detect a topology change.
     pub version: u64,
@@ -373,10 +376,12 @@ pub struct Status {
     pub requests: u32,
     /// The offset of the node's clock from the median of the clocks that it has sampled, in milliseconds.
     pub clock_offset_ms: i64,
-    /// Gauges, and counters since startup, sorted by name. The server adds its own to those of the protocol.
+    /// The node's metrics, sorted by name: gauges, and counters since startup. Includes both the protocol's
+    /// metrics and the server's.
     pub counts: Vec<(String, u64)>,
-    /// Slots whose replicas may be out of sync, or whose local data the node does not trust, as inclusive
-    /// ranges in ascending order. A difference between two replicas is reported by only one of them.
+    /// Slots whose replicas may be out of sync, or whose local data the node does not trust. They are listed
+    /// as inclusive ranges in ascending order. A difference between two replicas is reported by only one of
+    /// them.
     pub dirty: Vec<(u16, u16)>,
     /// Nodes that own slots and that this node currently cannot reach.
     pub unreachable: Vec<NodeId>,

@@ -1,4 +1,5 @@
-//! Digest reads (Cassandra's term): a replica whose record matches the coordinator's does not send it.
+//! Digest reads (Cassandra's term): if a replica's record matches the coordinator's, the replica confirms the
+//! hash instead of sending the record.
 //!
 //! ```text
 //! coordinator ──Fetch { known: hash of the local record }──▶ replica

@@ -21,7 +21,8 @@ pub struct DirectRead {
 /// One replica's durable state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectReply {
-    /// The replica's id. A name would not distinguish it from a member it replaced.
+    /// The replica's id. A name would be ambiguous, because a node may have the same name as a member that it
+    /// replaced.
     pub node: NodeId,
     /// The replica's hash of the configuration of the key's slot.
     pub digest: SlotDigest,

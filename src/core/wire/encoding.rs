@@ -1,6 +1,7 @@
 //! Translates requests, responses and peer messages to and from the bytes of both protocol versions. The
-//! formats are frozen, but `Request`, `Write`, `Answer` and `PeerMessage` are free to change. The structs
-//! inside them that derive `Serialize` are encoded as declared, so their fields are part of the format.
+//! formats are frozen, but `Request`, `Write`, `Answer` and `PeerMessage` are free to change. That freedom
+//! does not extend to the structs nested in these types: if a struct derives `Serialize`, it is encoded as
+//! declared, so its fields are part of the format.
 //!
 //! A message takes one of three forms:
 //!
@@ -10,7 +11,7 @@
 //! | extended | MessagePack: the version 1 bytes, and an `Extension` | TTLs, increments and conditions |
 //! | added | a body in MessagePack, or in bincode if speed matters | all newer messages |
 //!
-//! The last two require protocol version 2, whose [`envelope`] identifies them by their [`Kind`].
+//! The last two forms require protocol version 2, whose [`envelope`] identifies them by their [`Kind`].
 
 use serde::Serialize;
 

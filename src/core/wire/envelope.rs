@@ -6,16 +6,18 @@
 //! │ kind: 0  │ a version 1 message          │   bincode, frozen; unlike in version 1, records may have expiry times
 //! └──────────┴──────────────────────────────┘
 //! ┌──────────┬─────────────┬────────────────┐
-//! │ kind: 1… │ number: u64 │ body           │   a MessagePack map with field names; bincode for kinds 13 to 16
+//! │ kind: 1… │ number: u64 │ body           │   MessagePack with field names, or bincode (see below)
 //! └──────────┴─────────────┴────────────────┘
 //!   u16        0: no reply
 //!              expected
 //! ```
 //!
-//! Integers are little-endian. To evolve the protocol:
+//! Kinds 13, 14 and 16 have a bincode body. Kind 15 has a bincode body between nodes, but a MessagePack body
+//! between a client and a node. Integers are little-endian. To evolve the protocol:
 //!
-//! * Give each new message a new kind. A receiver ignores an unknown kind if its number is zero, and
-//!   otherwise replies "unsupported" with the same number. Either way the connection stays open.
+//! * Give each new message a new kind. If a receiver does not know a message's kind, it replies "unsupported"
+//!   with the same `number`, or ignores the message if `number` is zero. Either way the connection stays
+//!   open.
 //! * Give each new field of an existing body a default (`#[serde(default)]`). Receivers ignore unknown
 //!   fields.
 //! * Never reuse a kind.
@@ -27,7 +29,7 @@ use crate::codec::{self, DecodeError};
 /// A connection's protocol version, negotiated in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProtocolVersion {
-    /// Messages have no envelope, so none can be added.
+    /// Messages have no envelope, so no new message types can be added.
     V1,
     /// Every message has an envelope.
     V2,
@@ -70,11 +72,13 @@ impl Kind {
     /// Between nodes, [`KeysMessage`](super::keys::KeysMessage). With clients,
     /// [`ListKeys`](super::keys::ListKeys) and its response, [`ListedKeys`](super::keys::ListedKeys).
     pub const KEYS: Kind = Kind(6);
-    /// A version 1 message with a TTL or expiry time as an extension.
+    /// A version 1 message plus an *extension*, which holds fields that version 1 has no room for. Here the
+    /// extension is a TTL or an expiry time.
     pub const EXPIRING: Kind = Kind(7);
     /// A version 1 message with a counter increment as an extension.
     pub const ADDING: Kind = Kind(8);
-    /// A version 1 message with a precondition, or the state that failed one, as an extension.
+    /// A version 1 message whose extension is a write's precondition or, in a response, the key's state that
+    /// did not satisfy the precondition.
     pub const CONDITIONAL: Kind = Kind(9);
     /// [`ReadLocal`](super::local_record::ReadLocal) and its response,
     /// [`LocalRecord`](super::local_record::LocalRecord).
@@ -85,7 +89,7 @@ impl Kind {
     pub const CHANGES: Kind = Kind(11);
     /// An empty request and its response, [`NodeSettings`](super::settings::NodeSettings).
     pub const SETTINGS: Kind = Kind(12);
-    /// The request of a [digest read](super::digest_read), with a [fixed](encode_fixed) body.
+    /// The request of a [digest read](super::digest_read), with a [fixed](encode_fixed) (bincode) body.
     pub const FETCH_UNLESS_EQUAL: Kind = Kind(13);
     /// [`Equal`](super::digest_read::Equal), with a fixed body.
     pub const EQUAL: Kind = Kind(14);

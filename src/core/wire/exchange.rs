@@ -47,8 +47,8 @@ pub struct Salt(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ContentHash(pub u64);
 
-/// The low 32 bits of a [`ContentHash`]. That is enough to locate differences: one hidden by a collision is
-/// found by the next session, which has a different salt.
+/// The low 32 bits of a [`ContentHash`]. That is enough to locate differences. If a collision hides a
+/// difference, the next session finds it, because that session has a different salt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShortHash(pub u32);
 
@@ -76,8 +76,8 @@ pub enum Exchange {
     /// Reply to `Compare`.
     Compared {
         id: QuestionId,
-        /// The ranges that differ. A range that is not listed either matches or has data the responder does
-        /// not trust.
+        /// The ranges that differ. A range is omitted if it matches, or if the responder does not trust its
+        /// own data in that range.
         differing: Vec<Parts>,
         /// Ranges that were skipped to bound the work per reply. At least one range is always compared.
         left: Vec<HashRange>,
@@ -126,7 +126,8 @@ pub enum Exchange {
     SlotsCompared {
         id: QuestionId,
         differing: Vec<Slot>,
-        /// Slots that the responder cannot serve reads for either, because its own copy may be incomplete.
+        /// Slots that the responder is rebuilding too. Its copy of them may be incomplete, so it cannot serve
+        /// reads for them.
         voteless: Vec<Slot>,
         /// Slots that the responder cannot compare, for example because its own copy is corrupt.
         closed: Vec<Slot>,
@@ -180,11 +181,11 @@ pub struct Item {
 /// Why an anti-entropy request was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExchangeRefusal {
-    /// The responder has a different ring. Carries its entries for the two nodes; gossip resolves the
-    /// difference.
+    /// The responder has a different ring. Carries the responder's membership entries for itself and the
+    /// initiator; gossip resolves the difference.
     OtherRing(Vec<Entry>),
-    /// The responder is in a session with another node. It runs one at a time, so that it is not sent the
-    /// same records twice.
+    /// The responder is in a session with another node. It takes part in one session at a time, so that two
+    /// nodes do not send it the same records.
     Busy,
 }
 

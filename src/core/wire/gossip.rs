@@ -81,8 +81,8 @@ pub enum Body {
         /// Exactly as many nodes as the bootstrap size, including the proposer.
         founders: Founders,
     },
-    /// The sender is durably bound to this proposal. Resent until the cluster exists or the proposer releases
-    /// the sender.
+    /// The sender is durably *bound* to this proposal: it has promised to confirm no other proposer's. Resent
+    /// until the cluster exists or the proposer releases the sender.
     Confirm {
         ballot: u64,
         /// Another proposer that has also asked the sender to confirm. Of the two proposers, the one with the
@@ -125,19 +125,21 @@ pub enum Body {
     /// The target replied to the sender's ping. This shows that the target is running, but not that the
     /// receiver can reach it.
     IndirectAck { target: NodeId },
-    /// The sender's boot claim. It is sent on startup, and the sender does not count towards quorums until
-    /// enough members have replied. The claim is sent again once the sender has durably recorded that it
-    /// counts towards quorums; only then do the receivers remember it.
+    /// The sender's boot claim, which lets the receiver check that the sender was not started from an old
+    /// copy of its data. A node sends its claim on startup, and does not count towards quorums until enough
+    /// members have replied. Once it has durably recorded that it counts, it sends the claim again. Receivers
+    /// remember only this second claim.
     BootClaim(BootClaim),
     /// Reply to `BootClaim`.
     Known {
         /// The nonce of the claim.
         nonce: u64,
-        /// The latest boot record the sender remembers, if the claim does not follow it.
+        /// `None` if the claim is consistent with the boot record that the sender remembers for the claiming
+        /// node. If the claim does not come after that record, this is the record.
         boot_record: Option<BootRecord>,
     },
-    /// Asks for the receiver's boot claim. The sender got a log position from a run whose claim it has not
-    /// seen.
+    /// Asks for the receiver's boot claim. The sender has received a log position from a run of the receiver,
+    /// but has not seen that run's claim.
     Unknown {
         /// The nonce of that run.
         nonce: u64,
@@ -168,10 +170,10 @@ pub enum Body {
         /// Unordered.
         updates: Vec<MemberUpdate>,
     },
-    /// Newer entries, in reply to stale `Items`. A correction never triggers another: when the network delays
-    /// and duplicates messages, it may itself be stale on arrival, and corrections of corrections would
-    /// multiply without bound. Anything newer that the receiver has still spreads as a rumour or with the
-    /// next digest.
+    /// Newer entries, in reply to stale `Items`. The receiver never replies with another correction. On a
+    /// network that delays and duplicates messages, a correction may itself be stale on arrival, so
+    /// corrections of corrections would multiply without bound. If the receiver has even newer entries, they
+    /// still spread as rumours or in the next digest round.
     Correction {
         /// Unordered.
         updates: Vec<MemberUpdate>,

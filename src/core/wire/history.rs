@@ -26,8 +26,9 @@ pub enum HistoryQuery {
 pub enum HistoryReply {
     /// Reply to `Changes`.
     Changes(HistoryPage),
-    /// Reply to `Snapshot`. An absent key has an empty record. A key is omitted if its record is corrupt, is
-    /// no longer known, or exceeds the reply's size limit.
+    /// Reply to `Snapshot`. An absent key has an empty record. A key is omitted if its record is corrupt, if
+    /// the node no longer has the record as of that LSN, or if the record would exceed the reply's size
+    /// limit.
     Snapshot(Vec<(Bytes, StoredValue)>),
 }
 

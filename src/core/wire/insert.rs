@@ -26,8 +26,8 @@ use crate::time::Timestamp;
 pub const INSERT_ENTRIES_MAX: usize = 1_024;
 
 /// Writes the keys that do not exist yet. The request is not retried: the client writes any remaining keys
-/// with ordinary puts. If a key's outcome was unknown, the put reuses the insert's operation id, so that the
-/// inserted value does not become a sibling if it turns up later.
+/// with ordinary puts. If a key's outcome was unknown, the put reuses the insert's operation id. Should the
+/// insert have reached a replica, the two writes are then deduplicated instead of becoming siblings.
 ///
 /// For each key this is equivalent to a majority read followed by a blind put. It is not a test-and-set: a
 /// concurrent write to the key becomes a sibling.
@@ -48,7 +48,8 @@ pub struct Inserted {
     pub outcomes: Vec<Insertion>,
 }
 
-/// The outcome for one entry. It carries no reason; a put of the same key will report one.
+/// The outcome for one entry. A failure carries no reason; the ordinary put that the client sends next
+/// reports why the key cannot be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Insertion {
     /// Durable on the required number of replicas, with this dot.
@@ -99,8 +100,8 @@ pub struct InsertedRecord {
 /// A replica's result for each key, in request order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InsertReply {
-    /// For each key, whether the replica can serve reads for its slot and has no record of it, not even a
-    /// tombstone.
+    /// For each key, whether the replica has no record of the key, not even a tombstone. False if the replica
+    /// cannot serve reads for the key's slot.
     Absent(Vec<bool>),
     /// Like `entry` in [`Stored`](super::peer::PeerMessage::Stored); zero if the replica refused the record.
     Stored(Vec<Timestamp>),

@@ -15,8 +15,8 @@ use crate::causality::KeyState;
 use crate::id::RequestId;
 use crate::ring::view::SlotDigest;
 
-/// The maximum number of keys in a response. A node handles no other request while it reads them from its
-/// index.
+/// The maximum number of keys in a response. The limit is needed because a node handles no other request
+/// while it reads the keys from its index.
 pub const KEYS_MAX: u32 = 1_000;
 
 /// A client's request for the keys in a range.
@@ -32,8 +32,8 @@ pub struct ListKeys {
 pub struct ListedKeys {
     /// In ascending order.
     pub keys: Vec<Bytes>,
-    /// Indexes into `keys` of the keys that may not exist, because some replicas have a value and others a
-    /// tombstone, or because the value has a TTL. Reading the key settles it.
+    /// The positions in `keys` of keys that may not exist. Either some replicas have a value and others a
+    /// tombstone, or the value has a TTL. The client must read such a key to find out whether it exists.
     #[serde(default)]
     pub undecided: Vec<u32>,
     /// The page covers the range up to and including this key; `None` if it covers the whole range.
@@ -88,7 +88,7 @@ impl KeyRange {
 /// A page of the keys stored on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPage {
-    /// Keys in order, each with the kinds of sibling it has.
+    /// Keys in order, each with a summary of whether its siblings are values or deletions.
     pub keys: Vec<(Bytes, KeyState)>,
     /// The page covers the range up to and including this key; `None` if it covers the whole range.
     pub through: Option<Bytes>,

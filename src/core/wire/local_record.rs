@@ -1,5 +1,5 @@
-//! Reads one node's local record of a key, whether it holds it as a replica or as a hint. Requires protocol
-//! version 2.
+//! Reads one node's local record of a key, whether the node holds that record as a replica or as a hint.
+//! Requires protocol version 2.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

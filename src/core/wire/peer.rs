@@ -6,8 +6,8 @@
 //! coordinator ◀──Stored───── replica        once the record is durable
 //! coordinator ──Fetch──────▶ replica
 //! coordinator ◀──Fetched──── replica        the record as of the request, once it is durable
-//! coordinator ◀──Equal────── replica        instead, if the coordinator has that record; see wire::digest_read
-//! coordinator ◀──Refused──── replica        in reply to either; nothing was changed
+//! coordinator ◀──Equal────── replica        instead of Fetched, if the records match; see wire::digest_read
+//! coordinator ◀──Refused──── replica        in reply to Replicate or Fetch; nothing was changed
 //! node        ──Forward────▶ replica        an operation for the replica to coordinate
 //! node        ◀──Forwarded── replica
 //! node        ──Gossip─────▶ node           membership, see wire::gossip
@@ -53,8 +53,8 @@ use crate::time::Timestamp;
 /// A message between nodes. A reply echoes the `request` id of the message it responds to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Identifies the sender. The transport layer consumes it, and passes on messages only from nodes that
-    /// have sent it.
+    /// Identifies the sender. The transport layer handles this message itself, and passes on a peer's other
+    /// messages only after its `Hello`.
     Hello(Hello),
     /// Asks a replica to merge a record and reply once it is durable.
     Replicate {
@@ -73,13 +73,13 @@ pub enum PeerMessage {
     /// The record is merged and durable.
     Stored {
         request: RequestId,
-        /// The replica's context entry for the actor in the `Replicate`. Exception: if the write is an
-        /// increment and this replica has already seen the counter deleted or replaced, this is the timestamp
-        /// of the first increment in the actor's partial sum.
+        /// Normally the timestamp in the replica's context for the actor that `Replicate` named. The
+        /// exception is an increment of a counter that has already been deleted or replaced on this replica.
+        /// In that case `entry` is the timestamp of the first increment in the actor's partial sum.
         ///
-        /// A value below the write's timestamp means that the write was not merged. The coordinator also does
-        /// not count the acknowledgement if the actor is its own and the value exceeds every timestamp that
-        /// it has issued.
+        /// The coordinator does not count the acknowledgement in two cases. One is an `entry` below the
+        /// write's timestamp, which means that the write was not merged. The other is an `entry` for the
+        /// coordinator's own actor that exceeds every timestamp the coordinator has issued.
         entry: Timestamp,
         /// The replica's log position, which covers this record.
         progress: LogProgress,
@@ -152,7 +152,7 @@ pub enum PeerMessage {
     },
     /// Asks whether the receiver still holds hints for these slots.
     AskHints { request: RequestId, slots: Vec<Slot> },
-    /// Reply to `AskHints`: the slots for which the sender durably holds no hints.
+    /// Reply to `AskHints`: the slots for which the sender holds no hints, not even on disk.
     NoHints {
         /// The reply is valid only for this request, because new hints may arrive afterwards.
         request: RequestId,
@@ -171,7 +171,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// The sender's log position, if the receiver relies on the sender having this message's data on disk.
+    /// The sender's log position. Only messages that vouch for data on the sender's disk carry one.
     #[must_use]
     pub fn progress(&self) -> Option<LogProgress> {
         match self {
@@ -231,8 +231,8 @@ pub struct Hello {
 /// Why a replica refused a request. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRefusal {
-    /// The replica has a different ring. Carries its entries for the members that determine the slot's
-    /// placement.
+    /// The replica has a different ring. Carries the replica's membership entries for the members that
+    /// determine the slot's placement.
     OtherRing(Vec<Entry>),
     /// The replica is starting, stopping or has no ring.
     NotReady,

@@ -36,8 +36,8 @@ pub enum Reap {
         /// The driver's hash of the slot's configuration. The receiver declines if its own differs.
         digest: SlotDigest,
         epoch: ReapEpoch,
-        /// A random id, so that replies to an earlier proposal that the driver forgot in a crash are not
-        /// counted.
+        /// A random id that replies echo. A crash can make the driver forget a proposal, and late replies to
+        /// that proposal must not be counted for a new one.
         proposal: u64,
         /// The tombstones the driver wants to remove and the records it wants to compact.
         keys: Vec<CertifiedKey>,
@@ -100,7 +100,7 @@ pub struct ReapWait {
 pub enum ReapCause {
     /// A GC round is in progress.
     UnderWay,
-    /// Nothing is known to block GC, and the next round is due.
+    /// The driver knows of nothing that blocks GC, and the next round is due.
     Due,
     /// The tombstone is too recent: it is still needed to recognise retries of operations on the key.
     Young,
@@ -120,9 +120,10 @@ pub enum ReapCause {
 /// Why a replica declined a tombstone GC round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Obstacle {
-    /// The replica has a different ring. Carries its entries for the slot's replicas.
+    /// The replica has a different ring. Carries its membership entries for the slot's replicas.
     OtherRing(Vec<Entry>),
-    /// The replica has already agreed to this epoch, which is at least as high as the proposed one.
+    /// The replica has already agreed to the proposed epoch or a higher one. Carries the highest epoch that
+    /// it has agreed to.
     Raised(ReapEpoch),
     /// These nodes, and possibly others, may hold hints for the slot.
     Hints(Vec<NodeId>),
@@ -137,10 +138,10 @@ pub enum Obstacle {
 pub struct ReapState {
     /// The latest round that this node has agreed to. Records read from the store are sent with this epoch.
     pub raised: ReapEpoch,
-    /// The latest round whose removals this node has applied. For an absent key, records read under an
-    /// earlier epoch are rejected.
+    /// The latest round whose removals this node has applied. If the node has no record of a key, it rejects
+    /// incoming records of that key that were read under an earlier epoch.
     pub committed: ReapEpoch,
-    /// Operations that started before this node time may have been removed along with their keys, so a retry
-    /// of one cannot be distinguished from a new operation.
+    /// GC may have removed the ids of operations that started before this node time, along with their keys'
+    /// records. The node therefore cannot tell a retry of such an operation from a first attempt.
     pub forgotten: WallTime,
 }

@@ -48,7 +48,9 @@ pub enum RingMessage {
     Newest { version: RingVersion },
     /// Chosen versions, in order and without gaps.
     Versions { rings: Vec<VersionedRing> },
-    /// The newest version, sent when the requested versions have been discarded. Only non-members adopt it.
+    /// The newest version, sent when the requested versions have been discarded. Adopting it skips versions,
+    /// so a receiver does so only if it is not a member, has been removed in the meantime, or has lost its
+    /// disk.
     Snapshot { ring: VersionedRing },
     /// The leader of a ring change asks for the receiver's progress.
     AskProgress {
@@ -59,7 +61,7 @@ pub enum RingMessage {
     Progress {
         /// The sender's current version.
         version: RingVersion,
-        /// Whether the sender has finished its part of that version.
+        /// Whether the sender has finished the work that this version requires of it, such as copying slots.
         is_done: bool,
         /// The sender's log position.
         #[serde(default)]
@@ -77,7 +79,7 @@ pub enum RingMessage {
         reason: RingWait,
     },
     /// Offers leftover records from slots the sender no longer owns. The sender deletes each record once all
-    /// replicas have it.
+    /// of the slot's current replicas have it.
     Offer { request: RequestId, records: Vec<OfferedRecord> },
     /// Reply to `Offer`.
     Compared {

@@ -17,7 +17,8 @@ pub struct Write {
     /// Identifies the operation across retries.
     pub operation: OperationId,
     /// The attempt number, starting at 1. For an increment, it stays at 1 as long as every earlier attempt
-    /// was *not applied*. Any other retry of an increment must go to the same node, which deduplicates it.
+    /// was *not applied*. Once an attempt of an increment may have been applied, all retries must go to the
+    /// same node, because only that node can deduplicate them.
     pub attempt: u32,
     /// How many replicas must store the write durably.
     pub w: Level,

@@ -1,8 +1,8 @@
 //! Tracks the free space in a file.
 //!
-//! Allocations are consecutive within one gap until it is exhausted, then move to the largest gap. Blocks
-//! written together therefore need few writes, and small gaps have time to coalesce. The file grows only when
-//! no gap is large enough.
+//! The allocator takes consecutive space from one gap until that gap is exhausted, and then moves on to the
+//! largest gap. Blocks written together therefore need few writes, and small gaps have time to coalesce. The
+//! file grows only when no gap is large enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

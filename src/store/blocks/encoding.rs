@@ -5,9 +5,10 @@
 //! several     0xfe, then for each in key order: key length (2 bytes) · value length (2), little-endian · key · value
 //! ```
 //!
-//! No value starts with 0xfe or with the address tag 0xfd: records start with their version, the stubs of
-//! large records with 0xff, and key index values are small numbers. A block in the block file is protected by
-//! the checksum in its address, and a block stored in sled by the checksum of sled's page.
+//! No value starts with 0xfe or with the address tag 0xfd: records start with their version, the placeholders
+//! ("stubs") of large records start with 0xff, and key index values are small numbers. A block in the block
+//! file is protected by the checksum in its address, and a block stored in sled by the checksum of sled's
+//! page.
 
 const TAG: u8 = 0xfe;
 

@@ -1,19 +1,20 @@
 //! Makes sled's writes durable.
 //!
 //! On Linux, sled 0.34 calls `sync_file_range` after each write and then treats the data as stable. That call
-//! syncs neither the file's length nor the drive's cache. sled goes on to reuse the segments whose pages it
-//! has just moved, so a power cut can keep the overwrite, lose the moved pages, and destroy data that was
-//! checkpointed long ago.
+//! syncs neither the file's length nor the drive's cache. After moving the live pages out of a segment, sled
+//! overwrites that segment with new data. If the power fails, the overwrite may have reached the disk while
+//! the moved pages have not, which destroys data that was checkpointed long ago.
 //!
 //! sled has no option for this, so this module defines its own `sync_file_range` that does a real sync. The
 //! linker prefers it to the C library's.
 //!
 //! The sync uses its own file descriptor, opened before sled's, so that it sees every error. Linux reports a
-//! write-back error once to each descriptor that was open when it happened. On sled's descriptor, that one
-//! report may go to sled's flusher thread, which only logs it.
+//! write-back error once to each descriptor that was open when it happened. If we shared sled's descriptor,
+//! that one report could go to sled's flusher thread, which only logs it.
 //!
-//! On macOS, sled does a real sync after each write and nothing is replaced. Blob files are then synced only by
-//! our own calls to [`DatabaseSync::sync`]. With the default `large_record_bytes`, pages stay below the blob size.
+//! On macOS, sled does a real sync after each write, so this module replaces no function. Blob files, in
+//! which sled stores oversized pages, are then synced only by our own calls to [`DatabaseSync::sync`]. With
+//! the default `large_record_bytes`, pages stay below the blob size.
 
 use std::collections::BTreeSet;
 #[cfg(target_os = "linux")]
@@ -44,8 +45,8 @@ pub(super) struct DatabaseSync {
     /// sled writes a page that exceeds a quarter of a segment to a *blob* file in this directory, and never
     /// syncs that file.
     blob_folder: PathBuf,
-    /// The path and length of each blob at the last sync. The lock also serialises syncs, so that none
-    /// succeeds while another one is about to record a failure.
+    /// The path and length of each blob at the last sync. The lock also serialises syncs, so that one sync
+    /// cannot report success while another has failed but not yet recorded its failure.
     synced_blobs: Mutex<BTreeSet<(PathBuf, u64)>>,
     failure: OnceLock<Errno>,
 }

@@ -39,8 +39,9 @@ impl SledStore {
         )
     }
 
-    /// Rebuilds the key index for these slots if it is incomplete, because the store lost records or an
-    /// earlier release wrote to it. Call this for all slots in order; the last call completes the index.
+    /// Rebuilds the key index for these slots if the index is incomplete. That is the case after the store
+    /// has lost records, or after an earlier release has written to the store. Call this for all slots in
+    /// order; the last call completes the index.
     pub(in super::super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
         if self.is_indexed.load(Ordering::Relaxed) {
             return Ok(());
@@ -56,7 +57,7 @@ impl SledStore {
         self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
         if last.get() + 1 == SLOTS && !self.has_lost_blocks() {
             let through = self.through()?;
-            // The LSN must not survive a crash without the entries it covers.
+            // Sync first, so that the indexed LSN cannot survive a crash that loses the index entries.
             self.flush()?;
             self.call(|db| db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes()))?;
             self.is_indexed.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Tracks blocks with a bad checksum, from their discovery on any thread until they are removed.
+//! Tracks blocks that have a bad checksum, from the time that any thread finds them until they are removed.
 //!
 //! Such a *lost* block reads as empty so that scans and writes can continue. On its own, that would make its
 //! keys look absent. So until the disk has verified the affected slots and removed the block, reading a key
@@ -75,15 +75,15 @@ impl SledStore {
         new.collect()
     }
 
-    /// Removes the corrupt blocks that have been reported. The key index must then be rebuilt. No other
-    /// thread may use the store during this call.
+    /// Removes the corrupt blocks that [`report_lost_blocks`](SledStore::report_lost_blocks) has reported.
+    /// The key index must then be rebuilt. No other thread may use the store during this call.
     pub(in super::super) fn remove_lost_blocks(&self) -> Result<(), StoreError> {
         let is_reported =
             |(last_key, block): (&Vec<u8>, &LostBlock)| block.is_reported.then(|| last_key.clone());
         let reported: Vec<Vec<u8>> = self.lost_blocks.lock().iter().filter_map(is_reported).collect();
         let mut removals = Vec::new();
         for last_key in &reported {
-            // A write may have replaced the block since.
+            // A write may have replaced the block since it was reported.
             let found = self.call(|db| self.tree(db).blocks(Bound::Included(last_key)).next().transpose())?;
             if found.is_some_and(|(key, block)| key == last_key[..] && block == blocks::LOST) {
                 removals.push((&last_key[..], None));

@@ -13,16 +13,17 @@ use super::key_index::INDEXED_LSN_KEY;
 use super::lost_blocks::LostBlocks;
 
 /// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
-/// of pages of any size can stay cached beyond the cache limit. To make sled evict sooner, reading a value
-/// makes one extra access per this many bytes. An address is too small to need any.
+/// of pages of any size can stay cached beyond the cache limit. To make sled evict sooner, we follow each
+/// read with dummy lookups of the same key, one for every this many bytes of the value. A block address is
+/// too small to cause any.
 const BYTES_PER_ACCESS: usize = 192;
 const ACCESSES_MAX: usize = 64;
 
-/// Like `BYTES_PER_ACCESS`, but for the writer, which usually visits several blocks per page and also
-/// accesses the page to write them.
+/// Like `BYTES_PER_ACCESS`, but for the writer. It needs fewer dummy lookups, because it usually reads
+/// several blocks of a page and accesses the page again to write them.
 const BYTES_PER_ACCESS_OF_WRITER: usize = 768;
 
-/// The part of a database before [`SledStore::KEYS_END`].
+/// The part of a database whose keys sort before [`SledStore::KEYS_END`].
 pub(super) struct BlockTree<'a> {
     pub(super) db: &'a Db,
     pub(super) file: &'a BlockFile,
@@ -33,7 +34,7 @@ pub(super) struct BlockTree<'a> {
     /// one is removed, and before space in the file is reused. sled's iterators are not snapshots, so without
     /// this a reader could miss the first half of a split block and see only the second.
     pub(super) sequence: &'a AtomicU64,
-    /// Whether blocks are read in order to be replaced.
+    /// Whether the caller is the writer, which reads blocks because it is about to replace them.
     pub(super) is_writing: bool,
 }
 

@@ -8,8 +8,8 @@ use std::ops::Range;
 /// which the log was stable when the segment was started (8).
 pub(super) const SEGMENT_HEADER: usize = 20;
 
-/// The maximum size of a message header. No message starts so close to the end of a segment that its header
-/// might not fit.
+/// The maximum size of a message header. sled never starts a message with fewer bytes than this left in the
+/// segment.
 const MESSAGE_HEADER_MAX: usize = 32;
 
 /// When the segment number is unknown, the search for a message skips candidates whose body is longer than
@@ -128,7 +128,8 @@ pub(super) enum SegmentItem {
     Message(usize, Message),
     /// Unreadable bytes from this offset up to the next message.
     Damage(usize),
-    /// Unreadable bytes from this offset up to the end, without a cap. The end of the log looks like this.
+    /// Unreadable bytes from this offset up to the end of the segment, with no [`Cap`](MessageKind::Cap)
+    /// message to close it. The end of the log looks like this.
     Tail(usize),
 }
 

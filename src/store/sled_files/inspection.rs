@@ -40,9 +40,9 @@ struct Findings {
     checkpoint: Option<u64>,
     /// For each page, the position of the first message that defines it.
     pages: BTreeMap<u64, u64>,
-    /// Ranges of the log in which some page is incomplete: from a message whose blob is missing to the
-    /// message that replaces the page. sled deletes the blobs of replaced pages, so such a range is a problem
-    /// only if the log ends inside it.
+    /// Ranges of the log in which some page is incomplete. Each starts at a message whose blob file is
+    /// missing, and ends at the message that replaces the page. sled deletes the blobs of replaced pages, so
+    /// such a range is a problem only if the log ends inside it.
     incomplete: Vec<Range<u64>>,
 }
 
@@ -64,7 +64,8 @@ pub(in super::super) fn inspect(
     let from = if is_full_inspection { 0 } else { snapshot.unwrap_or(0) / segment_bytes * segment_bytes };
     let found = scan(&log, from, covers)?;
 
-    // sled requires consecutive segments from the last stable position on. Earlier ones may have been reused.
+    // From the last stable position on, sled requires the segments to be consecutive. Gaps before that
+    // position are normal, because sled reuses old segments.
     let stable = log.stable.max(snapshot.unwrap_or(0));
     let mut expected = (stable / segment_bytes..).map(|number| number.saturating_mul(segment_bytes));
     let first_missing = expected.find(|position| !log.has_segment(*position));
@@ -79,7 +80,7 @@ pub(in super::super) fn inspect(
     let may_be_torn = |at: &u64| *at >= durable && !is_checkpoint_lost;
     let mut end = breaks().filter(may_be_torn).min().unwrap_or(u64::MAX);
     // After a power cut, a message may be on disk while its blob is not. sled would skip that message but
-    // apply the ones that depend on it.
+    // apply later messages that depend on it.
     let mut is_blob_lost = false;
     for span in found.incomplete.iter().rev() {
         if span.start < end && end <= span.end {

@@ -1,8 +1,9 @@
 //! Reads the files of a sled database without opening it.
 //!
-//! sled repairs a database on opening: it treats an unreadable part of its log as the end, and overwrites
-//! what follows. That is right after a crash but wrong for any other corruption. The files are therefore
-//! [inspected](inspect) first, and records that sled would destroy are [copied](salvage) to a new store.
+//! sled repairs a database on opening: it treats an unreadable part of its log as the end of the log, and
+//! overwrites what follows. That is right after a crash but wrong for any other corruption. The files are
+//! therefore [inspected](inspect) first, and records that sled would destroy are [copied](salvage) to a new
+//! store.
 //!
 //! ```text
 //! db        the log, in equal-sized segments that are reused in any order:

@@ -19,8 +19,9 @@ struct Page {
 
 /// Calls `visit` for every record found in a database's log before position `end`. Does not change the files.
 ///
-/// If a page's latest state is corrupt, an older one is used, which may include removed keys, so the caller
-/// must verify the records by other means. If a key is visited twice, the second record is the newer one.
+/// If a page's latest state is corrupt, an older state is used. That state may include keys that have since
+/// been removed, so the caller must verify the records by other means. If a key is visited twice, the second
+/// record is the newer one.
 pub(in super::super) fn salvage<E: From<Unreadable>>(
     folder: &Path,
     segment_bytes: u64,

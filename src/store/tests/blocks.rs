@@ -1,4 +1,5 @@
-//! Tests when a store starts packing blocks, and that it keeps all records and their index.
+//! Tests the conditions under which a store starts packing blocks, and checks that it keeps all records and
+//! their index entries.
 
 use super::compaction::{compact, listed};
 use super::*;

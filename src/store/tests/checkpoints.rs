@@ -1,4 +1,4 @@
-//! Tests when the memtable is flushed.
+//! Tests the conditions that trigger a memtable flush.
 
 use super::*;
 use crate::checkpoint_schedule::QUIET_SPAN;

@@ -224,8 +224,8 @@ impl Run {
         self.add_snapshot(record);
     }
 
-    /// Runs one attempt of an operation. Returns the record's context for the client if its sibling is the
-    /// only one.
+    /// Runs one attempt of an operation. If the written value is the record's only sibling, returns the
+    /// record's context for the client.
     fn put(&mut self, operation: &Operation, replica: usize, base: Option<usize>) -> Option<ClientContext> {
         let base = base.map(|base| (self.replicas[base].record.clone(), self.replicas[base].naive.clone()));
         let at = &mut self.replicas[replica];

@@ -1,5 +1,5 @@
-//! Record compaction: dropping metadata that all replicas have agreed, in a tombstone GC round, is no longer
-//! needed.
+//! Record compaction: dropping metadata that is no longer needed. All replicas first agree on the compaction
+//! in a tombstone GC round.
 
 use std::sync::Arc;
 
@@ -46,9 +46,9 @@ impl Record {
 
     /// Applies the compaction agreed in a GC round. Returns whether anything changed.
     ///
-    /// All replicas start from equal records and end with equal records. A dead dot cannot come back when its
-    /// context entry is removed: its actor no longer writes, every replica has seen it superseded, and
-    /// records read before the round are rejected by their [epoch](Record::epoch).
+    /// All replicas start from equal records and end with equal records. Removing a context entry cannot
+    /// resurrect the superseded writes that it covered: their actor no longer writes, every replica has
+    /// already dropped them, and records read before the round are rejected by their [epoch](Record::epoch).
     pub(super) fn compact(&mut self, round: &Compact) -> bool {
         let is_register = self.is_register();
         let parts = Arc::make_mut(&mut self.parts);
@@ -67,7 +67,8 @@ impl Record {
         };
         context.retain(is_needed);
         *epoch = round.epoch.max(*epoch);
-        // Do this after pruning the context, which must still cover the partial sums merged here.
+        // Combine partial sums only after pruning the context. The context must keep the entries for the sums
+        // that this step removes.
         parts.merge_closed_subtotals(&round.writing);
         before != (parts.epoch, parts.context.len(), parts.operations.len(), parts.siblings.len())
     }

@@ -19,8 +19,9 @@ use crate::causality::Dot;
 use crate::id::Actor;
 use crate::time::Timestamp;
 
-/// The partial sum of one actor's increments. Its encoding sorts by `through`, so that [`Record::merge`]
-/// keeps the later of two versions.
+/// The partial sum of one actor's increments. When two siblings have the same dot, [`Record::merge`] keeps
+/// the one with the greater bytes. The encoding starts with `through`, so that is the later version of the
+/// sum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Subtotal {
     /// The timestamp of the latest increment.
@@ -91,9 +92,9 @@ impl Record {
     }
 
     /// Whether the context of this put or delete fails to cover all of the counter's partial sums. Such a
-    /// write is unsafe, because a GC round may have [merged](Parts::merge_closed_subtotals) sums that the
-    /// client has seen with sums that it has not. A delete without a context is safe, because the coordinator
-    /// reads the key itself, after the last round.
+    /// write is unsafe, because a GC round may have [combined](Parts::merge_closed_subtotals) sums that the
+    /// client has seen and sums that it has not seen into one sibling. A delete without a context is exempt,
+    /// because its coordinator reads the key itself, and that read comes after the last GC round.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
         let is_seen = |subtotal: &Dot| put.context.covers(*subtotal);
         let deletes_what_it_read = put.value.is_none()
@@ -183,7 +184,8 @@ impl Parts {
         if rest.is_empty() {
             return;
         }
-        // The timestamp must beat any version of the first partial sum that is still in flight.
+        // The total is stored under the dot of the first partial sum. Older versions of that sum may still be
+        // in flight, so the total needs a higher timestamp to win a merge against them.
         let newest = closed.iter().map(|dot| self.subtotal(*dot).through.0).max().unwrap_or_default();
         let value = Subtotal { through: Timestamp(newest + 1), total }.to_value();
         self.siblings.retain(|sibling| !rest.contains(&sibling.dot));
@@ -204,12 +206,13 @@ impl Parts {
         subtotals.retain(|subtotal| siblings.binary_search_by_key(subtotal, |sibling| sibling.dot).is_ok());
     }
 
-    /// Turns a counter into ordinary values for the first state of a register, when an increment has raced
-    /// with a conditional write.
+    /// Turns a counter into ordinary values, from which a register's first state is built. This is needed
+    /// when an increment has raced with the conditional write that made the key a register.
     ///
     /// The totals are new values, so they get new dots derived from the ballot: a version or context from
-    /// before the increments must not match them. If every number that a client has put has a TTL, the sum of
-    /// the increments is also kept as a separate value, because increments never expire.
+    /// before the increments must not match them. Each total is a number that a client has put, plus the sum
+    /// of the increments, and it expires with that number. Increments never expire, so if all those numbers
+    /// have a TTL, the sum is also kept as a separate value.
     pub(super) fn freeze_counter(&mut self, ballot: Dot) {
         planted!(SumsKeepTheirVersions => return self.show_sum());
         if self.subtotals.is_empty() {
@@ -237,8 +240,8 @@ impl Parts {
         }
     }
 
-    /// Replaces the partial sums with their total. The total is added to each number that a client has put,
-    /// or stands alone if there is none.
+    /// Replaces the partial sums with their total. The total is added to each number that a client has put.
+    /// If the key has no such number, the total becomes a value of its own.
     pub(super) fn show_sum(&mut self) {
         let sum = self.sum();
         let subtotals = std::mem::take(&mut self.subtotals);

@@ -43,9 +43,9 @@ pub enum Refusal {
     /// The stored record is corrupt and has not been rebuilt yet.
     #[error("the coordinator's copy of the key is corrupt; try again through another node")]
     Lost,
-    /// The coordinator has lost some of its own writes: another replica has writes by the coordinator's actor
-    /// that the coordinator is missing, or this put's dot has already been used. Writing again as that actor
-    /// would supersede the lost writes on other replicas, so the node takes a new actor first.
+    /// The coordinator has lost some of its own writes. Either another replica has a write that this
+    /// coordinator issued but no longer has, or this put's dot has already been used. Writing again as that
+    /// actor would supersede the lost writes on other replicas, so the node takes a new actor first.
     #[error("the coordinator has lost some of its own writes and is switching to a new actor id; try again")]
     Amnesia,
     /// The context covers writes that this replica has not merged. The replica has neither the values nor the

@@ -11,14 +11,14 @@
 //! ```
 //!
 //! Both messages are ordinary records, and [merging](Record::merge) keeps the higher promise and the state
-//! with the higher ballot. Repair, rebuilds and ring changes therefore need no special case for registers: to
-//! Paxos, the records that they spread are just late promises and late votes. A replica's vote counts for a
-//! ballot if its record shows no higher promise.
+//! with the higher ballot. Repair, rebuilds and ring changes therefore need no special case for registers:
+//! Paxos treats the records that they copy between replicas as delayed promises and votes. A replica's vote
+//! counts for a ballot if its record shows no higher promise.
 //!
 //! The first promise turns a key into a register, and from then on replicas do not acknowledge plain writes
-//! to it. The first state is built from the values that a majority held, and replaces plain values whenever
-//! the two are merged. The key becomes plain again only through tombstone GC, long after the register is
-//! deleted.
+//! to it. The register's first state is built from the plain values that a majority held. When a record with
+//! an accepted state is merged with one that has only plain values, the state wins. The key becomes plain
+//! again only through tombstone GC, long after the register is deleted.
 
 use std::sync::Arc;
 
@@ -39,8 +39,9 @@ pub(super) struct Register {
     /// The ballot at which the current state was accepted; `None` if the record has only plain values.
     pub(super) accepted: Option<Ballot>,
     /// Set when tombstone GC closes a deleted register. Promises and states up to this ballot are void, and
-    /// the key accepts plain writes again. This stops a replica that missed the end of the round, and still
-    /// holds the register's deleted state, from overwriting a newer plain value with that state.
+    /// the key accepts plain writes again. A replica that missed the end of the GC round still holds the
+    /// register's last state, a deletion. If that state were not void, merging it would overwrite a newer
+    /// plain value.
     pub(super) closed: Option<Ballot>,
 }
 
@@ -89,7 +90,8 @@ pub enum Decision {
     Done(Dot),
     /// The condition did not hold.
     Refused,
-    /// The register has changed so often that it may no longer remember an earlier attempt of this operation.
+    /// The outcome is unknown. If an earlier attempt of this operation was applied, later writes may have
+    /// pushed its mark out of the record.
     Forgotten,
 }
 
@@ -193,8 +195,8 @@ impl Record {
         self.accepted().is_some() && self.accepted() == self.promised()
     }
 
-    /// Computes the state to propose at `ballot`. `self` must be the merged records of a majority that has
-    /// promised the ballot. If `write` is `None`, the current state is proposed again.
+    /// Computes the state to propose at `ballot`. `self` must be the result of merging the records of a
+    /// majority that has promised the ballot. If `write` is `None`, the current state is proposed again.
     #[must_use]
     pub fn next_state(
         &self,
@@ -257,9 +259,9 @@ impl Parts {
         *self = Parts { epoch: epoch.max(self.epoch), register, ..Parts::default() };
     }
 
-    /// Plain writes through two nodes can have the same timestamp, and therefore the same version. Gives each
-    /// such value a new dot derived from the ballot, so that a client that has read one write cannot replace
-    /// the other.
+    /// Plain writes through two nodes can have the same timestamp, and therefore the same version. A client
+    /// that has read one of the writes could then replace the other by naming that version. To prevent this,
+    /// gives each such value a new dot derived from the ballot.
     fn renew_ambiguous_versions(&mut self, ballot: Dot) {
         let marks = &self.operations;
         let is_ambiguous = |dot: &Dot| {
@@ -267,7 +269,8 @@ impl Parts {
         };
         let ambiguous: Vec<Dot> =
             self.siblings.iter().map(|sibling| sibling.dot).filter(is_ambiguous).collect();
-        // Counts down to avoid the dots of `freeze_counter`, which counts up.
+        // Subtract the offset from the ballot's actor. `freeze_counter` adds its offsets, so the two never
+        // produce the same dot.
         for (offset, old) in (1..).zip(ambiguous) {
             let new = Dot { actor: Actor(ballot.actor.0.wrapping_sub(offset)), ..ballot };
             let siblings = self.siblings.iter_mut().map(|sibling| &mut sibling.dot);

@@ -214,8 +214,8 @@ fn keys_stay_writable_under_the_lowest_allowed_limits() {
     let tightest = Limits { record_bytes_max: loose.record_bytes_max_floor(), siblings_max: 1, ..loose };
     assert_eq!(tightest.check(), Ok(()));
     assert!(Limits { record_bytes_max: tightest.record_bytes_max - 1, ..tightest }.check().is_err());
-    // The replicas take turns writing with an up-to-date context, far more often per minute than the window
-    // holds.
+    // The replicas take turns writing with an up-to-date context, making far more writes per minute than a
+    // record can remember.
     let write_often = |limits: Limits| {
         (1..=4 * OPERATIONS_MAX as u64).try_fold(absent(), |record, number| {
             let dot = Dot { actor: Actor(number % actors as u64), at: Timestamp(number) };
@@ -242,8 +242,8 @@ fn record_merged_beyond_the_limits_accepts_only_writes_that_resolve_it() {
     let tight = Limits { siblings_max: 2, record_bytes_max: 1, context_entries_max: 0, ..Limits::default() };
     let with = |limits, put: Put| apply(&many, Put { limits, ..put });
     assert_eq!(with(tight, put(&[], dot_a(2), "")), Applied::Refused(Refusal::TooManySiblings(5)));
-    // Replacing one sibling is refused too: partitioned replicas could each do so, and together add a
-    // sibling.
+    // Replacing one sibling is refused too. If partitioned replicas each replaced the same sibling, the
+    // merged record would have more siblings than before.
     assert_eq!(with(tight, put(&[dot_b(1)], dot_a(2), "")), Applied::Refused(Refusal::TooManySiblings(4)));
     let wider = Limits { siblings_max: 5, ..tight };
     assert!(matches!(

@@ -6,7 +6,8 @@ use super::score::{self, Candidate};
 use super::share::PlacementTargets;
 use crate::ring::slot::Slot;
 
-/// A bid: its cost and the member's index. Ties, about one in 2⁴⁰, go to the lower place.
+/// A bid: its cost and the member's index. Ties are rare, about one in 2⁴⁰, and the member with the lower
+/// place wins them.
 pub(super) type Bid = (u64, usize);
 
 /// With up to this many members, every bid is ranked.
@@ -81,8 +82,8 @@ impl Ranking {
     }
 }
 
-/// The cost threshold below which members with these rates are expected to make enough bids for `owners`
-/// replicas. The probability that a member with rate w bids below c is at most w · c · ln 2.
+/// A cost threshold for the shortlist. Members with these rates are expected to make enough bids below it to
+/// choose `owners` replicas. The probability that a member with rate w bids below c is at most w · c · ln 2.
 fn limit(rate_min: u64, rate_sum: u128, owners: usize) -> u64 {
     /// 1 / ln 2, scaled by 1,024.
     const PER_LN_2: u128 = 1_477;

@@ -1,16 +1,16 @@
 //! Bidding rates, chosen so that each member's load matches its fair share.
 //!
-//! Textbook rendezvous hashing uses the weight as the rate. That misses the fair share once a slot has
-//! several distinct replicas: a member with half of the total weight cannot store a slot twice, so lighter
-//! members get the excess. Sampling without replacement in given proportions is an old problem in survey
-//! statistics, and B. Rosén's *order sampling* (1997) solves it. A member that should store a fraction p of
-//! the slots bids with rate −log₂(1 − p). The highest winning bid for a slot is then about 1, and the member
-//! bids below that with probability p.
+//! Textbook rendezvous hashing uses the weight as the rate. With that rate, loads no longer match the fair
+//! shares once a slot has several distinct replicas: a member with half of the total weight cannot store a
+//! slot twice, so lighter members get the excess. Sampling without replacement in given proportions is an old
+//! problem in survey statistics, and B. Rosén's *order sampling* (1997) solves it. A member that should store
+//! a fraction p of the slots bids with rate −log₂(1 − p). The highest winning bid for a slot is then about 1,
+//! and the member bids below that with probability p.
 //!
-//! Zones skew the result, because members of the same zone exclude each other. Zones of similar size need no
-//! correction: small differences are lost in the noise of hashing, and every correction moves slots between
-//! existing members. So a zone's rates are corrected only if it would miss its share by more than
-//! [`TOLERANCE_PER_MILLE`], and only enough to bring it within that tolerance.
+//! Zones skew the result, because a member that wins a slot can make the rest of its zone ineligible for that
+//! slot. Zones of similar size need no correction: small differences are lost in the noise of hashing, and
+//! every correction moves slots between existing members. So a zone's rates are corrected only if it would
+//! miss its share by more than [`TOLERANCE_PER_MILLE`], and only enough to bring it within that tolerance.
 
 use super::ranking::Ranking;
 use super::score;
@@ -20,8 +20,9 @@ use crate::ring::slot::{SLOTS, Slot};
 /// How far a zone's expected load may deviate from its fair share before its rates are corrected.
 ///
 /// This is below the 10 % headroom of the load cap. Measured with 100 nodes of mixed weights in five zones of
-/// random sizes, a join moves 1.31 times the minimum with a tolerance of 3 %, and 1.23 times with this one.
-/// With no correction at all, the caps have to do the work, and a join can move many times the minimum.
+/// random sizes, a join moves 1.31 times the minimum number of slots with a tolerance of 3 %, and 1.23 times
+/// with this tolerance of 8 %. With no correction at all, the caps have to do the work, and a join can move
+/// many times the minimum.
 const TOLERANCE_PER_MILLE: u64 = 80;
 
 /// The maximum number of rounds for tuning the zones' corrections against each other. Two zones need one.
@@ -71,8 +72,8 @@ fn tolerated_range(share: u64) -> (u64, u64) {
 fn correct_zone_rates(rates: &[u64], shares: &[u64], owners: usize) -> Vec<u64> {
     let edges: Vec<(u64, u64)> = shares.iter().map(|share| tolerated_range(*share)).collect();
     let edges: Vec<(u64, u64)> = edges.into_iter().map(|(low, high)| (rate(low), rate(high))).collect();
-    // Search for a common factor that puts the cost of the last replica at 1. A zone with rate w then wins a
-    // replica with probability 1 − 2⁻ʷ.
+    // Search for a factor that, applied to all rates, makes the highest winning bid for a slot about 1. A
+    // zone with rate w then wins a replica with probability 1 − 2⁻ʷ.
     let scaled = |factor: u64| {
         rates.iter().zip(&edges).map(move |(rate, (low, high))| {
             let rate = (u128::from(*rate) * u128::from(factor)) >> FACTOR_BITS;
@@ -129,8 +130,9 @@ fn tune_zone_rates(seeds: &[u64], targets: &PlacementTargets, mut rates: Vec<u64
     rates
 }
 
-/// The bid with which each *open* zone (one that may exceed its minimum quota) competes for a slot's extra
-/// replicas: the bid of its cheapest member beyond that minimum. Indexed by slot, then by zone.
+/// The bids that compete for each slot's extra replicas. Only *open* zones, which may exceed their minimum
+/// quota, take part. A zone's cheapest members fill its minimum quota, and it competes with the bid of the
+/// next member. Indexed by slot, then by zone.
 fn next_bids(ranking: &Ranking, targets: &PlacementTargets, open: &[usize]) -> Vec<Vec<u64>> {
     let mut bids = Vec::new();
     let nth = |bids: &[(u64, usize)], zone: usize| {

@@ -19,8 +19,8 @@ pub(super) struct Selection {
 /// Selects replicas one slot at a time. Slots are visited in pseudo-random order, so that no part of the
 /// circle systematically comes last. `caps` holds each member's load cap.
 ///
-/// Two other orders were measured and do not reduce movement: choosing every slot's first replica before any
-/// second one, and taking bids across all slots from the cheapest up.
+/// Two other orders were measured, and neither moves fewer slots when the members change: choosing every
+/// slot's first replica before any second one, and taking bids across all slots from the cheapest up.
 pub(super) fn select(ranking: &Ranking, targets: &PlacementTargets, caps: &[u32]) -> Selection {
     /// The order is the same for every ring, so it is computed once.
     static ORDER: LazyLock<Vec<Slot>> = LazyLock::new(|| {
@@ -82,8 +82,8 @@ impl<'a> OwnerChoice<'a> {
         }
     }
 
-    /// Picks the eligible member with the lowest load relative to its share, for when all of them are at
-    /// their caps. Exceeding a cap by one slot is better than leaving a slot one replica short.
+    /// Picks the eligible member with the lowest load relative to its share. Used when every eligible member
+    /// has reached its cap. Exceeding a cap by one slot is better than leaving a slot one replica short.
     fn least_loaded(&self, bids: &[Bid], loads: &[u32]) -> Option<usize> {
         let relative = |a: usize, b: usize| {
             let product =

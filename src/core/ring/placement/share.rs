@@ -15,7 +15,8 @@ pub(super) const SHARE_BITS: u32 = 32;
 pub(super) const WHOLE: u64 = (SLOTS as u64) << SHARE_BITS;
 
 /// How many replicas of a slot a zone may hold. Replicas are spread as evenly as the zone sizes allow: zero
-/// or one per zone if there are more zones than replicas, and exactly one if there are as many.
+/// or one per zone if there are more zones than replicas, and exactly one per zone if the two numbers are
+/// equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quota {
     /// The minimum number of replicas of each slot in this zone.

@@ -258,8 +258,8 @@ proptest! {
             let owners = ring.owners(slot);
             prop_assert_eq!(owners.len(), usize::from(count).min(members.len()));
             prop_assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), owners.len());
-            // As even as possible: no zone has two more replicas than another zone that still has an unused
-            // member.
+            // As even as possible: if a zone still has an unused member, no other zone holds two replicas
+            // more than it does.
             let held = |name: &Zone| owners.iter().filter(|node| zone(node) == *name).count();
             let most = sizes.keys().map(held).max().unwrap_or(0);
             for (name, size) in &sizes {

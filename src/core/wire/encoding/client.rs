@@ -15,11 +15,11 @@ use crate::wire::envelope::{Frame, Kind, ProtocolVersion};
 /// The deadline of a request whose encoding has none.
 const NO_DEADLINE: u32 = u32::MAX;
 
-/// The body of an added request that has no fields yet.
+/// The body of a request that was added in protocol version 2 and has no fields yet.
 #[derive(Serialize)]
 struct Empty {}
 
-/// The body of an added request that needs a deadline.
+/// The body of a request that was added in protocol version 2 and needs a deadline.
 #[derive(Serialize, Deserialize)]
 struct WithDeadline<T> {
     deadline_ms: u32,

@@ -29,7 +29,8 @@ pub(super) enum Extension {
 #[derive(Serialize, Deserialize)]
 struct Expiring {
     message: Bytes,
-    /// `u64::MAX` if only `others` expire.
+    /// The TTL of a write, or the expiry time of the newest value in a response. `u64::MAX` if the newest
+    /// value never expires but some of the `others` do.
     ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     others: Vec<Option<WallTime>>,

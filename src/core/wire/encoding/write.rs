@@ -1,5 +1,5 @@
-//! The encoding of writes. Version 1 knows only puts and deletes, so every other [`Mutation`] is sent as one of
-//! those with an [`Extension`].
+//! The encoding of writes. Version 1 knows only puts and deletes, so every other [`Mutation`] is sent as a
+//! put or a delete plus an [`Extension`].
 
 use std::time::Duration;
 

@@ -26,10 +26,10 @@ pub struct Cluster {
 
 /// The initial members of a cluster, with the attributes that determine placement.
 ///
-/// Every node has all initial members in its ring from the start. If they had to discover each other first,
-/// the first one would own every slot and commit writes alone. The placement attributes are therefore part of
-/// the proposal they confirm. To fit in one message, each zone name is stored once and places are omitted,
-/// since an initial member's place is its id.
+/// Every node has all initial members in its ring from the start. If the initial members had to discover each
+/// other first, the first one to start would own every slot and commit writes alone. The placement attributes
+/// are therefore part of the proposal that the initial members confirm. To fit in one message, each zone name
+/// is stored once and places are omitted, since an initial member's place is its id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Packed", into = "Packed")]
 pub struct Founders(Packed);
@@ -96,8 +96,8 @@ impl Founders {
         self.0.members.binary_search_by_key(&id, |&(member, _, _)| member).is_ok()
     }
 
-    /// The initial members as ring members. Fails if the list is empty, as one received from another node
-    /// could be.
+    /// The initial members as ring members. Fails if the list is empty, which is possible if it was received
+    /// from another node.
     pub fn ring_members(&self) -> Result<RingMembers, BadRingChange> {
         RingMembers::new(self.ids().filter_map(|id| self.get(id)).collect())
     }
@@ -111,8 +111,8 @@ impl Founders {
     }
 
     /// Resets an initial member's entry to the place, zone and weight agreed at bootstrap, and marks it as
-    /// being in the ring. Only a ring change can alter these; a restart with a different configuration
-    /// cannot.
+    /// being in the ring. Only a ring change can alter these attributes; a restart with a different
+    /// configuration cannot.
     pub fn pin(&self, entry: &mut Entry) {
         if let Some(member) = self.get(entry.id) {
             entry.place = member.place;
