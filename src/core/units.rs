@@ -128,13 +128,13 @@ pub fn span(text: &str, bare: Bare) -> Result<Duration, String> {
     let text = if is_bare(text) { format!("{text}{unit}") } else { text.to_owned() };
     let (mut nanos, mut rest) = (0_u128, text.as_str());
     loop {
-        let (number, unit, behind) = first_part(rest);
+        let (number, unit, remainder) = first_part(rest);
         let factor = Kind::Span.factor(unit).ok_or_else(wrong)?;
         nanos += Decimal::of(number).ok_or_else(wrong)?.times(factor);
         if nanos > SPAN_MAX.as_nanos() {
             return Err(format!("{text:?} is not a valid duration: the maximum is one year"));
         }
-        rest = behind;
+        rest = remainder;
         if rest.is_empty() {
             break;
         }
@@ -160,9 +160,9 @@ pub fn assumed(text: &str, bare: Bare) -> Option<String> {
 /// A message that says what is wrong and what to write instead.
 pub fn size(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a valid size: expected a value such as 200KiB or 1.5MiB");
-    let (number, unit, behind) = first_part(text.trim());
+    let (number, unit, remainder) = first_part(text.trim());
     let unit = if unit.is_empty() { "b" } else { unit };
-    let factor = Kind::Size.factor(unit).filter(|_| behind.is_empty()).ok_or_else(wrong)?;
+    let factor = Kind::Size.factor(unit).filter(|_| remainder.is_empty()).ok_or_else(wrong)?;
     u64::try_from(Decimal::of(number).ok_or_else(wrong)?.times(factor)).map_err(|_| wrong())
 }
 
@@ -173,9 +173,9 @@ pub fn size(text: &str) -> Result<u64, String> {
 pub fn per_mille(text: &str) -> Result<u16, String> {
     let wrong =
         || format!("{text:?} is not a valid percentage: expected a value such as 5% or 0.5%, up to 100%");
-    let (number, unit, behind) = first_part(text.trim());
+    let (number, unit, remainder) = first_part(text.trim());
     let unit = if unit.is_empty() { "%" } else { unit };
-    Kind::Share.factor(unit).filter(|_| behind.is_empty()).ok_or_else(wrong)?;
+    Kind::Share.factor(unit).filter(|_| remainder.is_empty()).ok_or_else(wrong)?;
     let number = Decimal::of(number).ok_or_else(wrong)?;
     match number.times(10) {
         0 if number.digits > 0 => {

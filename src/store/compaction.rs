@@ -22,10 +22,10 @@ use super::options::DiskOptions;
 use super::sled::SledStore;
 
 /// Bytes copied per chunk. A flush batch may have to wait for one chunk.
-const PIECE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 256 << 10 };
+const CHUNK_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 256 << 10 };
 
 /// The largest chunk, used when copying has fallen behind `compact_bytes_per_second`.
-const PIECE_BYTES_MAX: u64 = 8 * PIECE_BYTES;
+const CHUNK_BYTES_MAX: u64 = 8 * CHUNK_BYTES;
 
 /// The maximum number of slots of the copy to verify per chunk.
 const COMPARED_SLOTS_MAX: u64 = if cfg!(test) { 4_096 } else { 256 };
@@ -201,10 +201,10 @@ impl Compaction {
             Phase::Copying => {
                 let late_millis = now.duration_since(self.due).as_millis() as u64;
                 let late_bytes = late_millis.saturating_mul(options.compact_bytes_per_second) / 1_000;
-                CompactionTask::Copy(PIECE_BYTES.saturating_add(late_bytes).min(PIECE_BYTES_MAX))
+                CompactionTask::Copy(CHUNK_BYTES.saturating_add(late_bytes).min(CHUNK_BYTES_MAX))
             }
             Phase::Comparing(next) => {
-                let slots = (PIECE_BYTES / (live / u64::from(SLOTS) + 1)).clamp(1, COMPARED_SLOTS_MAX) as u16;
+                let slots = (CHUNK_BYTES / (live / u64::from(SLOTS) + 1)).clamp(1, COMPARED_SLOTS_MAX) as u16;
                 let last = (next + (slots - 1)).min(SLOTS - 1);
                 return Some(NextStep::Compare(Slot::new(next).ok()?, Slot::new(last).ok()?));
             }
@@ -254,20 +254,20 @@ impl Compaction {
         }
     }
 
-    /// Handles the result of verifying a chunk of the copy. `is_right` says whether it had the expected
+    /// Handles the result of verifying a chunk of the copy. `is_valid` says whether it had the expected
     /// contents.
     pub(super) fn on_compared(
         &mut self,
         last: Slot,
         bytes: u64,
-        is_right: bool,
+        is_valid: bool,
         now: Instant,
         options: &DiskOptions,
     ) {
         self.pace(bytes, now, options);
         if let Phase::Comparing(_) = self.phase {
             self.phase = match last.get() + 1 {
-                _ if !is_right => Phase::Aborting,
+                _ if !is_valid => Phase::Aborting,
                 SLOTS.. => Phase::Switching,
                 next => Phase::Comparing(next),
             };
@@ -378,7 +378,7 @@ mod tests {
     #[test]
     fn steps_run_in_order_and_a_wrong_copy_aborts() {
         let now = Instant::now();
-        for is_right in [true, false] {
+        for is_valid in [true, false] {
             let mut compaction = Compaction::new(now);
             let task =
                 |compaction: &mut Compaction, now| match compaction.next(Lsn(7), u64::MAX, now, &options()) {
@@ -392,7 +392,7 @@ mod tests {
             compaction.start_if_needed(100 * MIB, 0, u64::MAX, &options());
             assert_eq!(task(&mut compaction, now), "CreateCopy");
             compaction.on_event(&CompactionEvent::CopyCreated, 0, now, &options());
-            let copy = format!("{:?}", CompactionTask::Copy(PIECE_BYTES));
+            let copy = format!("{:?}", CompactionTask::Copy(CHUNK_BYTES));
             assert_eq!(task(&mut compaction, now), copy);
             compaction.on_event(
                 &CompactionEvent::Copied { bytes: 16 * MIB, is_all: false },
@@ -403,7 +403,7 @@ mod tests {
             assert_eq!(task(&mut compaction, now), "None", "16 MiB uses up one second's budget");
             let now = now + Duration::from_secs(1);
             assert_eq!(task(&mut compaction, now), copy);
-            let most = format!("{:?}", CompactionTask::Copy(PIECE_BYTES_MAX));
+            let most = format!("{:?}", CompactionTask::Copy(CHUNK_BYTES_MAX));
             assert_eq!(
                 task(&mut compaction, now + Duration::from_secs(9)),
                 most,
@@ -411,8 +411,8 @@ mod tests {
             );
             compaction.on_event(&CompactionEvent::Copied { bytes: 0, is_all: true }, 0, now, &options());
             assert_eq!(task(&mut compaction, now), "Compare 0 to 0");
-            compaction.on_compared(Slot::new(0).unwrap(), 0, is_right, now, &options());
-            if !is_right {
+            compaction.on_compared(Slot::new(0).unwrap(), 0, is_valid, now, &options());
+            if !is_valid {
                 assert_eq!(task(&mut compaction, now), "Abort");
                 continue;
             }

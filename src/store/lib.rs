@@ -293,9 +293,9 @@ impl Disk {
             let engine = &disk.engine;
             engine.synced_through() == engine.last() && engine.flushed_through() == engine.last()
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         while !is_drained(&self) || self.store_busy_since.is_some() || self.compaction.is_running() {
-            if begun.elapsed() > CLOSING_FLUSH_MAX && self.durable() == self.engine.last() {
+            if started.elapsed() > CLOSING_FLUSH_MAX && self.durable() == self.engine.last() {
                 return self.write_end_marker();
             }
             self.compaction.abort(Instant::now());
@@ -462,11 +462,11 @@ impl Disk {
         let (now, last) = (Instant::now(), comparison.last);
         let is_suspect = |slot: &Slot| self.suspect_slots.slots().contains(slot);
         if comparison.which == WhichStore::Copy {
-            let is_right = comparison.differing.iter().all(|(slot, _)| is_suspect(slot));
-            if !is_right {
+            let is_valid = comparison.differing.iter().all(|(slot, _)| is_suspect(slot));
+            if !is_valid {
                 tracing::error!(differing = ?comparison.differing, "aborting compaction: the new store does not match the log");
             }
-            self.compaction.on_compared(last, comparison.bytes, is_right, now, &self.options);
+            self.compaction.on_compared(last, comparison.bytes, is_valid, now, &self.options);
             return;
         }
         for (slot, damaged) in &comparison.differing {

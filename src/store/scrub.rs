@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use starling_core::ring::slot::{SLOTS, Slot};
 
 /// The maximum number of slots verified per chunk. Flushing continues between chunks.
-const PIECE_SLOTS_MAX: u64 = 256;
+const CHUNK_SLOTS_MAX: u64 = 256;
 
 /// The approximate size of a chunk, small enough not to delay flushes noticeably. The first pass after a
-/// start uses the larger [`FIRST_PIECE_BYTES`] instead, which is the most that can be read without delaying a
+/// start uses the larger [`FIRST_CHUNK_BYTES`] instead, which is the most that can be read without delaying a
 /// flush for too long.
-const PIECE_BYTES: u64 = 256 << 10;
-const FIRST_PIECE_BYTES: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 256 << 10;
+const FIRST_CHUNK_BYTES: u64 = 4 << 20;
 
 /// The minimum interval between chunks, however small they are.
-const PIECE_INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
+const CHUNK_INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1_000 });
 
 /// The scrub's position and schedule.
 ///
@@ -42,7 +42,7 @@ impl Scrub {
         Scrub {
             next: 0,
             is_first_pass: !is_fresh,
-            due: now + PIECE_INTERVAL_MIN,
+            due: now + CHUNK_INTERVAL_MIN,
             bytes_per_second,
             uncharged_bytes: 0,
             bytes: 0,
@@ -66,11 +66,11 @@ impl Scrub {
     }
 
     /// The first and last slot of the next chunk, for a store that holds about `bytes`.
-    pub(super) fn next_piece(&self, bytes: u64) -> Option<(Slot, Slot)> {
-        let wanted = if self.is_first_pass { FIRST_PIECE_BYTES } else { PIECE_BYTES };
+    pub(super) fn next_chunk(&self, bytes: u64) -> Option<(Slot, Slot)> {
+        let wanted = if self.is_first_pass { FIRST_CHUNK_BYTES } else { CHUNK_BYTES };
         let per_slot = bytes / u64::from(SLOTS) + 1;
-        // The result is at most `PIECE_SLOTS_MAX`, so the cast cannot truncate.
-        let slots = (wanted / per_slot).clamp(1, PIECE_SLOTS_MAX) as u16;
+        // The result is at most `CHUNK_SLOTS_MAX`, so the cast cannot truncate.
+        let slots = (wanted / per_slot).clamp(1, CHUNK_SLOTS_MAX) as u16;
         let last = (self.next + (slots - 1)).min(SLOTS - 1);
         Some((Slot::new(self.next).ok()?, Slot::new(last).ok()?))
     }
@@ -83,7 +83,7 @@ impl Scrub {
             self.uncharged_bytes += bytes;
         }
         let micros = bytes.saturating_mul(1_000_000) / self.bytes_per_second.max(1);
-        self.due = now + Duration::from_micros(micros).max(PIECE_INTERVAL_MIN);
+        self.due = now + Duration::from_micros(micros).max(CHUNK_INTERVAL_MIN);
         self.next = last.get() + 1;
         let is_over = self.next >= SLOTS;
         if is_over {
@@ -133,7 +133,7 @@ mod tests {
             let mut expected = 0;
             loop {
                 assert_eq!(scrub.is_due(now), is_first);
-                let (first, last) = scrub.next_piece(bytes).unwrap();
+                let (first, last) = scrub.next_chunk(bytes).unwrap();
                 assert_eq!(first.get(), expected);
                 assert!(
                     (at_once..=at_once + 1).contains(&(last.get() - first.get() + 1))
@@ -159,8 +159,8 @@ mod tests {
         let now = Instant::now();
         let mut scrub = Scrub::new(false, 1 << 20, now);
         let wait = Duration::from_secs(5);
-        scrub.postpone(now + PIECE_INTERVAL_MIN, wait);
-        assert!(scrub.is_due(now + PIECE_INTERVAL_MIN), "the node waits for the first pass");
+        scrub.postpone(now + CHUNK_INTERVAL_MIN, wait);
+        assert!(scrub.is_due(now + CHUNK_INTERVAL_MIN), "the node waits for the first pass");
         assert!(scrub.on_compared(Slot::new(SLOTS - 1).unwrap(), 7 << 20, now));
         assert_eq!(scrub.take_uncharged_bytes(), 0);
         scrub.postpone(now, wait);
@@ -176,9 +176,9 @@ mod tests {
     #[test]
     fn scrub_step_covers_at_least_one_slot() {
         let scrub = Scrub::new(true, 1, Instant::now());
-        let (first, last) = scrub.next_piece(u64::MAX).unwrap();
+        let (first, last) = scrub.next_chunk(u64::MAX).unwrap();
         assert_eq!((first.get(), last.get()), (0, 0));
-        let (first, last) = scrub.next_piece(0).unwrap();
+        let (first, last) = scrub.next_chunk(0).unwrap();
         assert_eq!((first.get(), last.get()), (0, 255));
     }
 }

@@ -110,7 +110,7 @@ impl Disk {
         // During the first pass the live bytes are still being counted, so the file sizes are a better
         // estimate.
         let (first, last) =
-            self.scrub.next_piece(if self.scrub.is_verified() { live } else { disk + large })?;
+            self.scrub.next_chunk(if self.scrub.is_verified() { live } else { disk + large })?;
         compare(WhichStore::Current, first, last)
     }
 

@@ -108,7 +108,7 @@ struct StoreThread {
     large_records: LargeRecords,
     slot_sizes: SlotSizes,
     /// Slots that the warm-up found intact and that verification has not reached yet.
-    whole_at_start: SlotSet,
+    intact_at_start: SlotSet,
     store_size: Arc<StoreSize>,
     page_cache_bytes: u64,
 }
@@ -144,7 +144,7 @@ pub(super) fn start(
             retired: None,
             large_records,
             slot_sizes,
-            whole_at_start: SlotSet::new(),
+            intact_at_start: SlotSet::new(),
             store_size,
             page_cache_bytes,
         };
@@ -250,7 +250,7 @@ impl StoreThread {
         }
         for &(slot, bytes) in sizes {
             self.slot_sizes.set(slot, bytes);
-            self.whole_at_start.insert(slot);
+            self.intact_at_start.insert(slot);
         }
         self.publish_live_size();
     }
@@ -263,7 +263,7 @@ impl StoreThread {
         expected: &Sums,
     ) -> Result<Comparison, StoreError> {
         let slots = Slot::all().take(last.index() + 1).skip(first.index());
-        let compared: SlotSet = slots.filter(|slot| !self.whole_at_start.remove(*slot)).collect();
+        let compared: SlotSet = slots.filter(|slot| !self.intact_at_start.remove(*slot)).collect();
         let store = match (which, &self.copy) {
             (WhichStore::Copy, Some(copy)) => &copy.store,
             _ => &self.store,

@@ -94,10 +94,10 @@ fn overwrite(disk: &mut Disk, key: Bytes, version: u64, value: &[u8]) -> Lsn {
 }
 
 fn wait_until(disk: &mut Disk, mut done: impl FnMut(&Disk) -> bool) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !done(disk) {
         disk.wait(Duration::from_millis(50), &mut Vec::new()).unwrap();
-        assert!(begun.elapsed() < TIMEOUT, "timed out");
+        assert!(started.elapsed() < TIMEOUT, "timed out");
     }
 }
 
@@ -395,7 +395,7 @@ fn failed_log_write_poisons_the_disk_permanently() {
     wait_until(&mut disk, |disk| disk.durable() == Lsn(1));
     // Block the next segment by putting a non-empty directory in its place.
     fs::create_dir_all(folder.path().join("log/00000000000000000002.seg/x")).unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut number = 2;
     let poisoned = loop {
         let mut replies = Vec::new();
@@ -410,13 +410,13 @@ fn failed_log_write_poisons_the_disk_permanently() {
             break poisoned;
         }
         number += 1;
-        assert!(begun.elapsed() < TIMEOUT);
+        assert!(started.elapsed() < TIMEOUT);
     };
     assert!(poisoned.0.contains("cannot write to the log"), "{poisoned}");
     assert_eq!(disk.poll(&mut Vec::new()), Err(poisoned.clone()));
     assert_eq!(disk.close(), Err(poisoned));
     while !folder.path().join("failed").exists() {
-        assert!(begun.elapsed() < TIMEOUT, "the failure must be recorded for the next start");
+        assert!(started.elapsed() < TIMEOUT, "the failure must be recorded for the next start");
         std::thread::yield_now();
     }
 }
@@ -426,10 +426,10 @@ fn hanging_thread_poisons_the_disk() {
     let folder = tempfile::tempdir().unwrap();
     let options = DiskOptions { stall_limit: Duration::ZERO, ..small_options() };
     let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut replies = Vec::new();
     let poisoned = loop {
-        let change = put(1 + begun.elapsed().as_nanos() as u64, Some(b"v"));
+        let change = put(1 + started.elapsed().as_nanos() as u64, Some(b"v"));
         let request = DiskRequest::Update { slot: Slot::of_key(b"k"), key: Bytes::from_static(b"k"), change };
         let outcome = disk.submit(Ticket(1), request, &mut replies).and_then(|()| {
             disk.dispatch_jobs();
@@ -438,7 +438,7 @@ fn hanging_thread_poisons_the_disk() {
         if let Err(poisoned) = outcome {
             break poisoned;
         }
-        assert!(begun.elapsed() < TIMEOUT);
+        assert!(started.elapsed() < TIMEOUT);
     };
     assert!(poisoned.0.contains("has not responded"), "{poisoned}");
 }
@@ -546,8 +546,8 @@ fn nothing_durable_is_lost_to_kill_9() {
         // Kill a second child during startup.
         let (mut child, mut lines) = start_child(folder.path());
         assert!(lines.any(|line| line.contains("opening")));
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_micros(round * 700) {
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_micros(round * 700) {
             std::hint::spin_loop();
         }
         child.kill().unwrap();

@@ -23,7 +23,7 @@ impl Disk {
     /// Runs for at most [`warm_up_max`](super::DiskOptions::warm_up_max). A failure is returned by the next
     /// call to the disk.
     pub(super) fn warm_up(&mut self, is_interrupted: impl Fn() -> bool) {
-        let (begun, limit) = (Instant::now(), self.options.warm_up_max);
+        let (started, limit) = (Instant::now(), self.options.warm_up_max);
         let slots: Vec<Slot> = self.engine.sums().iter().map(|(slot, _)| slot).collect();
         if !slots.is_empty() {
             tracing::info!(
@@ -33,7 +33,7 @@ impl Disk {
         }
         let mut sizes = Vec::new();
         for (done, &slot) in
-            slots.iter().enumerate().take_while(|_| begun.elapsed() < limit && !is_interrupted())
+            slots.iter().enumerate().take_while(|_| started.elapsed() < limit && !is_interrupted())
         {
             if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
                 self.progress_logged_at = Instant::now();

@@ -109,9 +109,9 @@ impl<V: Clone> Proposer<V> {
                 if promised.len() >= self.needed {
                     // A lower ballot may already have chosen this value. We may propose our own only if no
                     // voter in the quorum has accepted anything.
-                    let taken_over = highest_accepted.take().map(|proposal| proposal.value);
-                    planted!(AcceptedValueDropped => let taken_over = None);
-                    let value = taken_over.unwrap_or_else(|| self.own_value.clone());
+                    let adopted = highest_accepted.take().map(|proposal| proposal.value);
+                    planted!(AcceptedValueDropped => let adopted = None);
+                    let value = adopted.unwrap_or_else(|| self.own_value.clone());
                     self.phase = Phase::Accepting { value, accepted: BTreeSet::new() };
                     self.resend_pause = RESEND_AFTER;
                     self.send(now, out);

@@ -104,12 +104,12 @@ impl SlotSet {
     #[must_use]
     pub fn ranges(&self) -> Vec<(Slot, Slot)> {
         let mut ranges = Vec::new();
-        let mut begun = None;
+        let mut range_start = None;
         for (at, word) in self.words.iter().enumerate() {
             // A range starts or ends wherever a bit differs from its predecessor, so visit only those bits.
-            let before = u64::from(begun.is_some());
+            let before = u64::from(range_start.is_some());
             for slot in bits(at, word ^ (word << 1 | before)) {
-                begun = match begun {
+                range_start = match range_start {
                     None => Some(slot),
                     Some(first) => {
                         ranges.extend(Slot::new(slot.get() - 1).map(|last| (first, last)));
@@ -118,7 +118,7 @@ impl SlotSet {
                 };
             }
         }
-        ranges.extend(begun.zip(Slot::new(SLOTS - 1).ok()));
+        ranges.extend(range_start.zip(Slot::new(SLOTS - 1).ok()));
         ranges
     }
 

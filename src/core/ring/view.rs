@@ -84,13 +84,13 @@ impl OwnerChange {
             present.iter().chain(gained).copied().collect()
         };
         let changed =
-            Slot::all().filter(|slot| are_others(present.owners(*slot), next.owners(*slot))).collect();
+            Slot::all().filter(|slot| sets_differ(present.owners(*slot), next.owners(*slot))).collect();
         OwnerChange { holders: Slot::all().map(all).collect(), changed, next, is_joint }
     }
 }
 
 /// Whether two replica lists differ, ignoring order.
-fn are_others(present: &[NodeId], next: &[NodeId]) -> bool {
+fn sets_differ(present: &[NodeId], next: &[NodeId]) -> bool {
     next.len() != present.len() || next.iter().any(|owner| !present.contains(owner))
 }
 

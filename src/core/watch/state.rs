@@ -111,9 +111,9 @@ impl WatchState {
         // expiry may not have been reported yet. While resuming, that is all of them, because checkpoints do
         // not store timers and the scan cannot find a key that no longer has a record.
         let is_resuming = self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Resume);
-        let is_owed =
+        let must_read =
             |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
-        self.undecided.extend(page.collected.into_iter().filter(is_owed));
+        self.undecided.extend(page.collected.into_iter().filter(must_read));
         while let Some((key, at)) = self.expiries.pop_due(page.cursor.caught_up_at) {
             self.expired.insert(key, at);
         }

@@ -41,9 +41,9 @@ pub(in super::super) fn decode<'a>(
     while !rest.is_empty() {
         entries.push(take_entry(&mut rest).ok_or(DamagedBlock)?);
     }
-    let is_whole =
+    let is_valid =
         entries.is_sorted_by(|a, b| a.0 < b.0) && entries.last().is_some_and(|(key, _)| *key == last_key);
-    if is_whole { Ok(entries) } else { Err(DamagedBlock) }
+    if is_valid { Ok(entries) } else { Err(DamagedBlock) }
 }
 
 fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<Entry<'a>> {

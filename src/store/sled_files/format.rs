@@ -88,7 +88,7 @@ impl Message {
     fn read(segment: &[u8], at: usize, number: u64) -> Option<Message> {
         // Ignore messages from an earlier use of the segment, which have a different number.
         Message::read_header(segment, at)
-            .filter(|message| message.segment_number == number && message.is_whole(segment, at))
+            .filter(|message| message.segment_number == number && message.is_valid(segment, at))
     }
 
     /// Parses a message header. Does not verify the checksum.
@@ -113,7 +113,7 @@ impl Message {
     }
 
     /// Whether the checksum is valid.
-    fn is_whole(&self, segment: &[u8], at: usize) -> bool {
+    fn is_valid(&self, segment: &[u8], at: usize) -> bool {
         let mut sum = crc32fast::Hasher::new();
         sum.update(&segment[self.body.clone()]);
         sum.update(&segment[at + 4..self.body.start]);
@@ -170,7 +170,7 @@ pub(super) fn segment_number(segment: &[u8]) -> Option<u64> {
     // search's budget.
     let is_short = |message: &Message| message.body.len() <= PROBED_MESSAGE_BYTES_MAX;
     let first =
-        Message::read_header(segment, SEGMENT_HEADER).filter(|first| first.is_whole(segment, SEGMENT_HEADER));
+        Message::read_header(segment, SEGMENT_HEADER).filter(|first| first.is_valid(segment, SEGMENT_HEADER));
     first
         .or_else(|| Some(next_message(segment, SEGMENT_HEADER, is_short)?.1))
         .map(|message| message.segment_number)
@@ -198,7 +198,7 @@ fn next_message(
         for at in at..at + rest.len() {
             let Some(message) = Message::read_header(segment, at).filter(&is_wanted) else { continue };
             budget = budget.checked_sub(message.body.len())?;
-            if message.is_whole(segment, at) {
+            if message.is_valid(segment, at) {
                 return Some((at, message));
             }
         }

@@ -184,9 +184,9 @@ fn newest_snapshot(folder: &Path) -> Result<Option<u64>, Unreadable> {
         Err(error) => return Err(unreadable(&path)(error)),
     };
     // Contents, their length (8 bytes), their checksum (4).
-    let is_whole = bytes.len() > 12
+    let is_valid = bytes.len() > 12
         && bytes
             .last_chunk()
             .is_some_and(|sum| u32::from_le_bytes(*sum) == crc32fast::hash(&bytes[..bytes.len() - 12]));
-    Ok(is_whole.then_some(position))
+    Ok(is_valid.then_some(position))
 }

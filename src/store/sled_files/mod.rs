@@ -128,8 +128,8 @@ impl LogFile {
             // Checksum (4 bytes), kind (1), contents.
             Ok(mut bytes) => {
                 let sum = bytes.first_chunk().map(|sum| u32::from_le_bytes(*sum));
-                let is_whole = bytes.len() > 4 && sum == Some(crc32fast::hash(&bytes[4..]));
-                Ok(if is_whole { Body::Whole(bytes.split_off(5)) } else { Body::Damaged })
+                let is_valid = bytes.len() > 4 && sum == Some(crc32fast::hash(&bytes[4..]));
+                Ok(if is_valid { Body::Whole(bytes.split_off(5)) } else { Body::Damaged })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Body::Missing),
             Err(source) => Err(Unreadable { path, source }),

@@ -14,11 +14,11 @@ pub(super) fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
     let before = disk.compaction.count;
     wait_until(disk, Disk::is_verified);
     disk.compaction.request();
-    let begun = Instant::now();
+    let started = Instant::now();
     while disk.compaction.is_running() {
         meanwhile(disk);
         disk.wait(Duration::from_millis(20), &mut Vec::new()).unwrap();
-        assert!(begun.elapsed() < 6 * TIMEOUT, "timed out");
+        assert!(started.elapsed() < 6 * TIMEOUT, "timed out");
     }
     assert_eq!(disk.compaction.count, before + 1);
 }

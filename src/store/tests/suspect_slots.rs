@@ -33,7 +33,7 @@ fn reported_doubts(disk: &mut Disk) -> Vec<DiskReply> {
 fn drop_corrupt(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
     let mut replies = Vec::new();
     disk.submit(Ticket(77), DiskRequest::DropCorrupt { slot }, &mut replies).unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         for reply in replies.drain(..) {
             if let DiskReply::CorruptDropped { ticket: Ticket(77), lsn, dropped } = reply {
@@ -41,7 +41,7 @@ fn drop_corrupt(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
             }
         }
         disk.wait(Duration::from_millis(50), &mut replies).unwrap();
-        assert!(begun.elapsed() < TIMEOUT);
+        assert!(started.elapsed() < TIMEOUT);
     }
 }
 
@@ -115,11 +115,11 @@ fn scrub_finds_corruption_that_no_read_hits() {
         (corrupt(&mut disk, 8, true), DamageKind::Mismatch),
     ];
     let mut replies = Vec::new();
-    let begun = Instant::now();
+    let started = Instant::now();
     let passes = disk.scrub.passes;
     while disk.scrub.passes < passes + 3 {
         disk.wait(Duration::from_millis(50), &mut replies).unwrap();
-        assert!(begun.elapsed() < TIMEOUT);
+        assert!(started.elapsed() < TIMEOUT);
     }
     let mut found: Vec<_> = replies
         .iter()
