@@ -1,9 +1,9 @@
 //! Runs the requests of bulk commands in batches that are bounded by bytes as well as by keys.
 //!
-//! The size of a value is only known once it has been read. So a batch starts no further request once its
-//! results have reached [`BYTES_MAX`], and the sizes in one batch decide how many keys the next one may have.
-//! If small values are followed by large ones, one batch exceeds the budget by the results of the requests
-//! that [`Client::batch`] has in flight.
+//! The size of a value is only known once it has been read. A batch therefore stops starting requests once
+//! its results add up to [`BYTES_MAX`], and the value sizes in one batch set the key limit of the next. If
+//! small values are followed by large ones, one batch can exceed the byte budget, but only by the results of
+//! the requests that [`Client::batch`] already has in flight.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -54,7 +54,8 @@ impl Batches {
         results
     }
 
-    /// The results for all items, in order. Blocks to [`run`](Batches::run) a batch once the previous one is consumed.
+    /// Iterates over the results for all items, in order. Whenever the results of one batch have been
+    /// consumed, the iterator blocks to [`run`](Batches::run) the next batch.
     pub fn results<'a, T, R, F: Future<Output = (R, usize)>>(
         &mut self,
         mut items: &'a [T],
@@ -65,8 +66,8 @@ impl Batches {
     }
 }
 
-/// The key limit for the next batch, given that the previous one had the limit `keys_max` and read `keys`
-/// keys and `bytes` bytes.
+/// Computes the key limit for the next batch. The previous batch had the limit `keys_max`, and read `keys`
+/// keys with a total of `bytes` bytes.
 fn next_keys_max(keys_max: usize, keys: usize, bytes: usize) -> usize {
     let fitting = keys.saturating_mul(BYTES_MAX) / bytes.max(1);
     fitting.min(2 * keys_max).clamp(1, KEYS_MAX)

@@ -95,7 +95,8 @@ pub struct Summary {
 }
 
 impl Exporter<'_> {
-    /// Writes `PATH.partial`, and renames it when it is complete. With `resume`, continues an existing one.
+    /// Exports to `PATH.partial`, and renames that file to `PATH` when it is complete. With `resume`,
+    /// continues an existing partial file.
     pub fn to_file(&self, path: &Path, resume: bool) -> Result<Summary, Error> {
         let after = self.after.clone();
         let mut name = path.as_os_str().to_owned();
@@ -125,7 +126,8 @@ impl Exporter<'_> {
         })
     }
 
-    /// Exports the keys that sort after `after`. `advice` says how to continue after the last exported key.
+    /// Exports the keys that sort after `after`. If the export fails, `advice` is called with the last
+    /// exported key, and returns the part of the error message that explains how to continue.
     fn export(
         &self,
         out: &mut dyn Write,

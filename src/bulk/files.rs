@@ -22,8 +22,8 @@ pub fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Atomically writes a small file. An existing file keeps its permissions and, if we are allowed to set it,
-/// its owner.
+/// Atomically writes a small file. An existing file keeps its permissions. It also keeps its owner, if this
+/// process is allowed to change ownership.
 pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = fs::metadata(&path).ok();

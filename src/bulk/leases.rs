@@ -1,9 +1,9 @@
 //! Distinguishes leases from data, so that backup and export skip leases, and restore and import never write
 //! or overwrite one.
 //!
-//! A lease is a register with an expiring value `HOLDER (starling-lease) NONCE`. Clients of version 0.2.0
-//! omit the `(starling-lease)` marker, so their leases can only be recognised by their shape, which ordinary
-//! data may have too.
+//! A lease is a register (a key written with compare-and-set) whose value expires and has the form
+//! `HOLDER (starling-lease) NONCE`. Clients of version 0.2.0 omit the `(starling-lease)` marker, so their
+//! leases can only be recognised by the form `HOLDER NONCE`, which ordinary data may have too.
 
 use starling_client::Lease;
 use starling_client::held_lease::before_nonce;
@@ -13,14 +13,15 @@ pub fn holder(value: &[u8]) -> Option<&[u8]> {
     before_nonce(value).map(|rest| rest.strip_suffix(Lease::MARKER.as_bytes()).unwrap_or(rest))
 }
 
-/// Whether the value is certainly a lease. Only these are left out of backups and exports.
+/// Whether the value has the lease marker, and so is certainly a lease. Backups and exports leave out only
+/// these values.
 pub fn is_marked(value: &[u8]) -> bool {
     before_nonce(value).is_some_and(|rest| rest.ends_with(Lease::MARKER.as_bytes()))
 }
 
-/// Whether a value from a file is a lease and must not be written: it has the marker, or it expires and has
-/// the form `HOST PID NONCE` that `starling lease` wrote in 0.2.0. A broader rule would drop data such as
-/// session tokens.
+/// Whether a value from a file is a lease, and so must not be written. That is the case if it has the lease
+/// marker, or if it expires and has the form `HOST PID NONCE`, which `starling lease` wrote in 0.2.0. A
+/// broader rule would also drop ordinary data, such as session tokens.
 pub fn is_saved_lease(value: &[u8], expires: bool) -> bool {
     let is_host_and_pid = |holder: &[u8]| {
         let words = str::from_utf8(holder).ok().and_then(|holder| holder.split_once(' '));

@@ -5,8 +5,8 @@ use std::os::unix::process::CommandExt;
 /// The environment variable that sets the number of async-std executor threads.
 pub(crate) const THREADS_VARIABLE: &str = "ASYNC_STD_THREAD_COUNT";
 
-/// Re-executes the binary with one executor thread, which uses a third less CPU than async-std's default of
-/// one per core.
+/// Re-executes the binary with one executor thread. That uses a third less CPU than async-std's default of
+/// one thread per core.
 ///
 /// async-std reads the thread count from the environment when the first task is spawned. Setting a variable
 /// is unsafe once threads exist, so the process calls `exec` with the variable set instead. If that fails, it

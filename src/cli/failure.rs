@@ -21,10 +21,11 @@ pub(crate) enum Failure {
     Usage(String),
     /// The condition of a write was not met, which has already been reported; exit code 4.
     NotDone,
-    /// `starling lease` exits with this code: that of its command, or 125 if the lease itself failed.
+    /// `starling lease` exits with this code. It is the exit code of the command that ran under the lease, or
+    /// 125 if the lease could not be acquired or was lost.
     Command(u8),
     /// This node was removed from the cluster or superseded by another process, and must not be restarted.
-    /// The exit code is 3, which `deploy/starling.service` does not restart on.
+    /// The exit code is 3, and `deploy/starling.service` does not restart a node that exits with it.
     Superseded(String),
 }
 

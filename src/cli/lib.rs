@@ -107,7 +107,8 @@ enum Command {
 pub fn main() -> ExitCode {
     let command = match Cli::try_parse() {
         Ok(cli) => cli.command,
-        // clap's message quotes the invalid argument.
+        // clap's message quotes the invalid argument, here a private key. `Failure::report` hides such a
+        // message.
         Err(error) if holds_private_key(&error.to_string()) => {
             return Failure::Usage(error.to_string()).report();
         }

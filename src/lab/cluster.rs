@@ -170,8 +170,8 @@ impl Lab {
             say(&format!("moving {} to {fresh}: its old port is in use", self.nodes[*index].name));
             self.record.nodes[*index].address = fresh;
         }
-        // Save the record before any node starts. Otherwise a later start could find data from an unknown
-        // cluster.
+        // Save the lab record before any node starts. If the lab were killed with nodes started but no record
+        // saved, the next start would generate a new cluster name and find data that belongs to the old one.
         self.record.save(&self.dir)?;
         for index in 0..self.nodes.len() {
             self.start_process(index)?;
@@ -187,7 +187,8 @@ impl Lab {
         Ok(())
     }
 
-    /// Starts one node and waits until it responds. Moves it to another port if its own is taken.
+    /// Starts one node and waits until it responds. If the node's port is taken, moves the node to another
+    /// port.
     fn start_and_wait(&mut self, index: usize) -> Result<(), LabError> {
         if self.nodes[index].state(&mut self.supervisor) == State::Left {
             let name = &self.nodes[index].name;
@@ -406,8 +407,9 @@ impl Lab {
     }
 
     /// Starts these nodes, first stopping any that are running. Their link faults are reapplied as soon as
-    /// they respond. Until then partitions still hold, because the nodes at the other end enforce them too,
-    /// but a restarted node's outgoing datagrams are neither delayed nor randomly dropped.
+    /// they respond. Until then, partitions still hold, because the node at the other end of each link
+    /// enforces them too. Delay and random loss, however, do not apply to a restarted node's outgoing
+    /// datagrams in that interval.
     pub fn restart(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let chosen: Vec<usize> =
             (0..self.nodes.len()).filter(|index| names.contains(&self.nodes[*index].name)).collect();
@@ -475,7 +477,8 @@ impl Lab {
         self.nodes.iter_mut().filter_map(|node| stays(node).then(|| node.name.clone())).collect()
     }
 
-    /// The nodes that are stopped or paused.
+    /// The nodes that are not running: those that are stopped, paused or failed, and those that have left the
+    /// cluster.
     pub fn down(&mut self) -> Vec<String> {
         let running = self.running_names();
         self.record.names().into_iter().filter(|name| !running.contains(name)).collect()

@@ -60,9 +60,9 @@ pub struct ControlReply {
 /// short alias for the directory, which exists until the address is dropped.
 enum Address {
     Direct(PathBuf),
-    /// Through `/proc/self/fd`, on Linux.
+    /// The directory is reached through this descriptor in `/proc/self/fd`, on Linux.
     Descriptor(fs::File),
-    /// Through this symbolic link.
+    /// The directory is reached through this symbolic link.
     Link(PathBuf),
 }
 
@@ -78,7 +78,7 @@ impl Address {
     }
 
     fn link_to(dir: &Path) -> std::io::Result<Address> {
-        // `$TMPDIR` may itself be too long.
+        // Use `/tmp`, because `$TMPDIR` may itself be too long.
         let number = getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?;
         let link = PathBuf::from(format!("/tmp/starling-{number:016x}"));
         std::os::unix::fs::symlink(dir.canonicalize()?, &link)?;

@@ -26,8 +26,8 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// While this many updates are in flight, new ones are dropped.
 const UNDER_WAY_MAX: usize = 128;
 
-/// Above this many unchecked writes, each update is accompanied by an extra read that checks one of them.
-/// With many keys, it could otherwise be a long time before a key is read again.
+/// When more than this many writes have not been read back yet, each update is accompanied by an extra read
+/// that checks one of them. With many keys, the updates alone could take a long time to read a key again.
 const UNCHECKED_MAX: usize = 250;
 
 /// How many seconds of traffic statistics are kept.

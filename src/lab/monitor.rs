@@ -21,7 +21,7 @@ use super::process::State;
 /// A node that takes longer than this is shown as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);
 
-/// Connections to a lab's nodes, and the rings and actors learnt from them.
+/// Connections to a lab's nodes, and the ring versions and actor IDs that those nodes have reported.
 #[derive(Debug)]
 pub struct Monitor {
     layout: SharedLayout,
@@ -38,7 +38,7 @@ struct Answers {
     topology: Topology,
     status: Status,
     record: Result<LocalRecord, String>,
-    /// The node's ring, if it is newer than the latest one seen.
+    /// The node's ring, if it is newer than any ring that the monitor has seen.
     ring: Option<VersionedRing>,
 }
 
@@ -57,7 +57,8 @@ impl Monitor {
         }
     }
 
-    /// The placement that snapshots refer to by this number.
+    /// The placement (the assignment of slots to nodes) with this number. Snapshots refer to placements by
+    /// number.
     #[must_use]
     pub fn placement(&self, number: usize) -> Option<Placement> {
         self.rings.placement(number)
@@ -171,8 +172,8 @@ fn node_snapshot(name: &str, state: &State, answers: Option<&Answers>) -> NodeSn
     }
 }
 
-/// Marks nodes that were removed while they were down as having left, since their processes never reported
-/// it.
+/// Sets the state of a node to `Left` if it was removed from the cluster while it was down. Such a node has
+/// no process that could report the removal.
 fn mark_removed(nodes: &mut [NodeSnapshot], ring_version: u64) {
     let up_to_date = nodes.iter().filter(|node| node.ring_version == ring_version && ring_version > 1);
     let members: BTreeSet<String> =

@@ -134,8 +134,8 @@ impl NodeProcess {
         self.copy().exists()
     }
 
-    /// Replaces a stopped node's data directory with its last copy. If the other nodes show that the copy is
-    /// stale, the next start recovers the node.
+    /// Replaces a stopped node's data directory with its last copy. The next start uses `--recover`, so the
+    /// node rebuilds its data if the other nodes' records show that the copy is stale.
     pub fn restore(&mut self) -> Result<(), LabError> {
         let data = self.directory.join("data");
         let restored = File::create(self.lost_marker())
@@ -295,7 +295,7 @@ impl NodeProcess {
 
     fn has_ended(&mut self, state: State, supervisor: &mut Supervisor) {
         if let Some(running) = self.running.take() {
-            // A dead supervisor is reported when the next node starts.
+            // Ignore errors: if the supervisor has died, the next start of a node reports that.
             let _ = supervisor.forget(running.identity);
         }
         self.paused = false;

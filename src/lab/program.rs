@@ -1,5 +1,5 @@
 //! Spawns more instances of the running binary. On Linux, they run the same version even if a build has
-//! replaced the file. macOS can only run a file by its path.
+//! replaced the file. On macOS they run the new file, because a binary can only be run by its path there.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -18,7 +18,7 @@ pub(super) struct Pair {
     pub(super) saved: Option<Record>,
 }
 
-/// Iterates over the keys of both sides in order.
+/// Iterates in key order over all keys that are in the backup, in the cluster, or in both.
 pub(super) struct Comparison<'a> {
     client: &'a Client,
     prefix: &'a str,

@@ -28,7 +28,7 @@ use crate::files;
 /// The format version that this release reads and writes.
 pub(super) const FORMAT: u32 = 1;
 
-/// Enough for the largest record, even if every byte is escaped.
+/// The maximum length of a line. It is enough for the largest record, even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// The first line.
@@ -48,7 +48,8 @@ pub struct Header {
 /// The last line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
-    /// The number of keys in the backup as a whole, including those stored in its base.
+    /// The number of keys that the backup restores. For an incremental backup, this includes unchanged keys
+    /// that are stored only in earlier files.
     pub keys: u64,
     /// The number of records in this file.
     pub records: u64,
@@ -136,7 +137,7 @@ pub(super) struct Reader {
     /// The hash of all lines before `line`.
     hash: Xxh3,
     line: Vec<u8>,
-    /// Set once the end of the file is reached.
+    /// The contents of the last line. Set once the end of the file is reached.
     summary: Option<Summary>,
 }
 

@@ -23,7 +23,8 @@ use crate::files;
 use crate::leases::is_marked;
 use crate::{Error, Progress};
 
-/// The maximum number of files in a backup chain. When it is reached, the next backup is full.
+/// The maximum number of files in a chain, which is a full backup and the incremental backups after it. Once
+/// a chain is this long, the next backup is full.
 const CHAIN_FILES_MAX: usize = 30;
 
 /// A complete backup file.
@@ -87,12 +88,13 @@ impl BackupOptions {
         }
     }
 
-    /// The base for an incremental backup, or `None` if the new backup must be full.
+    /// The chain of earlier files that an incremental backup builds on, or `None` if the new backup must be
+    /// full.
     fn base(&self, directory: &Directory, cluster: &str) -> Result<Option<Chain>, Error> {
         let Some(newest) = directory.newest().ok().filter(|_| !self.full) else { return Ok(None) };
         let chain = directory.chain(newest)?;
-        // Without this check, a scheduled backup of a new, empty cluster would become the newest backup,
-        // which a restore uses by default.
+        // A restore uses the newest backup by default. Without this check, a scheduled backup of a new, empty
+        // cluster would become that default.
         if chain.header.cluster != cluster || chain.header.prefix != self.prefix {
             let what = if chain.header.cluster == cluster { "prefix" } else { "cluster" };
             return Err(Error::Failed(format!(

@@ -1,5 +1,5 @@
-//! Restores a backup. It writes like any other client, because records restored with their original versions
-//! would lose to every later write and delete.
+//! Restores a backup by writing its values as new writes, like any other client. If records were restored
+//! with their original versions, every write or delete made since the backup would supersede them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -75,7 +75,8 @@ impl RestoreOptions {
         let number = self.number.map_or_else(|| directory.newest(), Ok)?;
         let chain = directory.chain(number)?;
         let header = chain.header.clone();
-        // Use the narrower prefix, so that keys which the backup never covered are not pruned.
+        // Use the narrower of the requested prefix and the backup's prefix, so that `--prune` does not delete
+        // keys that the backup never covered.
         let prefix = match (&self.prefix, &header.prefix) {
             (narrow, wide) | (wide, narrow) if narrow.starts_with(wide) => narrow,
             _ => {
@@ -145,7 +146,7 @@ impl RestoreOptions {
         Ok(Restored { number, header, counts })
     }
 
-    /// Also returns the size of the values read from the cluster.
+    /// Reads a key from the cluster and restores it. Also returns the size of the values that were read.
     async fn read_and_restore(&self, client: &Client, pair: &Pair) -> (Result<Verdict, Problem>, usize) {
         match sized(client.get(&pair.key).deadline(self.patience)).await {
             (Ok(reading), size) => (self.restore_key(client, pair, &reading).await, size),
@@ -156,14 +157,15 @@ impl RestoreOptions {
     async fn restore_key(&self, client: &Client, pair: &Pair, reading: &Reading) -> Result<Verdict, Problem> {
         let saved = pair.saved.clone().map(without_expired);
         let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
-        // Backups taken by 0.2.0 contain leases, and later backups contain the leases of 0.2.0 clients.
+        // A backup may contain leases: 0.2.0 saved all of them, and later releases still save the leases of
+        // 0.2.0 clients, which have no lease marker.
         if saved_values.iter().any(|(value, expiry)| is_saved_lease(value, expiry.is_some())) {
             return Ok(Verdict::Lease);
         }
         let has_saved_value = !saved_values.is_empty();
         let (verdict, writes) = self.plan(client, reading, saved);
-        // A lease acquired after the read is safe too, because a register rejects writes with a stale
-        // context.
+        // Leave a held lease alone. A lease that someone acquires after our read is safe too: acquiring it
+        // makes the key a register (a CAS key), which rejects our write because its context is stale.
         if verdict != Verdict::Equal && reading.may_be_held_lease() {
             return if has_saved_value {
                 Err(Problem::new(Code::BadRequest, HELD))

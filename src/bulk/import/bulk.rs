@@ -17,17 +17,21 @@ use crate::leases::is_marked;
 /// The number of batches in flight, so that the nodes can process some while others are being synced.
 const BATCHES: usize = 4;
 
-/// Larger records gain little from batching, and would be sent twice if the key already exists.
+/// The largest record that is inserted in bulk. Larger records gain little from batching, and would be sent
+/// twice if the key already exists.
 const RECORD_BYTES_MAX: u64 = 4 << 10;
 
-/// A batch is closed once it reaches this size, because other clients' requests wait while a node handles it.
+/// No more records are added to a batch once it reaches this size, because other clients' requests have to
+/// wait while a node handles the batch.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
-/// After a batch that inserted nothing, this many records bypass the bulk path for each record in that batch.
+/// After a batch that inserted nothing, the next records bypass the bulk path. Their number is the number of
+/// records in that batch times this factor.
 const SKIPS_PER_RECORD: usize = 15;
 
-/// Suspends bulk inserts while they are futile, because the keys exist or a node is down. It counts records
-/// instead of batches, since a batch holds whatever was ready and may be a single key.
+/// Suspends bulk inserts while they insert nothing, which happens if the keys already exist or a node is
+/// down. The pause is measured in records instead of batches, because a batch holds whichever records were
+/// ready, and that may be a single one.
 #[derive(Default)]
 pub(super) struct Backoff {
     records_to_skip: AtomicUsize,

@@ -75,7 +75,7 @@ pub(super) fn detect(
         line = first_line(window).map_err(failed)?;
     }
     if window.text()[line.clone()].trim_ascii() == b"[" {
-        // The next lines show whether it is an array of objects.
+        // Read ahead, because only the next lines show whether this `[` starts an array of objects.
         window.fill(line.end + SAMPLE_BYTES).map_err(failed)?;
     }
     let first = &window.text()[line.clone()];
@@ -134,8 +134,8 @@ pub(super) fn detect(
     Ok(layout)
 }
 
-/// Finds the first non-empty line, excluding its line feed. A whole JSON array may be on one line, so only
-/// its beginning is read.
+/// Returns the range of the first non-empty line, excluding its line feed. A whole JSON array may be on one
+/// line, so if the line starts with `[`, only its beginning is read.
 fn first_line(window: &mut Window) -> std::io::Result<Range<usize>> {
     let mut start = 0;
     loop {
@@ -161,7 +161,7 @@ fn ends_lines_with_returns(text: &[u8]) -> bool {
     }
     let mut lines = text.split(|byte| *byte == b'\r').filter(|line| !line.trim_ascii().is_empty());
     let (Some(first), Some(second)) = (lines.next(), lines.next()) else { return false };
-    // A single line may have a carriage return in its value.
+    // If only the first piece has a tab, this may be a single record with a carriage return in its value.
     memchr(b'\t', first).is_none() || memchr(b'\t', second).is_some()
 }
 
@@ -183,8 +183,8 @@ fn looks_like_json(text: &[u8], first: &Range<usize>, named: Option<Format>) -> 
     }
 }
 
-/// Chooses the JSON layout. If the first line is a complete record, every line is expected to be one. If it
-/// ends inside an object, objects may span several lines.
+/// Chooses the JSON layout. If the first line is a complete record, every line is expected to be a record. If
+/// the first line ends inside an object, objects may span several lines.
 fn json(window: &mut Window, line: &Range<usize>) -> std::io::Result<Layout> {
     let first = &window.text()[line.clone()];
     if parse::object(first, |_| {}).is_ok() {

@@ -25,14 +25,14 @@ pub(super) struct Job {
     pub(super) doubt: Option<Doubt>,
 }
 
-/// The uncertainty left by an earlier attempt to write a record.
+/// What an earlier attempt to write a record has left uncertain, and the next attempt must resolve.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// A bulk insert had an unknown outcome. It is retried under the same operation ID; otherwise a copy that
-    /// surfaced later would become a sibling of the key's next value.
+    /// A bulk insert had an unknown outcome. It is retried under the same operation ID. With a new ID, a copy
+    /// of the first attempt could surface later and become a sibling of the key's next value.
     Insert(OperationId),
-    /// The retried insert has committed. If it was deduplicated, it did not replace any other value, so the
-    /// key may have siblings.
+    /// The retry of an insert has committed. If the nodes deduplicated the retry, they ignored its context
+    /// and replaced no other value, so the key may have siblings.
     Siblings,
     /// A put had an unknown outcome, so the value may be on too few replicas.
     Put,
@@ -67,7 +67,8 @@ pub(super) struct Finished {
     pub(super) bytes: u64,
     /// When the first attempt began.
     pub(super) begun: Instant,
-    /// When the last attempt ended. The import may handle the event later if it is blocked on its input.
+    /// When the last attempt ended. The import may handle the event much later than this, if it is blocked
+    /// reading its input.
     pub(super) at: Instant,
     pub(super) result: Result<Loaded, NotLoaded>,
 }
@@ -82,7 +83,7 @@ pub(super) enum Loaded {
     Lease,
 }
 
-/// Why a record is not known to be loaded.
+/// Why a record was not loaded, or its write was not confirmed.
 pub(super) enum NotLoaded {
     /// The cluster rejected it with a permanent error.
     Refused(String),
@@ -112,8 +113,8 @@ struct Outage {
 /// An outage is over when no attempt has failed for this long, which is twice the request timeout.
 const OUTAGE_QUIET: Duration = Duration::from_secs(10);
 
-/// Every record is retried for at least this long, even late in an outage, unless `--patience` is shorter. A
-/// busy cluster rejects some requests and accepts them a moment later.
+/// Every record is retried for at least this long, even late in an outage, because a busy cluster rejects
+/// some requests and accepts them a moment later. A shorter `--patience` overrides this minimum.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
 impl SharedOutage {
@@ -138,7 +139,8 @@ const STALL_MIN: Duration = Duration::from_secs(15);
 pub(super) struct StallDetector {
     /// When a record was last loaded, or the start of the import if none has been.
     last_loaded: Instant,
-    /// The start time of the first record that was abandoned after `last_loaded`.
+    /// Of the records that were abandoned since `last_loaded`, the time at which the first one was first
+    /// attempted.
     first_refused: Option<Instant>,
 }
 
@@ -148,7 +150,7 @@ impl StallDetector {
     }
 
     /// Handles the result for a record. If the import should abort, returns how long the cluster has been
-    /// stalled. Time with nothing to load does not count.
+    /// stalled. Time in which the import had no records to load does not count as a stall.
     pub(super) fn record_result(&mut self, finished: &Finished) -> Option<Duration> {
         match finished.result {
             Ok(_) => {
@@ -185,7 +187,7 @@ impl Worker {
             let result = self.load(&mut job, begun, &events).await;
             // Do this before sending the event, which prompts the reader to check for room in the queue.
             next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).finish(&job);
-            // This drops the job: an idle worker must not hold on to a value.
+            // `finished` consumes the job, so that an idle worker does not keep its value in memory.
             let finished = job.finished(begun, Instant::now(), result);
             if events.send(Event::Finished(vec![finished])).await.is_err() {
                 return;
@@ -196,8 +198,9 @@ impl Worker {
         }
     }
 
-    /// Retries until the record is loaded, the error is permanent, or `--patience` runs out. An unknown
-    /// outcome is retried like a failure, because the next write replaces whatever it left behind.
+    /// Retries until the record is loaded, the error is permanent, or `--patience` runs out. A write with an
+    /// unknown outcome is retried like a failed one, because the retry replaces any value that the earlier
+    /// attempt stored.
     async fn load(&self, job: &mut Job, begun: Instant, events: &Sender<Event>) -> Result<Loaded, NotLoaded> {
         let mut pause = Duration::from_millis(20);
         loop {
@@ -243,7 +246,8 @@ impl Worker {
             return Err((Code::BadRequest, HELD.to_owned()));
         }
         let mut put = self.client.put_with(reading.context(), pair.value.clone()).w(self.w);
-        // The old values may be much larger than the record, and do not count against the queue's limit.
+        // Free the old values early: they may be much larger than the record, and the queue's byte limit does
+        // not account for them.
         drop(reading);
         match *doubt {
             None if is_there => return Ok(Some(Loaded::Unchanged)),

@@ -10,7 +10,8 @@ use super::window::TextPosition;
 pub(super) struct LowWaterMark {
     /// The start of each record in flight, by offset.
     open: BTreeMap<u64, TextPosition>,
-    /// The start of the first record that a resumed import must read again. The mark never moves past it.
+    /// The start of the first record that a resumed import must read again. The low-water mark never moves
+    /// past this position.
     missing: Option<TextPosition>,
     /// The start of the next record.
     reached: TextPosition,
@@ -22,7 +23,8 @@ impl LowWaterMark {
         LowWaterMark { open: BTreeMap::new(), missing: None, reached: place }
     }
 
-    /// Adds the next record, which ends at `next`. Returns its position.
+    /// Registers the next record as in flight. The record ends at `next`; returns the offset at which it
+    /// starts.
     pub(super) fn begin(&mut self, next: TextPosition) -> u64 {
         let place = std::mem::replace(&mut self.reached, next);
         self.open.insert(place.position, place);
@@ -40,7 +42,7 @@ impl LowWaterMark {
         self.open.remove(&position);
     }
 
-    /// Keeps the mark from passing the record at `position`, even if it is loaded.
+    /// Keeps the low-water mark from passing the record at `position`, even if that record is loaded.
     pub(super) fn hold(&mut self, position: u64) {
         if let Some(place) = self.open.get(&position)
             && self.missing.is_none_or(|missing| position < missing.position)

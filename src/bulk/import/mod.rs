@@ -1,9 +1,10 @@
 //! Loads the records of a file into the cluster, many at a time.
 //!
-//! Every key is checked before it is written: by the nodes for a bulk insert of new keys, and otherwise by a
-//! read. A record that the cluster already has is skipped, and any other value is replaced using the context
-//! of the read. An import therefore creates no siblings of its own, and is idempotent: it can be repeated
-//! after any failure. `--resume` only saves the time of re-reading records that were already loaded.
+//! Every key is checked before it is written. In a bulk insert, the nodes check that the key is new; for any
+//! other write, the import reads the key first. If the key already has the record's value, the record is
+//! skipped. If it has a different value, that value is replaced using the context of the read. An import
+//! therefore creates no siblings of its own, and is idempotent: it can be repeated after any failure.
+//! `--resume` only saves the time of re-reading records that were already loaded.
 //!
 //! The pipeline: `source` opens, decompresses and decodes the file, `window` buffers the text, `layout`
 //! detects its format, `records` splits it into records, `parse` parses them, and `queue` hands them to
@@ -52,7 +53,7 @@ use window::Window;
 
 use crate::{Error, Progress};
 
-/// The defaults of `--in-flight`.
+/// The defaults of `--in-flight`, for bulk inserts and for single writes.
 const IN_FLIGHT_IN_BULK: usize = 2_048;
 const IN_FLIGHT_SINGLY: usize = 512;
 
@@ -81,7 +82,7 @@ pub struct Importer {
 }
 
 impl Importer {
-    /// Opens the file and skips its header. `say` is told what was assumed about the format.
+    /// Opens the file and skips its header. Assumptions about the format are reported through `say`.
     pub fn open(&self, say: &mut dyn FnMut(String)) -> Result<Input, Error> {
         let path = &self.file;
         if self.resume.is_some()
@@ -243,7 +244,8 @@ impl Import<'_> {
             records.warnings.pending.drain(..).for_each(|warning| self.report.print(&warning));
             let position = self.mark.begin(records.text_position());
             if item.is_unterminated {
-                // If the file grows, this line may be extended into a different record.
+                // The last line has no line feed, so it may become a different record if the file grows. A
+                // resumed import must read it again.
                 self.mark.hold(position);
             }
             match item.result {
@@ -259,8 +261,8 @@ impl Import<'_> {
             self.tick();
         }
         let line = records.line();
-        // If the whole file has been read, check whether any record is left. On a pipe this check could
-        // block.
+        // An import that was stopped after its last record is still complete, so check whether any record is
+        // left. Check only if the whole file has been read, because on a pipe the check could block.
         let is_read = self.length > 0 && self.read.get() >= self.length;
         if self.stop_deadline.is_some()
             && is_read

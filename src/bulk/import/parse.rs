@@ -48,7 +48,7 @@ pub(super) struct ParseError {
     pub(super) offset: Option<usize>,
     /// The error message.
     pub(super) why: String,
-    /// How to fix the file, if the same advice applies to all records. Printed only once.
+    /// How to fix the file. Set only for advice that applies to all records, and printed only once.
     pub(super) advice: Option<&'static str>,
     /// Whether the error concerns the whole file, so that it is printed only once.
     pub(super) is_general: bool,
@@ -67,8 +67,9 @@ impl ParseError {
         ParseError { advice: Some(advice), ..self }
     }
 
-    /// Converts a serde_json error in `piece`, which starts at offset `start` of the record. The line and
-    /// column in its message are relative to `piece`, so they are replaced by an offset.
+    /// Converts an error that serde_json reported for `piece`, a part of the record that starts at offset
+    /// `start`. The line and column in serde_json's message are relative to `piece`, so they are replaced by
+    /// an offset into the record.
     fn of_json(error: &serde_json::Error, piece: &str, start: usize) -> ParseError {
         let said = error.to_string();
         let place = format!(" at line {} column {}", error.line(), error.column());
@@ -108,7 +109,7 @@ pub(super) fn row(cells: &Cells, table: &Table, base64: bool) -> Result<KeyValue
 }
 
 fn expiry_time(millis: &str) -> Result<SystemTime, ParseError> {
-    // pandas writes a column of integers as floats if some are missing.
+    // pandas writes a column of integers as floats if some of its cells are empty.
     let millis = millis.strip_suffix(".0").unwrap_or(millis);
     let time =
         millis.parse().ok().and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
@@ -144,7 +145,7 @@ struct Object<'a> {
     key: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present")]
     value: Option<&'a RawValue>,
-    /// The field that `starling export` writes.
+    /// The expiry time, which `starling export` writes for values that expire.
     #[serde(borrow)]
     expires_at_ms: Option<&'a RawValue>,
 }

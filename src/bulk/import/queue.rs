@@ -15,7 +15,7 @@ use super::load::Job;
 /// The queue is full when its keys and values reach this size.
 const BYTES_MAX: u64 = 32 << 20;
 
-/// The queue is also full when it holds this many times the in-flight limit.
+/// The queue is also full when its number of records reaches the in-flight limit times this factor.
 const JOBS_PER_IN_FLIGHT: usize = 4;
 
 /// How long the reader waits for a full queue to become half empty. After that, it continues as soon as there
@@ -25,7 +25,7 @@ pub(super) const REFILL_WAIT_MAX: Duration = Duration::from_millis(20);
 /// Records that have been read but have not finished loading.
 pub(super) struct JobQueue {
     ready: Sender<Job>,
-    /// The records waiting behind each key in flight, by key hash.
+    /// For each key that has a record in flight, the later records with the same key. Indexed by key hash.
     held_back: BTreeMap<u64, VecDeque<Job>>,
     jobs: usize,
     jobs_max: usize,
@@ -80,8 +80,9 @@ impl JobQueue {
         self.ready.close();
     }
 
-    /// Marks a record as finished, and returns the next record with the same key. The worker must load that
-    /// one itself, because the reader may be blocked on its input.
+    /// Marks a record as finished, and returns the next record with the same key. The caller must see to it
+    /// that the returned record is loaded. That cannot be left to the file reader, which may be blocked on
+    /// its input.
     pub(super) fn finish(&mut self, job: &Job) -> Option<Job> {
         self.jobs -= 1;
         self.bytes -= job.bytes();

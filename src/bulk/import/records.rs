@@ -85,7 +85,8 @@ impl Records {
         }
     }
 
-    /// Describes how the text is parsed. A resumed import must parse it in the same way.
+    /// Describes how the text is parsed. The description is saved in the `--resume` file, because a resumed
+    /// import must parse the text in the same way.
     pub(super) fn reading(&self) -> String {
         // Options that are not in use are left out, so that progress files of earlier releases still match.
         let layout = format!("{:?}", self.layout).replace(", expiry: None", "");
@@ -194,7 +195,8 @@ impl Records {
             .map_err(|fault| ParseError { offset: fault.offset.map(|offset| mark + offset), ..fault })
     }
 
-    /// The extent of a line. A line that is too long for a record is skipped in pieces.
+    /// The extent of the next line. A line that is too long to be a record is skipped chunk by chunk, so that
+    /// it is never in memory as a whole.
     fn line_extent(&mut self) -> std::io::Result<Option<Extent>> {
         let mut scanned = 0;
         loop {
@@ -316,8 +318,8 @@ impl Records {
         }
     }
 
-    /// Skips to the next value; returns false at the end. Nothing after the last value is consumed, so that an import
-    /// that resumes here still finds itself inside the array.
+    /// Skips to the next value; returns false at the end of the input. The text after the last value, such as
+    /// the closing `]`, is not consumed, so that the saved resume position stays inside the array.
     fn skip_separators(&mut self) -> std::io::Result<bool> {
         let mut scanned = 0;
         loop {

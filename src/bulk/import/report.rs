@@ -137,7 +137,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Counts records as failed because they were read from the file but no write was confirmed.
+    /// Counts records as failed. Used for records that were read from the file, but whose writes the cluster
+    /// did not confirm.
     pub(super) fn count_not_loaded(&mut self, records: u64) {
         self.summary.records += records;
         self.summary.failed += records;

@@ -47,15 +47,16 @@ pub(super) fn load(path: &Path, identity: &Identity) -> Result<PreviousImport, E
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(PreviousImport::None),
-        // A file that is not UTF-8 holds some other data, and is rejected below.
+        // A file that is not UTF-8 is not a progress file. The placeholder fails to parse below, which
+        // rejects it.
         Err(error) if error.kind() == ErrorKind::InvalidData => String::from("?"),
         Err(error) => return Err(Error::Failed(format!("cannot read {}: {error}", path.display()))),
     };
     if text.trim().is_empty() {
         return Ok(PreviousImport::None);
     }
-    // Earlier releases stored only an offset, which does not identify the input, and advanced it past
-    // malformed lines.
+    // Earlier releases stored only an offset. Such a file cannot be used, because it does not identify the
+    // input, and because those releases advanced the offset past malformed lines.
     if text.trim().parse::<u64>().is_ok() {
         return Ok(PreviousImport::Unusable(
             "it was written by an earlier release and does not identify its input file",

@@ -93,7 +93,7 @@ impl Cells {
     pub(super) fn split(&mut self, mut row: &[u8]) {
         self.reader.reset();
         self.count = 0;
-        // A cell is never longer than its quoted form.
+        // This buffer is large enough, because removing the quotes never makes a cell longer.
         self.text.resize(self.text.len().max(row.len() + 1), 0);
         let mut written = 0;
         loop {

@@ -64,7 +64,8 @@ pub(super) struct Source {
     pub(super) read: Rc<Cell<u64>>,
 }
 
-/// Replaces bytes that could not be decoded. It never occurs in UTF-8, so a record that contains it is malformed.
+/// The byte that replaces input which could not be decoded. This byte never occurs in UTF-8, so a record that
+/// contains it is reported as malformed.
 const NO_CHARACTER: u8 = 0xff;
 
 impl Source {
@@ -167,8 +168,8 @@ fn unsupported_format(head: &[u8]) -> Option<&'static str> {
     Some(what)
 }
 
-/// Detects UTF-16 without a byte-order mark. ASCII characters then have a zero byte, always at an even or
-/// always at an odd offset.
+/// Detects UTF-16 without a byte-order mark. In UTF-16 every ASCII character contains a zero byte, and these
+/// bytes are either all at even offsets or all at odd offsets.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static encoding_rs::Encoding> {
     let zeros = |odd: usize| head.iter().skip(odd).step_by(2).filter(|byte| **byte == 0).count();
     let (high, low) = (zeros(0), zeros(1));
@@ -183,7 +184,8 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static encoding_rs::Encoding> {
 }
 
 /// A file that counts the bytes read, and whose reads fail once the import is interrupted. This makes Ctrl-C
-/// work while a producer is idle, without a partial line being mistaken for the last one.
+/// work even while the program that feeds the pipe is idle. The reads fail instead of reporting EOF, so that
+/// a partial line is not mistaken for the last line of the input.
 struct InterruptibleFile {
     file: File,
     /// The file size in bytes, or 0 if unknown.
@@ -199,7 +201,7 @@ impl Read for InterruptibleFile {
         let is_read = self.length > 0 && self.read.get() >= self.length;
         while is_read || !self.interrupted.load(Ordering::Relaxed) {
             let ready = wait_for_input(file);
-            // The read reports any other error.
+            // If the wait failed with another error, read anyway and let the read report the problem.
             if !matches!(ready, Ok(0) | Err(Errno::EINTR)) {
                 let count = self.file.read(out)?;
                 self.read.set(self.read.get() + count as u64);
@@ -250,8 +252,8 @@ impl<R: Read> Decoded<R> {
 }
 
 impl<R: Read> Read for Decoded<R> {
-    /// `out` must have room for a few characters; otherwise the reader makes no progress. A
-    /// [`Window`](super::window::Window) always provides it.
+    /// `out` must have room for a few characters, because the decoder makes no progress with a smaller
+    /// buffer. A [`Window`](super::window::Window) always passes a large enough one.
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         let room = out.len() - 1;
         while !self.ended {

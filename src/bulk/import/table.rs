@@ -67,8 +67,8 @@ const SAMPLE_ROWS: usize = 200;
 /// The delimiters that are detected.
 const DELIMITERS: [u8; 4] = [b'\t', b';', b',', b'|'];
 
-/// Calls `visit` with each row of a sample and the position after it, until `visit` returns false. Stops at a row
-/// that is malformed or incomplete.
+/// Calls `visit` for each row of a sample, with the row's cells and the offset at which the next row starts.
+/// Stops when `visit` returns false, or at a row that is malformed or incomplete.
 fn for_each_row(sample: &[u8], delimiter: u8, quoted: bool, mut visit: impl FnMut(&Cells, usize) -> bool) {
     let mut cells = Cells::new(delimiter, quoted);
     let mut start = 0;
@@ -94,9 +94,9 @@ fn for_each_row(sample: &[u8], delimiter: u8, quoted: bool, mut visit: impl FnMu
     }
 }
 
-/// Picks the delimiter that gives the most rows the same number of cells, and fails on a tie. Unless
-/// `is_table` is set, the text counts as a table only if it has a header or all of its rows have the same
-/// number of cells.
+/// Picks the delimiter that splits the largest share of rows into the same number of cells. Fails if two
+/// delimiters tie. Unless `is_table` is set, a delimiter is considered only if it yields a header row or
+/// splits all rows into the same number of cells.
 pub(super) fn guess_delimiter(
     sample: &[u8],
     is_table: bool,
@@ -212,8 +212,9 @@ pub(super) fn find_columns(
     let (mut titles, mut first) = (Vec::new(), None);
     for_each_row(sample, delimiter, quoted, |cells, end| {
         if cells.filled() > 1 {
-            // Trailing empty cells in the first row count as columns only with `--columns`. Otherwise a value
-            // that contains the delimiter would be silently truncated.
+            // Trailing empty cells in the first row count as columns only with `--columns`. If they always
+            // counted, a later value that contains the delimiter would spill into these extra columns and be
+            // silently truncated.
             let width = if columns.is_none() { cells.used() } else { cells.len() };
             first = Some((cells.names(), width, end));
         } else if cells.filled() == 1 {

@@ -1,5 +1,5 @@
-//! Warns about data that an import ignores, or stores in a way that the user may not expect. Each kind of warning is given
-//! once, for the first line that it applies to.
+//! Warns about data that an import ignores, or stores in a way that the user may not expect. Each kind of
+//! warning is given once, for the first line that it applies to.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,8 @@ use super::parse::{EXPIRY, KeyValue, without_padding};
 /// The maximum number of ignored fields to report by name. A file may use different names in every record.
 const FIELDS_MAX: usize = 50;
 
-/// A timestamp in seconds, misread as milliseconds, falls before this time in 1973.
+/// Expiry times before this moment in 1973 get a warning, because that is where a timestamp in seconds lands
+/// when it is read as milliseconds.
 const PLAUSIBLE_EXPIRY_MIN: Duration = Duration::from_secs(100_000_000);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +67,7 @@ impl Warnings {
         for (kind, name, text) in
             [(Kind::KeyPadding, "keys", &key[..]), (Kind::ValuePadding, "values", value)]
         {
-            // A value that is a whole text file ends in a newline.
+            // Do not warn about a final newline, which is normal if the value is a whole text file.
             let text = if kind == Kind::ValuePadding { without_newline(text) } else { text };
             if without_padding(text).len() < text.len() {
                 warn(

@@ -10,7 +10,8 @@ use super::source::read_uninterrupted;
 /// The maximum size of one read.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The maximum length of a record: twice the size of the largest value in JSON with every character escaped.
+/// The maximum length of a record in the input. It is twice the size that the largest allowed value has in
+/// JSON when every character is escaped.
 pub(super) const RECORD_BYTES_MAX: usize = 16 << 20;
 
 /// A position in the text, with a digest of everything before it.

@@ -76,8 +76,8 @@ impl ConnectionArgs {
         Ok(options)
     }
 
-    /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped, as long
-    /// as another one does.
+    /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped. Fails
+    /// only if none of the names resolves.
     fn seeds(&self) -> Result<Vec<SocketAddr>, Failure> {
         if self.connect.is_empty() {
             return resolve(ADDRESS_DEFAULT).map_err(Failure::Usage);

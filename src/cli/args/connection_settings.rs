@@ -65,7 +65,8 @@ impl ConnectionSettings {
         })
     }
 
-    /// Takes the groups that are unset here from `other`, which is called only if something is missing.
+    /// Fills in each group of settings (location or credentials) that is unset in `self` from `other`.
+    /// `other` is called only if a group is missing.
     fn or_else(
         self,
         other: impl FnOnce() -> Result<ConnectionSettings, Failure>,

@@ -10,12 +10,12 @@ pub(crate) struct QuorumArgs {
     /// How many replicas must have the write on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     w: Level,
-    /// Use a sloppy quorum, in which hints on other nodes count for unreachable replicas. The default for
-    /// increments, except with --w all
+    /// Use a sloppy quorum, in which a hint stored on another node counts in place of an unreachable replica.
+    /// The default for increments, except with --w all
     #[arg(long)]
     sloppy: bool,
-    /// Use a strict quorum, in which only replicas of the key count. The default, except for increments
-    /// without --w all
+    /// Use a strict quorum, in which only replicas of the key count. The default for all other writes, and
+    /// for increments with --w all
     #[arg(long, conflicts_with = "sloppy")]
     strict: bool,
 }

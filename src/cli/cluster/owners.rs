@@ -1,4 +1,5 @@
-//! Health checks over the members that own slots. Other members are ignored: they hold no replicas, and may be gone for good.
+//! Health checks over the *owners*: the members that store replicas of slots. Other members are ignored,
+//! because they hold no data and may be gone for good.
 
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
 
@@ -60,7 +61,8 @@ impl Owners {
             return Ok(());
         }
         first(self.outages(Some(owner.id)))?;
-        // Anti-entropy with a faulty node may never finish.
+        // If the node to stop is itself faulty, do not wait for anti-entropy, which may never finish with
+        // that node.
         let is_faulty = is_reached.contains(&false) || self.outage(owner, None).is_some();
         if is_faulty { Ok(()) } else { first(self.pending_work()) }
     }
@@ -69,8 +71,8 @@ impl Owners {
         self.0.iter().filter_map(|owner| owner.status.as_ref())
     }
 
-    /// Lists the problems that keep owners other than `ignored` out of quorums. Nodes that are down come
-    /// first.
+    /// Lists the problems that keep owners out of quorums, leaving out the owner `ignored`. Nodes that are
+    /// down come first.
     pub(crate) fn outages(&self, ignored: Option<NodeId>) -> Vec<String> {
         let mut owners: Vec<&Owner> = self.0.iter().filter(|owner| Some(owner.id) != ignored).collect();
         owners.sort_by_key(|owner| owner.status.is_some());
@@ -86,8 +88,8 @@ impl Owners {
         } else if let Some(other) = others.find(|other| status.unreachable.contains(&other.id)) {
             Some(format!("{name} cannot reach {}", other.name))
         } else {
-            // A node is also unready while it cannot reach a majority. In that case the unreachable nodes are
-            // reported instead.
+            // A node also reports that it is not ready while it cannot reach a majority. In that case, report
+            // only the unreachable nodes, since they are the cause.
             let has_majority = 2 * status.unreachable.len() < self.0.len();
             (has_majority && counter(status, "ready") == Some(0))
                 .then(|| format!("{name} is still checking its data"))
@@ -99,8 +101,9 @@ impl Owners {
         if self.statuses().any(|status| counter(status, "ring_changing") > Some(0)) {
             return Some("the ring is changing".to_owned());
         }
-        // Dirty slots are a poor signal, because keys that are being written differ at any given moment. They
-        // are used only for 0.1.0 nodes, which report nothing better.
+        // The number of dirty slots (slots whose replicas may differ) is a poor signal, because under write
+        // load some keys differ at any given moment. It is used only for 0.1.0 nodes, which report nothing
+        // better.
         let pending =
             |status: &Status| counter(status, "exchange_peers_pending").unwrap_or(status.dirty.len() as u64);
         let behind = self.statuses().find(|status| pending(status) > 0)?;

@@ -10,7 +10,8 @@ use crate::failure::Failure;
 use crate::output::node_names::natural_order;
 use crate::requests::session::ask_problem;
 
-/// Connection options with a short default deadline, since a node that is down makes every report wait for it.
+/// Connection options with a short default deadline, because every report has to wait out the deadline if a
+/// node is down.
 pub(crate) fn connect_options(connection: &ConnectionArgs) -> Result<ConnectOptions, Failure> {
     let mut options = connection.clone().or_defaults()?.options()?;
     options.deadlines.request = connection.deadline.unwrap_or(Duration::from_secs(2));
@@ -35,7 +36,8 @@ pub(crate) fn ask_nodes(client: &Client, names: Vec<Name>) -> Answers {
     answers
 }
 
-/// Queries the status of the reachable members only. A dead one would block until the deadline.
+/// Queries the status of the reachable members only, because a query to a dead member would block until the
+/// deadline.
 pub(crate) fn ask_reachable(client: &Client) -> Answers {
     let members = client.members().into_iter().filter(|member| member.reachable);
     ask_nodes(client, members.map(|member| member.entry.name).collect())

@@ -21,8 +21,9 @@ pub(crate) fn wait_until_caught_up(
     })
 }
 
-/// Waits until `check` has passed continuously for `stable`. A failure after `timeout` is final. Earlier
-/// failures are passed to `goes_on`, which returns whether to keep waiting.
+/// Waits until `check` has passed continuously for `stable`. If the check fails once `timeout` has elapsed,
+/// the wait ends with that error. Earlier failures are passed to `goes_on`, which returns whether to keep
+/// waiting.
 pub(crate) fn wait_for(
     options: &ConnectOptions,
     timeout: Duration,

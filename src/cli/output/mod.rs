@@ -1,5 +1,5 @@
-//! Standard output and standard error: lines, tables, progress, colours. Control characters are [escaped](escape) on a
-//! terminal; pipes and files get the exact bytes.
+//! Standard output and standard error: lines, tables, progress, colours. Control characters are
+//! [escaped](escape) on a terminal; pipes and files get the exact bytes.
 
 pub(crate) mod escape;
 pub(crate) mod node_names;
@@ -173,7 +173,8 @@ pub(crate) fn spinner(message: &str) -> ProgressBar {
 /// Shows the progress of an import, export, backup or restore on standard error.
 pub(crate) struct JobProgress {
     bar: ProgressBar,
-    /// When the status was last printed as a line, if it is printed when there is no terminal.
+    /// When the status was last printed as a line of its own, which happens if there is no terminal. `None`
+    /// for a job that never prints such lines.
     logged_at: Option<std::cell::Cell<Instant>>,
 }
 

@@ -83,7 +83,8 @@ impl Completer for Completion {
     }
 }
 
-/// Never returns a hint. The editor asks for one on every redraw, which lets us observe the line.
+/// Never returns a hint. It is implemented only because the editor asks for a hint on every redraw, which
+/// lets us observe the line.
 impl Hinter for Completion {
     type Hint = String;
 

@@ -33,8 +33,9 @@ type Printer = Box<dyn ExternalPrinter + Send>;
 /// Reads lines from a terminal.
 pub(crate) struct Prompt {
     editor: LineEditor,
-    /// With an external printer, the editor waits for signals as well as for keys. Without one, it notices a
-    /// window resize only if the signal is delivered to its own thread.
+    /// Never used for printing. If the editor has an external printer, it waits for signals as well as for
+    /// keys. Without a printer, it notices a window resize only if the signal is delivered to the editor's
+    /// own thread.
     printer: Option<Printer>,
     terminal: Terminal,
     text: PromptText,
@@ -92,7 +93,7 @@ impl Prompt {
                 }
                 Err(ReadlineError::Eof) => return None,
                 Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
-                    // Drop the rest of the line, which would be read as a line of its own.
+                    // Drop the rest of the invalid line, so that it is not read as a separate line.
                     let _ = tcflush(stdin(), FlushArg::TCIFLUSH);
                     say(
                         "ignored a line that is not valid UTF-8; set the terminal to UTF-8. Binary data can \
@@ -108,8 +109,8 @@ impl Prompt {
         }
     }
 
-    /// Whether line editing works. The editor provides no printer on an unsupported terminal, but also none
-    /// when stdout is not a terminal.
+    /// Whether line editing works. A missing printer means that the terminal is unsupported, unless stdout is
+    /// not a terminal, in which case the editor never provides a printer.
     fn editor_supports_terminal(&self) -> bool {
         self.printer.is_some() || !stdout().is_terminal()
     }

@@ -16,8 +16,8 @@ pub(crate) enum Line {
     Bad(String),
 }
 
-/// The maximum length of a non-interactive line; longer lines are skipped. This is twice the size of the
-/// largest value in JSON with every character escaped.
+/// The maximum length of a non-interactive line; longer lines are skipped. It is twice the size that the
+/// largest allowed value has in JSON when every character is escaped.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 /// The source of input lines.

@@ -1,13 +1,13 @@
-//! Restores the terminal's mode, however the process exits.
+//! Restores the terminal's mode, no matter how the process exits.
 //!
 //! While the line editor is reading, the terminal is in raw mode: echo is off, and Ctrl-C is an ordinary key.
 //! The editor restores the mode when it returns a line. If the process exits first, because of a signal, a
 //! command from another process or a panic, the editor is still blocked in its read, and [`Terminal::close`]
 //! restores the mode instead.
 //!
-//! On terminals that it does not support, the editor reads without raw mode. Ctrl-C is turned into an
-//! ordinary key there too, because a signal might be handled after the next command has started, and
-//! interrupt that command.
+//! If the editor does not support the terminal, it reads without raw mode. We then make Ctrl-C an ordinary
+//! key ourselves. If Ctrl-C still raised a signal, the signal might be handled only after the next command
+//! has started, and would interrupt that command.
 
 use std::io::{Write, stdin, stdout};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -62,7 +62,7 @@ enum Phase {
 
 impl Terminal {
     /// Saves the current mode. Returns `None` if stdin is not a terminal. `interrupted` is set by the SIGINT
-    /// handler, polled by running commands, and cleared by the terminal before the next command.
+    /// handler, polled by running commands, and cleared by this `Terminal` before the next command.
     pub(crate) fn of_standard_input(interrupted: &Arc<AtomicBool>) -> Option<Terminal> {
         Terminal::at(stdin().as_fd(), interrupted)
     }
@@ -122,8 +122,8 @@ impl Terminal {
         let mut state = self.state();
         match state.phase {
             Phase::Closed => return false,
-            // The editor has already left raw mode, so an interrupt may be meant for the command that is
-            // about to start.
+            // Keep any pending interrupt. The editor has already left raw mode, so the interrupt may be meant
+            // for the command that is about to start.
             Phase::Idle | Phase::Raw => {}
             Phase::Switching | Phase::Plain => {
                 self.take_interrupt();

@@ -88,8 +88,8 @@ fn operation(
     action: &Action,
     options: &Options,
 ) -> Result<Operation, Failure> {
-    // clap has consumed the options that it knows. A misspelled one would be treated as a key, and might be
-    // deleted.
+    // clap has consumed the options that it knows, and passes a misspelled option on as the key. Reject it,
+    // or else `starling delete` would delete the key of that name.
     if key.starts_with("--") && key != "--" && !std::env::args_os().any(|argument| argument == "--") {
         let verb = action.name();
         return Err(Failure::Usage(format!(

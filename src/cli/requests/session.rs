@@ -87,8 +87,8 @@ impl Session {
         Ok(Session { has_deadline: connection.deadline.is_some(), ..session })
     }
 
-    /// Connects with resolved options. Unlike `connect`, it has no host names to re-resolve and no
-    /// `--deadline`.
+    /// Connects with options that are already resolved. Unlike a session from `connect`, this one has no host
+    /// names to re-resolve, and behaves as if `--deadline` was not given.
     pub(crate) fn open(options: ConnectOptions) -> Result<Session, Failure> {
         let client = block_on(Client::connect(options.clone())).map_err(Failure::failed)?;
         let names = NodeNames::of_members(&client.members());
@@ -212,9 +212,9 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
     let options = &operation.options;
     match &operation.action {
         Action::Get => {
-            // Always go through a coordinator instead of switching to direct reads: someone who partitions
-            // the network wants to see how the nodes behave, and the fiftieth get should take the same path
-            // as the first.
+            // Always go through a coordinator, instead of letting the client switch to reading from the
+            // replicas directly. Someone who partitions the network wants to see how the nodes behave, so the
+            // fiftieth get should take the same path as the first.
             let mut get =
                 client.get(&operation.key).coordinated().r(options.r).wait_for_owners(wait_for_owners);
             if options.atomic {

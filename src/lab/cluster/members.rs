@@ -14,10 +14,12 @@ use super::super::process::{NodeProcess, State};
 use super::super::record::{LabError, NodeRecord, free_addresses};
 use super::Lab;
 
-/// How long a command waits for a change to start. After that, `wait` keeps resending the request.
+/// How long a command waits for a membership change to start. After that the command returns, and the lab's
+/// `wait` command takes over resending the request.
 const BEGIN_MAX: Duration = Duration::from_secs(10);
 
-/// How often to resend the request. The ring-change leader forgets it after a few seconds.
+/// How often to resend the request. The ring-change leader forgets a request that is not repeated within a
+/// few seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
 impl Lab {
@@ -48,7 +50,8 @@ impl Lab {
         self.remove_by(names, |node| RingEdit::Remove { node, is_lost: true })
     }
 
-    /// Removes members that are not running, accepting the loss of data that only they had (`--data-lost`).
+    /// Removes members that are not running, and accepts the loss of any data that was stored only on them
+    /// (`--data-lost`).
     pub fn give_up(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         self.remove_by(names, |node| RingEdit::GiveUp { node })
     }
@@ -93,12 +96,12 @@ impl Lab {
     }
 
     /// Makes membership commands return without waiting for the change to start. The caller must then drive
-    /// it by calling [`open_change`](Lab::open_change).
+    /// each change by calling [`open_change`](Lab::open_change) repeatedly.
     pub fn wait_for_no_change(&mut self) {
         self.waits_for_changes = false;
     }
 
-    /// Whether a requested membership change has not been seen to complete yet.
+    /// Whether the lab has requested a membership change and has not yet seen it complete.
     #[must_use]
     pub fn is_changing(&self) -> bool {
         !self.wanted.is_question()
@@ -142,7 +145,8 @@ impl Lab {
     pub fn open_change(&mut self) -> Option<String> {
         let answer = match self.ask_ring(&self.wanted.clone()) {
             Ok(answer) => answer,
-            // No node could report on the ring, but the lab has no change pending.
+            // No node could report on the ring. That is not worth waiting for, because the lab has no change
+            // pending.
             Err(_) if self.wanted.is_question() => return None,
             Err(why) => return Some(why),
         };

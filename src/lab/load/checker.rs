@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-/// Counts of writes by what is known about them.
+/// The numbers of acknowledged, checked and lost writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct WriteCounts {
     /// Writes that a majority has committed.
@@ -27,8 +27,8 @@ pub(super) struct WriteChecker {
     next: u32,
     /// The round-robin cursor for reads that only check.
     next_unchecked: u32,
-    /// The highest value issued so far. Values are never reused, or a write with an unknown outcome could be
-    /// mistaken for a lost one.
+    /// The highest value issued so far. Values are never reused. If they were, a write with an unknown
+    /// outcome could supply the same value as a lost write, and so hide the loss.
     issued: u64,
     counts: WriteCounts,
 }
@@ -69,8 +69,8 @@ impl WriteChecker {
         Some(key)
     }
 
-    /// Checks the highest value that a read returned, or 0 if it returned none. Returns the next value to
-    /// write.
+    /// Checks a read against the key's last acknowledged write. `highest` is the highest value that the read
+    /// returned, or 0 if the key had no value. Returns the next value to write.
     pub(super) fn on_read(&mut self, key: u32, highest: u64) -> u64 {
         self.counts.checked += u64::from(self.unchecked.remove(&key));
         let acknowledged = self.acknowledged.get(&key).copied().unwrap_or(0);

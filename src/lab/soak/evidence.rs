@@ -90,7 +90,8 @@ struct OperationLine {
     asks: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     write: Option<u64>,
-    /// The writes that this write may supersede. Absent if it replaces whatever it finds.
+    /// The writes that the client had seen, which this write may supersede. Absent if this write replaces
+    /// whatever values it finds, or if its context was invalid.
     #[serde(skip_serializing_if = "Option::is_none")]
     shown: Option<Vec<u64>>,
     /// Whether the context was invalid, so that the write must be rejected.

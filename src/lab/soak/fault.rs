@@ -138,7 +138,8 @@ impl ScheduledFault {
         let kind = *rng.pick(kinds)?;
         // A partition needs two nodes.
         let can_cut = nodes.len() > 1;
-        // With only two replicas, a write committed while one of them was down may have a single copy.
+        // A wipe needs three nodes. With only two replicas, a write that was committed while one of them was
+        // down may have a single copy, which the wipe would destroy.
         let can_wipe = nodes.len() > 2;
         let fault = match kind {
             FaultKind::Kill => {
@@ -181,7 +182,7 @@ impl ScheduledFault {
 }
 
 /// Picks the victims: usually one node, sometimes two, and sometimes so many that no majority is left.
-/// Requests then fail, but still no data may be lost.
+/// Without a majority, requests fail, but the cluster must still not lose data.
 fn some(mut order: Vec<String>, rng: &mut Rng) -> Vec<String> {
     let count = match rng.below(100) {
         0..60 => 1,

@@ -12,8 +12,8 @@ use starling_core::time::Moment;
 /// Records the operations of all clients.
 ///
 /// An operation's start time is taken before the client library is called, and its end time after the call
-/// returns. It therefore took place between the two, regardless of the nodes' clocks. Retries within the
-/// library are recorded as one operation with one outcome.
+/// returns. The operation therefore took place between these two times, regardless of the nodes' clocks.
+/// Retries within the library are recorded as one operation with one outcome.
 #[derive(Debug)]
 pub struct HistoryRecorder {
     begun: Instant,
@@ -200,7 +200,7 @@ impl HistoryRecorder {
             Ok(reading) => Ending::Answered(Seen::of(reading.siblings(), reading.is_deleted())),
             Err(_) => Ending::Unavailable,
         };
-        // The client needs a moment to report a timeout.
+        // Allow an extra second, because the client needs a moment to report a timeout.
         let must_succeed_by = must_succeed.then(|| invoked + deadline + Duration::from_secs(1));
         (
             self.record(client, key, Action::Read { r, atomic }, (invoked, must_succeed_by), ending, 1),

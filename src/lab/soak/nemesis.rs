@@ -26,8 +26,8 @@ const ACTIVE_FAULTS_MAX: usize = 4;
 /// How long a healed cluster may take to reconnect and recover.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
-/// Like [`RECOVERY_MAX`], during a membership change. A change that was rolled back is retried after up to a
-/// minute.
+/// Replaces [`RECOVERY_MAX`] while a membership change is pending. It is longer because the cluster may wait
+/// up to a minute before it retries a change that was rolled back.
 const RING_CHANGE_MAX: Duration = Duration::from_secs(180);
 
 /// How often a pending membership change is resent and checked.
@@ -163,9 +163,10 @@ impl Nemesis {
         Some((scheduled, begins))
     }
 
-    /// Whether the fault may start now. A wiped node needs the other replicas to rebuild, and a record that
-    /// only one of them has must not be lost in the next wipe. So a wipe starts only when there is no other
-    /// fault, and nothing else starts until the wiped node is running again.
+    /// Whether the fault may start now. A wiped node rebuilds its data from the other replicas, so they must
+    /// be available. Until it has finished, a record may exist on only one replica, and a second wipe would
+    /// destroy it. A wipe therefore starts only when there is no other fault and no rebuild, and no other
+    /// fault starts until the wiped node is running again.
     fn may_begin(&mut self, fault: &Fault) -> bool {
         let is_wipe = |fault: &Fault| matches!(fault, Fault::Wipe(_));
         if self.active.iter().any(|active| is_wipe(&active.fault)) {
@@ -385,7 +386,7 @@ impl Nemesis {
         }
     }
 
-    /// The nodes that are stopped or paused.
+    /// The nodes that are not running, including those that have left the cluster.
     fn down(&mut self) -> Vec<String> {
         self.lab.down()
     }

@@ -17,11 +17,11 @@ use super::history_recorder::{HistoryRecorder, ReadRequest, WriteRequest};
 const HELD_MAX: usize = 32;
 
 /// Only one in this many shared keys is ever deleted without a context. Such a delete may legitimately remove
-/// any earlier value, and later ones too if its outcome is unknown, so the checkers can rarely detect a lost
-/// write on these keys.
+/// any earlier value. If its outcome is unknown, it may remove later values too. The checkers can therefore
+/// rarely detect a lost write on these keys.
 const BLIND_DELETE_EVERY: u64 = 10;
 
-/// The number of shared keys that are used much more often.
+/// The number of hot keys: shared keys that are used much more often than the rest.
 const HOT_KEYS: u64 = 8;
 
 /// The parameters of the workload.
@@ -39,7 +39,8 @@ pub struct Workload {
     pub odd_level_per_mille: u32,
     /// Reads per thousand that are atomic.
     pub atomic_per_mille: u32,
-    /// Operations per thousand that go through a random node, whatever its state, instead of the best one.
+    /// Operations per thousand that go through a random node, even one that is down, instead of the node that
+    /// the client library would choose.
     pub pinned_per_mille: u32,
     /// The relative weights of the steps, in the order of [`Step`].
     pub weights: [u64; 8],
@@ -97,8 +98,8 @@ const STEPS: [Step; 8] = [
 pub struct Connections {
     /// Clients that choose the best node themselves. They are assigned to the workers round-robin.
     pub unpinned: Vec<Client>,
-    /// One client per node, which sends every request through that node and so sees partitions from the
-    /// inside.
+    /// One client per node. Each sends all of its requests through its node, and so sees a partition from
+    /// that node's side.
     pub pinned: Vec<Client>,
 }
 

@@ -32,8 +32,9 @@ impl Token {
     }
 }
 
-/// Rejects cross-origin requests, and requests for another host name, which a site can send by pointing its
-/// own name at 127.0.0.1 (DNS rebinding). Any port is accepted, so that `ssh -L` works.
+/// Rejects cross-origin requests, and requests whose `Host` is not a loopback name. A website can send the
+/// latter by pointing its own host name at 127.0.0.1 (DNS rebinding). Any port is accepted, so that `ssh -L`
+/// works.
 pub(super) fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default().to_lowercase();
     let name = host

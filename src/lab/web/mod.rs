@@ -34,7 +34,7 @@ use smol_hyper::rt::{FuturesIo, SmolTimer};
 /// The maximum request body, which is enough for a put of the largest value or for a scenario.
 const BODY_BYTES_MAX: usize = 2 << 20;
 
-/// Further connections wait until one closes. A browser opens six.
+/// The maximum number of open connections. Further ones wait until a connection closes. A browser opens six.
 const CONNECTIONS_MAX: usize = 128;
 
 /// The timeout for reading a request's headers, and again for its body.

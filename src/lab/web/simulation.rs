@@ -12,13 +12,14 @@ use starling_text::to_line;
 
 use super::tour::Tour;
 
-/// Scenarios run with the same seed as their golden traces.
+/// Scenarios run with the same seed as their golden traces, the expected output that the tests compare
+/// against.
 const SEED: u64 = 1;
 
 /// How long the simulation continues after a step that the user added, to show its effects.
 const BRANCH_PAUSE: Duration = Duration::from_secs(15);
 
-/// The size of a frame is quadratic in the number of nodes.
+/// Limits on a run. The number of nodes is limited because the size of each replay frame is quadratic in it.
 const NODES_MAX: usize = 30;
 const CLIENTS_MAX: usize = 1_000;
 const KEYS_MAX: usize = 100_000;

@@ -12,7 +12,8 @@ use starling_core::wire::client::{Code, Level};
 use super::keys::KeyPicker;
 use super::latencies::{Kind, Latencies};
 
-/// Long enough to wait out a storage engine that has fallen behind.
+/// The deadline of each preload request. It is long enough to wait out a storage engine that has fallen
+/// behind.
 const PRELOAD_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The mix of operations in a run.
@@ -74,12 +75,13 @@ impl Load {
             };
             let latency = match self.rate {
                 // In a closed loop, a put's latency excludes the read that fetches its context. At a fixed
-                // rate that read is included, because it delays scheduled operations.
+                // rate the latency includes that read, because the read delays scheduled operations.
                 None => due.elapsed().saturating_sub(unmeasured),
                 Some(_) => due.elapsed(),
             };
             let mut latencies = lock(&self.latencies);
-            // A failing operation may outlast the whole run, so it is classified by when it ends.
+            // A failing operation may outlast the whole run, so a failure belongs to the warm-up only if it
+            // also ended during the warm-up.
             let is_warm_up =
                 due < self.measured_from && (outcome.is_ok() || Instant::now() < self.measured_from);
             if is_warm_up {
@@ -188,8 +190,8 @@ fn key_name(number: u32) -> String {
     format!("bench:{number:08}")
 }
 
-/// Distinct pseudorandom values. They are slices of one buffer, so generating them takes no CPU away from the
-/// nodes.
+/// Distinct pseudorandom values. They are slices of one buffer, so generating them takes no CPU away from
+/// nodes that run on the same machine.
 pub(super) struct Values {
     pool: Bytes,
     size: usize,

@@ -90,7 +90,7 @@ impl PrefixArgs {
     fn prefix(&self, base64: bool) -> Result<Bytes, Failure> {
         let prefix =
             text::parse_bytes(self.prefix.as_deref().unwrap_or_default(), base64).map_err(Failure::Usage)?;
-        // Most likely an unset shell variable.
+        // An empty prefix most likely comes from an unset shell variable.
         if prefix.is_empty() && !self.all {
             return Err(Failure::Usage("the prefix is empty; to delete every key, use --all".to_owned()));
         }

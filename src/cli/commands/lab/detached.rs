@@ -1,7 +1,8 @@
 //! Runs a detached lab in a background process with its own session, until it receives `stop`.
 //!
-//! Its hidden command and its log file call this process the "supervisor". It is distinct from the
-//! [supervisor](starling_lab::supervisor) that kills the nodes if the lab process is killed.
+//! The background process is called the "supervisor" in the names of its hidden command and its log file. Do
+//! not confuse it with the [supervisor](starling_lab::supervisor), a separate process that kills the nodes if
+//! the lab process is killed.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};

@@ -108,11 +108,12 @@ impl Events {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let commands = commands.clone();
-                // Each connection has its own thread, so one that sends nothing does not block the others.
+                // Each connection has its own thread, so a client that sends nothing does not block the other
+                // clients.
                 std::thread::spawn(move || {
                     let mut stream = stream;
                     if let Ok(request) = control::read_request(&stream) {
-                        // The client may have exited by now.
+                        // The result is ignored, because the client may exit before the reply is ready.
                         submit(&commands, request, Origin::OtherProcess, |progress| {
                             let written = match progress {
                                 Progress::Working => control::write_keep_alive(&mut stream),

@@ -12,7 +12,8 @@ const TOKEN_NAME: &str = "lab";
 /// Issues a token for this run of the lab, replacing the token of the previous run.
 pub(super) fn issue_token(lab: &Lab) -> Result<String, String> {
     let file = lab.dir().join(TOKENS_FILE);
-    // There is no token on the first run. `add` reports any other error.
+    // Ignore errors here. On the first run there is no token to remove, and any other error makes `add` fail
+    // too.
     let _ = token::remove(&file, TOKEN_NAME);
     token::add(&file, TOKEN_NAME, Role::Writer)
 }

@@ -174,8 +174,8 @@ impl Interpreter {
         self.lab.publish_layout();
     }
 
-    /// Keeps the web page up to date between commands. Also resends any pending membership change, because
-    /// users of the page do not type `wait`.
+    /// Keeps the web page up to date between commands. Also resends any pending membership change. At the
+    /// prompt the `wait` command does that, but users of the page do not type `wait`.
     pub(super) fn tick(&mut self) {
         if self.serves_web() && self.lab.is_changing() {
             self.lab.open_change();

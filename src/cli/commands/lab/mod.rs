@@ -240,8 +240,8 @@ pub(super) fn catch_signals() -> Result<Arc<AtomicBool>, Failure> {
     Ok(interrupted)
 }
 
-/// Like `catch_signals`, for one signal. Unregister the returned ID to stop a second signal from terminating
-/// the process.
+/// Like `catch_signals`, for one signal. The returned ID belongs to the handler that exits on a second
+/// signal; unregister it to keep the process alive.
 fn catch_signal(signal: i32, interrupted: &Arc<AtomicBool>) -> Result<SigId, Failure> {
     let end = signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(interrupted));
     let end = end.map_err(Failure::failed)?;

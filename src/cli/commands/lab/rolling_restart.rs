@@ -7,7 +7,7 @@ use starling_lab::cluster::Lab;
 use crate::cluster::wait::wait_until_caught_up;
 use crate::output;
 
-/// How long the cluster may take to catch up before the first restart, and after each.
+/// How long the cluster may take to catch up: (before the first restart, after each restart).
 const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs(600));
 
 /// Restarts the nodes one at a time, waiting for the cluster to catch up before each.

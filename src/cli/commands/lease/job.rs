@@ -29,7 +29,8 @@ pub(super) struct Job<'a> {
     exit_code: Option<u8>,
     /// Whether the job was asked to stop.
     is_stopping: bool,
-    /// Descendants that the stop signal missed, or that ignore it. They get SIGTERM once the command has exited.
+    /// Descendants that did not receive the stop signal, or may ignore it. They get SIGTERM once the command
+    /// has exited.
     missed: Vec<Process>,
     kill_at: Option<Instant>,
     linger_notice_at: Option<Instant>,
@@ -52,7 +53,8 @@ impl<'a> Job<'a> {
             linger_notice_at: None,
             is_evicted: false,
         };
-        // Signals can only be forwarded once the command has started.
+        // Wait for the watchdog's first report, because signals can only be forwarded once the command has
+        // started.
         if let Ok(report) = job.watchdog.reports.recv() {
             job.on_report(&report);
         }
@@ -94,13 +96,15 @@ impl<'a> Job<'a> {
         match (signal, self.command) {
             (SIGUSR1 | SIGUSR2, Some(command)) => drop(kill(command, signal)),
             (SIGUSR1 | SIGUSR2, None) => {}
-            // Services reload their configuration on SIGHUP. It stops the job only if it kills the command.
+            // Many services reload their configuration on SIGHUP, so SIGHUP stops the job only if the command
+            // dies from it.
             (SIGHUP, Some(command)) => {
                 let send = if self.args.foreground { kill::<Signal> } else { killpg::<Signal> };
                 let _ = send(command, SIGHUP).and_then(|()| send(command, SIGCONT));
             }
             (SIGHUP, None) => self.stop(SIGTERM),
-            // The command has received this Ctrl-C already, and may well keep running.
+            // The terminal has already sent this Ctrl-C to the command, so do not send it again. The command
+            // may well keep running, so no kill timer starts yet.
             _ if is_from_terminal && self.args.foreground => {
                 let is_missed = |process: &Process| process.group != getpgrp() || process.may_ignore(signal);
                 self.missed = self.descendants().processes.into_iter().filter(is_missed).collect();
@@ -152,8 +156,9 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// After the command of a stopping job has exited, puts a time limit on its descendants. Those that are
-    /// already shutting down get no second signal, which many services treat as an order to abort.
+    /// Once the job is stopping and its command has exited, sends SIGTERM to the `missed` descendants and
+    /// sets a time limit for all descendants. Descendants that are already shutting down get no second
+    /// signal, because many services treat that as an order to abort.
     fn stop_leftovers(&mut self) {
         if self.is_stopping && self.command.is_none() {
             for process in self.missed.drain(..) {

@@ -30,7 +30,7 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 /// The minimum time between SIGTERM and SIGKILL when a running job loses its lease.
 const GRACE_MIN: Duration = Duration::from_millis(500);
 
-/// The same as systemd's default stop timeout.
+/// The time between SIGTERM and SIGKILL without `--grace`. It equals systemd's default stop timeout.
 const GRACE_DEFAULT: Duration = Duration::from_secs(90);
 
 /// Run a command while holding a lease
@@ -68,8 +68,8 @@ pub(crate) struct LeaseArgs {
     /// How long to wait while someone else holds the lease [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     wait: Option<Duration>,
-    /// How long the job may take to shut down after a stop signal, before it is killed [default: no limit for the command,
-    /// then 90s for its descendants]
+    /// How long the job may take to shut down after a stop signal, before it is killed [default: no limit for
+    /// the command, then 90s for its descendants]
     #[arg(long, alias = "kill-after", value_name = "TIME", value_parser = parse_wait)]
     grace: Option<Duration>,
     /// Let the command read from the terminal, as `sudo` and `ssh` do to ask for a password
@@ -119,7 +119,7 @@ impl LeaseArgs {
         }
     }
 
-    /// How long before the lease expires the job gets SIGTERM.
+    /// How long before the lease's expiry the job gets SIGTERM, if the lease has not been renewed by then.
     fn eviction_notice(&self) -> Duration {
         (self.ttl / 6).min(self.grace.unwrap_or(GRACE_DEFAULT)).max(GRACE_MIN)
     }
@@ -205,8 +205,8 @@ impl LeaseArgs {
                     (lease, result)
                 }));
             }
-            // The watchdog kills the job when the lease expires. A late renewal gives the job more time to
-            // shut down.
+            // A long grace period is safe here, because the watchdog kills the job anyway when the lease
+            // expires. If a late renewal still succeeds, the job can use the extra time to shut down.
             if lease.remaining() <= self.eviction_notice() {
                 job.evict(GRACE_DEFAULT.max(self.grace.unwrap_or_default()));
             }

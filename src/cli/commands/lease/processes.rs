@@ -1,9 +1,9 @@
 //! Finds and signals the descendants of a process.
 //!
-//! On Linux the root is a child subreaper (see `PR_SET_CHILD_SUBREAPER` in prctl(2)), so orphans remain its
-//! descendants. On macOS they are reparented to launchd. There we scan the process table periodically, and
-//! remember the descendants and their process groups. An orphan is missed only if it has left those groups
-//! and its parent has exited before a scan sees it.
+//! On Linux, that process (the root) is a child subreaper (see `PR_SET_CHILD_SUBREAPER` in prctl(2)), so
+//! orphans remain its descendants. On macOS, orphans are reparented to launchd, so we scan the process table
+//! periodically and remember the descendants and their process groups. We miss an orphan only if, before any
+//! scan has seen it, it has left those groups and its parent has exited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -40,7 +40,8 @@ impl ProcessTree {
         ProcessTree { root, seen: BTreeSet::new(), groups: BTreeSet::new(), scanned_at: Instant::now() }
     }
 
-    /// Remembers the process group of a descendant that may exit before the next scan.
+    /// Remembers the process group of `leader`, so that its children are found even if it exits before the
+    /// next scan.
     pub(super) fn add_group(&mut self, leader: Pid) {
         if !HAS_SUBREAPERS {
             self.groups.insert(leader);

@@ -7,7 +7,8 @@ use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, 
 
 use self::queue::Queue;
 
-/// Signals that the caller ignores, as `nohup` does, stay ignored.
+/// The signals that are forwarded to the job. If the parent process has set one of them to be ignored, as
+/// `nohup` does with SIGHUP, it stays ignored.
 const FORWARDED: [Signal; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
 pub(super) struct Signals(Queue);
@@ -22,10 +23,12 @@ impl Signals {
     /// Must be called before the first thread is spawned, because threads inherit the signal mask.
     pub(super) fn catch(is_foreground: bool) -> std::io::Result<Signals> {
         if !is_foreground {
-            // Ctrl-Z would suspend the renewals but not the job.
+            // Block Ctrl-Z, which would suspend this process and its lease renewals while the job keeps
+            // running.
             SigSet::from(SIGTSTP).thread_block()?;
         }
-        // If the caller ignores SIGCHLD, the kernel discards exit statuses. Installing a handler undoes that.
+        // If the parent process has set SIGCHLD to be ignored, we inherit that, and the kernel discards the
+        // exit statuses of our children. Installing a handler undoes that.
         signal_hook::flag::register(SIGCHLD as i32, Arc::default())?;
         Queue::open().map(Signals)
     }
@@ -55,7 +58,7 @@ mod queue {
 
     impl Queue {
         pub(super) fn open() -> std::io::Result<Queue> {
-            // Linux queues a blocked signal even if it is ignored.
+            // Do not block ignored signals, because Linux queues a blocked signal even if it is ignored.
             let this = Process::find(Pid::this());
             let is_ignored = |signal: &Signal| this.as_ref().is_some_and(|this| this.may_ignore(*signal));
             let signals = SigSet::from_iter(FORWARDED.into_iter().filter(|signal| !is_ignored(signal)));
@@ -85,7 +88,8 @@ mod queue {
 
     impl Queue {
         pub(super) fn open() -> std::io::Result<Queue> {
-            // macOS discards an ignored signal even if it is blocked.
+            // Ignored signals need no special care here, because macOS discards an ignored signal even if it
+            // is blocked.
             let signals = SigSet::from_iter(FORWARDED);
             signals.thread_block()?;
             let (sender, receiver) = channel();

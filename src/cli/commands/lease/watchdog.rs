@@ -5,9 +5,9 @@
 //!                ◀──reports────
 //! ```
 //!
-//! It [tracks](super::processes) the command's descendants, including orphans, and exits when the last one
-//! has exited. It kills them all if `starling lease` dies, or if that process is still suspended when the
-//! lease expires.
+//! The watchdog [tracks](super::processes) the command's descendants, including orphans, and exits when the
+//! last one has exited. It kills them all if `starling lease` dies, or if the lease expires without a
+//! renewal, for example because `starling lease` is suspended.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -56,7 +56,7 @@ pub(super) struct Watchdog {
     child: Child,
     /// The processes of the job.
     pub(super) tree: ProcessTree,
-    /// The process start time.
+    /// The start time of the watchdog process.
     started: u64,
     deadlines: PipeWriter,
     /// Disconnects when the watchdog exits.
@@ -80,7 +80,8 @@ impl Watchdog {
             command.arg("--foreground");
         } else {
             command.process_group(0);
-            // A background process that reads from the terminal would be suspended.
+            // Detach stdin from the terminal, because a background process that reads from the terminal would
+            // be suspended.
             if stdin().is_terminal() {
                 command.stdin(Stdio::null());
             }
@@ -182,8 +183,9 @@ impl WatchdogArgs {
         if !self.foreground {
             command.process_group(0);
         }
-        // The command inherits our signal mask and, with `--foreground`, our process group. Once it is
-        // spawned, signals meant for the job must not reach the watchdog.
+        // The command inherits our signal mask and, with `--foreground`, our process group. So clear the mask
+        // for the spawn. Afterwards, block all signals and move to our own process group, so that signals
+        // meant for the job do not reach the watchdog.
         SigSet::empty().thread_set_mask()?;
         let spawned = command.args(arguments).spawn().map(|child| child.id().cast_signed());
         SigSet::all().thread_set_mask()?;
@@ -202,10 +204,12 @@ impl WatchdogArgs {
     }
 }
 
-/// Reaps the children that have exited, and reports the exit code of the command. Returns whether any are left.
+/// Reaps the children that have exited, and reports the exit code of the command. Returns whether any
+/// children are left.
 fn reap(command: &mut Option<Pid>, reports: &mut File) -> bool {
     loop {
-        // nix's `waitpid` cannot decode a death by a real-time signal.
+        // Use rustix, because nix's `waitpid` cannot decode the status of a process that a real-time signal
+        // killed.
         let (pid, status) = match wait(WaitOptions::NOHANG) {
             Ok(Some(exited)) => exited,
             Err(rustix::io::Errno::CHILD) => return false,
@@ -229,7 +233,8 @@ fn adopt(fd: RawFd, is_for_writing: bool) -> io::Result<File> {
     Ok(pipe)
 }
 
-/// Errors are ignored: if the other process has died, the pipe in the opposite direction reports it.
+/// Sends a message to the other process. Errors are ignored: if that process has died, we notice when the
+/// pipe in the opposite direction closes.
 fn send(pipe: &mut impl Write, message: &impl Serialize) {
     let _ = pipe.write_all((to_line(message) + "\n").as_bytes());
 }

@@ -21,10 +21,12 @@ use crate::output;
 use crate::output::node_names::{NodeNames, find_member, natural_order};
 use crate::requests::session::Session;
 
-/// How often to resend the request. The ring-change leader forgets it after a few seconds.
+/// How often to resend the request. The ring-change leader forgets a request that is not repeated within a
+/// few seconds.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
-/// Shorter waits are not reported, because the message would be out of date before anyone read it.
+/// How long the change must wait for the same thing before the reason is shown. For a shorter wait, the
+/// message would be out of date before anyone read it.
 const WAIT_SHOWN_AFTER: Duration = Duration::from_secs(3);
 
 /// How long the members may take to detect that the ring-change leader is down.
@@ -66,8 +68,8 @@ Examples:
     Remove {
         #[command(flatten)]
         members: Nodes,
-        /// Proceed even if too few replicas of some data remain. Data that only the lost members had is gone,
-        /// and those members must never run again
+        /// Proceed even if too few replicas of some data remain. Any data that was stored only on the lost
+        /// members is given up, and those members must never run again
         #[arg(long)]
         data_lost: bool,
     },
@@ -124,8 +126,8 @@ pub(crate) struct ChangeOptions {
     /// Print the plan and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation, and print the plan to stderr. This is the default if stdin is not a
-    /// terminal, except with --data-lost
+    /// Do not ask for confirmation, and print the plan to stderr. Implied if stdin is not a terminal, except
+    /// with --data-lost
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -211,7 +213,8 @@ impl Members<'_> {
     /// Finds a node by name. The match is case-insensitive if that is unambiguous.
     fn find(&self, name: &Name) -> Result<&MemberView, String> {
         let members = self.topology.members.iter();
-        // A retired node may still be listed alongside a new node with the same name.
+        // A node that has left the ring may still be listed alongside a new node with the same name. Prefer
+        // the new node.
         let staying = members.clone().filter(|member| !self.ring.is_retired(member.entry.id));
         find_member(staying, name).or_else(|| find_member(members, name)).ok_or_else(|| {
             let mut names: Vec<&str> = self.entries().map(|entry| entry.name.as_str()).collect();

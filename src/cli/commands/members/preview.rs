@@ -15,7 +15,7 @@ pub(super) struct Preview {
     names: NodeNames,
     before: Ring,
     after: Ring,
-    /// Members removed with `--data-lost`. Data that only they had is lost.
+    /// Members removed with `--data-lost`. Any data that was stored only on them is lost.
     given_up: Vec<NodeId>,
     /// The average number of records and bytes in one replica of a slot.
     per_slot: (f64, f64),
@@ -43,8 +43,9 @@ impl Preview {
         }
     }
 
-    /// Checks that enough members are up. The change needs a quorum to agree on it, and for each slot that
-    /// moves, enough replicas that every acknowledged write is on at least one of them.
+    /// Checks that enough members are up for the change. A quorum of members must be up to agree on it. In
+    /// addition, each slot that moves must have enough replicas up that every acknowledged write is on at
+    /// least one of them.
     pub(super) fn check(&self, topology: &Topology, ring: &VersionedRing) -> Result<(), String> {
         let is_up = |node: &NodeId| {
             topology.members.iter().any(|member| member.entry.id == *node && member.reachable)

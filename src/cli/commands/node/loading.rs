@@ -77,8 +77,9 @@ fn credentials(config: &ServerConfig) -> Result<Credentials, String> {
     issued.map_err(|error| error.to_string())?.credentials().map_err(|error| error.to_string())
 }
 
-/// Loads credentials, and checks that they belong to this node and that others can connect to it with them. Otherwise
-/// every handshake would fail, and only the other side's log would say why.
+/// Loads credentials, and checks that they belong to this node and that peers and clients would accept them.
+/// Without this check, unusable credentials would make every handshake fail, and only the other side's log
+/// would say why.
 pub(super) fn credentials_in(files: &CredentialFiles, config: &ServerConfig) -> Result<Credentials, String> {
     let credentials =
         Credentials::load(&files.ca, &files.certificate, &files.key).map_err(|error| error.to_string())?;

@@ -66,12 +66,13 @@ impl Write for Escaping {
     }
 }
 
-/// Starts logging to stderr. A separate thread does the writing, so the node neither blocks on a slow reader
-/// nor exits when the reader does. Lines are dropped when the queue is full. Dropping the guard flushes the
-/// queue.
+/// Starts logging to stderr. A separate thread does the writing, so the node does not block if the process
+/// that reads its log is slow, and keeps running if that process exits. Lines are dropped when the queue is
+/// full. Dropping the guard flushes the queue.
 pub(super) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle), Failure> {
     let (filter, handle) = reload::Layer::new(log_filter(&config.level).map_err(Failure::Usage)?);
-    // Bypass `std::io::Stderr`, whose lock the thread would hold while it is blocked.
+    // Bypass `std::io::Stderr`. The log thread would hold its lock during a blocked write, and so block every
+    // other thread that writes to stderr.
     let out = File::from(std::io::stderr().as_fd().try_clone_to_owned().map_err(Failure::failed)?);
     let out: Box<dyn Write + Send> = if out.is_terminal() { Box::new(Escaping(out)) } else { Box::new(out) };
     let (writer, guard) =

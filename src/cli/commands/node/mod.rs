@@ -66,8 +66,8 @@ pub(crate) struct NodeArgs {
     /// Bootstrap a new cluster with this many initial members, unless the cluster already exists
     #[arg(long, value_name = "SIZE")]
     found: Option<u16>,
-    /// How a new node joins: auto takes over its share of the data, and manual owns no data until
-    /// `starling members add` or `replace` admits it [default: auto]
+    /// How a new node joins: with auto, it takes over its share of the data; with manual, it owns no data
+    /// until `starling members add` or `replace` admits it [default: auto]
     #[arg(long, value_name = "MODE", value_parser = parse_join_mode)]
     join: Option<JoinMode>,
     /// Node name, unique in the cluster [default: derived from the address]
@@ -147,7 +147,8 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
     }
 }
 
-/// The default connection limits assume 1,024 open files, as on Linux. macOS starts programs with a soft limit of 256.
+/// Raises the soft limit on open files to the 1,024 that the default connection limits assume. Linux starts
+/// programs with that limit, but macOS starts them with 256.
 fn raise_open_file_limit() {
     const OPEN_FILES_MIN: u64 = 1_024;
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)

@@ -20,7 +20,8 @@ use starling_store::{LOST_FOLDER_PREFIX, is_node_file};
 
 use crate::failure::{CommandResult, Failure};
 
-/// How long to wait for the other members to notice that the node is down: it may have been killed a moment ago.
+/// How long to wait for the other members to notice that the node is down. Its previous process may have been
+/// killed only a moment ago.
 const DETECTION_MAX: Duration = Duration::from_secs(30);
 
 /// How often to poll them in the meantime.
@@ -130,9 +131,9 @@ async fn collect_views(
 /// Whether a member may be recovered.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
-    /// No member can reach the node. Holds its newest known entry.
+    /// No member can reach the node. Holds the newest membership entry that the members have for it.
     Recover(Box<Entry>),
-    /// The named member can still reach it.
+    /// The member with this name can still reach the node.
     StillAlive(String),
 }
 

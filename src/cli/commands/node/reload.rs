@@ -22,14 +22,14 @@ use super::expiry::ExpiryWarnings;
 use super::loading::{self, Loaded, Sources};
 use super::log::{FilterHandle, log_filter};
 
-/// How often the files are polled. A change is applied only after two identical polls, so that a copy in
-/// progress can finish.
+/// How often the files are polled. A change is applied only after two polls in a row have seen the same
+/// contents, so that a file is not loaded while it is still being copied.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often rejected files are retried: a certificate may become valid, or a host name may start to resolve.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Keeps the node of this process up to date with its files.
+/// Applies changes in the configuration, certificate, secret and token files to the running node.
 #[derive(Clone)]
 pub(super) struct Reloader(Arc<Mutex<State>>);
 

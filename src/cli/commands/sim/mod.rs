@@ -88,8 +88,8 @@ pub(crate) struct SimArgs {
         "twice", "no_shrink", "stop_after",
     ])]
     scenario: Option<PathBuf>,
-    /// Print a trace: faults, all or key=KEY. FILE writes the full trace to a file, and WHAT:FILE a filtered
-    /// one
+    /// Print a trace, where WHAT is faults, all or key=KEY. Pass FILE to write the full trace to a file, or
+    /// WHAT:FILE to write a filtered one
     #[arg(long, value_name = "WHAT or FILE", value_parser = parse_trace)]
     trace: Option<Trace>,
     /// Report a failing run as it is, without shrinking it
@@ -256,7 +256,7 @@ impl SimArgs {
     }
 }
 
-/// A run over a range of seeds.
+/// A campaign: the simulation of a range of seeds.
 struct Campaign<'a> {
     args: &'a SimArgs,
     stop: &'a AtomicBool,

@@ -1,4 +1,5 @@
-//! Shows the progress of a campaign: a bar on a terminal, and an occasional line otherwise.
+//! Shows the progress of a campaign (a run over many seeds): a bar on a terminal, and an occasional line
+//! otherwise.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The summary of a campaign, as a table or as JSON.
+//! The summary of a campaign (a run over many seeds), as a table or as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -30,17 +30,19 @@ pub(crate) struct ClusterHealth {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SlotCounts {
     pub(super) all: usize,
-    /// Slots that can be read and written: some replica is serving and can reach a majority, counting itself.
+    /// Slots that can be read and written: at least one replica is serving and can reach a majority of the
+    /// slot's replicas, counting itself.
     pub(super) with_quorum: usize,
     /// Slots that are not dirty and whose replicas are all serving.
     pub(super) fully_replicated: usize,
-    /// Slots whose replicas may differ, because one was down, missed a write, differed in the last comparison
-    /// or does not trust its own data.
+    /// Slots whose replicas may differ, because a replica was down, missed a write, differed from the others
+    /// in the last anti-entropy session, or does not trust its own data.
     pub(super) dirty: usize,
 }
 
-/// The known repair backlog ("debt"): stored hints, and differences found by anti-entropy sessions in
-/// progress. For other slots, the number of records to transfer or garbage-collect is unknown.
+/// The repair backlog ("debt") that the nodes report. It counts stored hints, and the differences found by
+/// anti-entropy sessions in progress. Other work is counted only in slots, because the nodes do not know yet
+/// how many records they will have to transfer or garbage-collect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RepairWork {
     pub(super) debt_keys: u64,
@@ -159,7 +161,8 @@ impl ClusterHealth {
                 )
             }
         };
-        // The ring-change leader may not have replied.
+        // If the ring-change leader did not reply, there is no description of the change, so fall back to a
+        // single word.
         let change = self.ring_change.as_deref().or(self.repair.is_ring_changing.then_some("changing"));
         let copies = self.repair.to_synchronise;
         let copies = (copies > 0).then(|| format!("{copies} slot replicas to copy"));

@@ -46,7 +46,7 @@ impl SettingsReport {
         report
     }
 
-    /// The nodes that have rejected a changed file, and so could not restart with it.
+    /// The nodes that have rejected a changed file. They would fail to restart with that file.
     pub(super) fn nodes_with_reload_errors(&self) -> impl Iterator<Item = &str> {
         self.reload_errors.keys().map(String::as_str)
     }
