@@ -303,7 +303,7 @@ impl Lab {
                 Err(_) => return Err(Incomplete::NotYet(format!("waiting for {name} to respond"))),
             }
         }
-        match self.open_change() {
+        match self.drive_change() {
             Some(what) => Err(Incomplete::NotYet(what)),
             None => Ok(()),
         }

@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(20);
 const DEADLINE: Duration = Duration::from_secs(2);
 
 /// While this many updates are in flight, new ones are dropped.
-const UNDER_WAY_MAX: usize = 128;
+const IN_FLIGHT_MAX: usize = 128;
 
 /// When more than this many writes have not been read back yet, each update is accompanied by an extra read
 /// that checks one of them. With many keys, the updates alone could take a long time to read a key again.
@@ -114,7 +114,7 @@ impl Load {
             let Some(client) = state.client.clone() else { return };
             rate = options.map_or(rate, |options| options.rate);
             due += (now - last_tick).as_secs_f64() * f64::from(rate);
-            while due > 0.0 && state.checker.under_way() < UNDER_WAY_MAX {
+            while due > 0.0 && state.checker.in_flight() < IN_FLIGHT_MAX {
                 let is_check_due = options.is_none() || state.checker.unchecked() > UNCHECKED_MAX;
                 let checked = is_check_due.then(|| state.checker.begin_unchecked()).flatten();
                 let updated = options.and_then(|options| state.checker.begin_next(options.keys));

@@ -81,15 +81,15 @@ impl Supervisor {
 
     /// Registers a node process, to be killed if the lab dies.
     pub fn watch(&mut self, process: Identity) -> Result<(), LabError> {
-        self.tell('+', process)
+        self.send('+', process)
     }
 
     /// Unregisters a node process that has exited.
     pub fn forget(&mut self, process: Identity) -> Result<(), LabError> {
-        self.tell('-', process)
+        self.send('-', process)
     }
 
-    fn tell(&mut self, sign: char, Identity { pid, started }: Identity) -> Result<(), LabError> {
+    fn send(&mut self, sign: char, Identity { pid, started }: Identity) -> Result<(), LabError> {
         let gone = || {
             LabError::Process(
                 "the lab-guardian process has exited; stop the lab and start it again".to_owned(),

@@ -162,7 +162,7 @@ impl Reader {
         self.read_line()?;
         if !self.line.starts_with(b"{\"end\"") {
             let RecordLine { key, values, expires_at_ms } = self.parse()?;
-            let bytes = |text: Text| text.into_bytes().map_err(|_| self.damaged("invalid line"));
+            let bytes = |text: Text| text.into_bytes().map_err(|_| self.corrupt("invalid line"));
             let values: Vec<Bytes> = values.into_iter().map(bytes).collect::<Result<_, _>>()?;
             let values =
                 values.into_iter().zip(expires_at_ms.into_iter().chain(std::iter::repeat(None))).collect();
@@ -173,7 +173,7 @@ impl Reader {
         // Reading to EOF makes gzip verify its own checksum, which also covers the last line.
         self.read_line()?;
         if !is_right || !self.line.is_empty() {
-            return Err(self.damaged("checksum mismatch"));
+            return Err(self.corrupt("checksum mismatch"));
         }
         self.summary = Some(end);
         Ok(None)
@@ -189,15 +189,15 @@ impl Reader {
         self.hash.update(&self.line);
         self.line.clear();
         let read = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line);
-        read.map(drop).map_err(|error| self.damaged(error))
+        read.map(drop).map_err(|error| self.corrupt(error))
     }
 
     fn parse<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let why = if self.line.ends_with(b"\n") { "invalid line" } else { "unexpected end of file" };
-        serde_json::from_slice(&self.line).map_err(|_| self.damaged(why))
+        serde_json::from_slice(&self.line).map_err(|_| self.corrupt(why))
     }
 
-    fn damaged(&self, why: impl Display) -> Error {
+    fn corrupt(&self, why: impl Display) -> Error {
         Error::Failed(format!("{} is corrupt: {why}. {REMEDY}", self.path.display()))
     }
 }
@@ -240,10 +240,10 @@ mod tests {
         };
         assert_eq!(read(&whole), Ok(vec![record.clone()]));
         for bit in 0..8 * whole.len() {
-            let mut damaged = whole.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+            let mut corrupt = whole.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
             // Some bits in the gzip header are ignored.
-            assert!(read(&damaged).ok().is_none_or(|records| records == [record.clone()]));
+            assert!(read(&corrupt).ok().is_none_or(|records| records == [record.clone()]));
             assert!(read(&whole[..bit / 8]).is_err());
         }
     }

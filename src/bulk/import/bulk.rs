@@ -100,7 +100,7 @@ impl BulkWorker {
     }
 
     async fn insert(&self, batch: Vec<Job>) {
-        let begun = Instant::now();
+        let started = Instant::now();
         let entries = Vec::from_iter(batch.iter().map(|job| (job.pair.key.clone(), job.pair.value.clone())));
         let (outcomes, operation) = self.client.insert(&entries, self.w).await;
         if !outcomes.iter().any(|outcome| matches!(outcome, Insertion::Committed(_))) {
@@ -111,7 +111,7 @@ impl BulkWorker {
         for (job, outcome) in batch.into_iter().zip(outcomes) {
             if let Insertion::Committed(_) = outcome {
                 queue.finish(&job).into_iter().for_each(|next| self.pass_on(next));
-                finished.push(job.finished(begun, at, Ok(Loaded::Written)));
+                finished.push(job.finished(started, at, Ok(Loaded::Written)));
             } else {
                 let doubt = (outcome == Insertion::Unknown).then_some(Doubt::Insert(operation));
                 self.pass_on(Job { doubt, ..job });

@@ -39,8 +39,13 @@ pub(super) enum Doubt {
 }
 
 impl Job {
-    pub(super) fn finished(self, begun: Instant, at: Instant, result: Result<Loaded, NotLoaded>) -> Finished {
-        Finished { line: self.line, position: self.position, bytes: self.bytes(), begun, at, result }
+    pub(super) fn finished(
+        self,
+        started: Instant,
+        at: Instant,
+        result: Result<Loaded, NotLoaded>,
+    ) -> Finished {
+        Finished { line: self.line, position: self.position, bytes: self.bytes(), started, at, result }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -66,7 +71,7 @@ pub(super) struct Finished {
     pub(super) position: u64,
     pub(super) bytes: u64,
     /// When the first attempt began.
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
     /// When the last attempt ended. The import may handle the event much later than this, if it is blocked
     /// reading its input.
     pub(super) at: Instant,
@@ -115,7 +120,7 @@ const OUTAGE_QUIET: Duration = Duration::from_secs(10);
 
 /// Every record is retried for at least this long, even late in an outage, because a busy cluster rejects
 /// some requests and accepts them a moment later. A shorter `--patience` overrides this minimum.
-const PATIENCE_MIN: Duration = Duration::from_secs(2);
+const RETRY_TIME_MIN: Duration = Duration::from_secs(2);
 
 impl SharedOutage {
     /// Records a failure for a record whose first attempt was at `since`. Returns the start of the outage and
@@ -127,7 +132,7 @@ impl SharedOutage {
             _ => since,
         };
         *outage = Some(Outage { first, last: now });
-        (first, (first + patience).max(since + patience.min(PATIENCE_MIN)))
+        (first, (first + patience).max(since + patience.min(RETRY_TIME_MIN)))
     }
 }
 
@@ -159,8 +164,8 @@ impl StallDetector {
                 None
             }
             // If other records were loaded while this one was being retried, the cluster is not stalled.
-            Err(NotLoaded::Unavailable { since, .. }) if finished.begun >= self.last_loaded => {
-                let first_refused = *self.first_refused.get_or_insert(finished.begun);
+            Err(NotLoaded::Unavailable { since, .. }) if finished.started >= self.last_loaded => {
+                let first_refused = *self.first_refused.get_or_insert(finished.started);
                 let stall = finished.at.duration_since(first_refused.max(since));
                 (stall >= STALL_MIN).then_some(stall)
             }
@@ -183,12 +188,12 @@ impl Worker {
     pub(super) async fn run(self, ready: Receiver<Job>, events: Sender<Event>) {
         let mut next = ready.recv().await.ok();
         while let Some(mut job) = next {
-            let begun = Instant::now();
-            let result = self.load(&mut job, begun, &events).await;
+            let started = Instant::now();
+            let result = self.load(&mut job, started, &events).await;
             // Do this before sending the event, which prompts the reader to check for room in the queue.
             next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).finish(&job);
             // `finished` consumes the job, so that an idle worker does not keep its value in memory.
-            let finished = job.finished(begun, Instant::now(), result);
+            let finished = job.finished(started, Instant::now(), result);
             if events.send(Event::Finished(vec![finished])).await.is_err() {
                 return;
             }
@@ -201,7 +206,12 @@ impl Worker {
     /// Retries until the record is loaded, the error is permanent, or `--patience` runs out. A write with an
     /// unknown outcome is retried like a failed one, because the retry replaces any value that the earlier
     /// attempt stored.
-    async fn load(&self, job: &mut Job, begun: Instant, events: &Sender<Event>) -> Result<Loaded, NotLoaded> {
+    async fn load(
+        &self,
+        job: &mut Job,
+        started: Instant,
+        events: &Sender<Event>,
+    ) -> Result<Loaded, NotLoaded> {
         let mut pause = Duration::from_millis(20);
         loop {
             if self.stopped.load(Ordering::Relaxed) {
@@ -214,12 +224,12 @@ impl Worker {
                 Err((_, message)) => message,
             };
             let now = Instant::now();
-            let (since, deadline) = self.outage.record_failure(now, begun, self.patience);
+            let (since, deadline) = self.outage.record_failure(now, started, self.patience);
             if now + pause > deadline {
                 return Err(NotLoaded::Unavailable { why, since });
             }
             // Sending fails only if the import is shutting down.
-            let _ = events.send(Event::Refused { why, since: begun }).await;
+            let _ = events.send(Event::Refused { why, since: started }).await;
             async_std::task::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(2));
         }
@@ -313,16 +323,16 @@ mod tests {
     fn stall_is_detected_only_while_all_records_are_refused() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let finished = |begun, end, result| Finished {
+        let finished = |started, end, result| Finished {
             line: 1,
             position: 0,
             bytes: 0,
-            begun: at(begun),
+            started: at(started),
             at: at(end),
             result,
         };
-        let given_up = |begun, end, outage| {
-            finished(begun, end, Err(NotLoaded::Unavailable { why: String::new(), since: at(outage) }))
+        let given_up = |started, end, outage| {
+            finished(started, end, Err(NotLoaded::Unavailable { why: String::new(), since: at(outage) }))
         };
         let loaded = |second| finished(second, second, Ok(Loaded::Written));
 

@@ -52,7 +52,7 @@ impl LowWaterMark {
     }
 
     /// The number of records in flight.
-    pub(super) fn under_way(&self) -> u64 {
+    pub(super) fn in_flight(&self) -> u64 {
         self.open.len() as u64
     }
 
@@ -76,7 +76,7 @@ mod tests {
     fn mark_stops_at_the_first_unfinished_record() {
         let mut mark = LowWaterMark::new(place(5));
         let records = [10, 20, 31].map(|next| mark.begin(place(next)));
-        assert_eq!((records, mark.under_way()), ([5, 10, 20], 3));
+        assert_eq!((records, mark.in_flight()), ([5, 10, 20], 3));
         mark.finish(10);
         assert_eq!(mark.done(), place(5));
         mark.finish(5);
@@ -93,7 +93,7 @@ mod tests {
         for record in records {
             mark.finish(record);
         }
-        assert_eq!((mark.done(), mark.under_way()), (place(4), 0));
+        assert_eq!((mark.done(), mark.in_flight()), (place(4), 0));
     }
 
     #[test]
@@ -103,6 +103,6 @@ mod tests {
             let record = mark.begin(place(next));
             if matches!(record, 7 | 40) { mark.fail(record) } else { mark.finish(record) }
         }
-        assert_eq!((mark.done(), mark.under_way()), (place(7), 0));
+        assert_eq!((mark.done(), mark.in_flight()), (place(7), 0));
     }
 }

@@ -123,7 +123,7 @@ impl Importer {
         };
         import.read_all(&mut input.records, &queue, &self.file);
         queue.lock().unwrap_or_else(PoisonError::into_inner).close();
-        while import.mark.under_way() > 0 && import.wait() {}
+        while import.mark.in_flight() > 0 && import.wait() {}
         Ok(import.finish())
     }
 
@@ -364,7 +364,7 @@ impl Import<'_> {
     fn finish(mut self) -> Summary {
         self.save();
         // Records that are still in flight may or may not have been written.
-        self.report.count_not_loaded(self.mark.under_way());
+        self.report.count_not_loaded(self.mark.in_flight());
         self.report.finish(Instant::now())
     }
 }

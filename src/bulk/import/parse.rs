@@ -71,9 +71,9 @@ impl ParseError {
     /// `start`. The line and column in serde_json's message are relative to `piece`, so they are replaced by
     /// an offset into the record.
     fn of_json(error: &serde_json::Error, piece: &str, start: usize) -> ParseError {
-        let said = error.to_string();
+        let message = error.to_string();
         let place = format!(" at line {} column {}", error.line(), error.column());
-        let why = said.strip_suffix(&place).unwrap_or(&said);
+        let why = message.strip_suffix(&place).unwrap_or(&message);
         let why = why.replace("EOF while parsing", "unexpected end of record while parsing");
         let line: usize =
             piece.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();

@@ -139,16 +139,16 @@ impl Records {
                         self.warnings.check(line, &pair, &self.layout, self.base64);
                         (Ok(pair), length + gap)
                     }
-                    Err(fault) => (Err(self.complaint(fault)), length + gap),
+                    Err(fault) => (Err(self.malformed(fault)), length + gap),
                 },
-                Some(Extent::Broken(length, fault)) => (Err(self.complaint(fault)), length),
+                Some(Extent::Broken(length, fault)) => (Err(self.malformed(fault)), length),
             };
             self.window.consume(consumed);
             return Ok(Some(Item { line, result, is_unterminated }));
         }
     }
 
-    fn complaint(&self, fault: ParseError) -> MalformedRecord {
+    fn malformed(&self, fault: ParseError) -> MalformedRecord {
         let (line, column) = self.window.locate(fault.offset.unwrap_or(0));
         MalformedRecord { line, column: fault.offset.map(|_| column), fault }
     }

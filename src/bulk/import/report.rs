@@ -49,7 +49,7 @@ pub(super) struct Report<'a> {
     progress: &'a dyn Progress,
     /// Messages that have been printed and must not be repeated.
     printed: BTreeSet<String>,
-    begun: Instant,
+    started: Instant,
     /// When rejections were last reported.
     warned: Option<Instant>,
     refusals: Option<Refusals>,
@@ -68,7 +68,7 @@ impl<'a> Report<'a> {
             summary: Summary::default(),
             progress,
             printed: BTreeSet::new(),
-            begun: now,
+            started: now,
             warned: None,
             refusals: None,
         }
@@ -157,7 +157,7 @@ impl<'a> Report<'a> {
     /// Updates the progress bar, and reports the reason if the cluster keeps rejecting records.
     pub(super) fn tick(&mut self, read: u64, now: Instant) {
         self.progress.bytes_read(read);
-        let (records, seconds) = (self.summary.records, now.duration_since(self.begun).as_secs_f64());
+        let (records, seconds) = (self.summary.records, now.duration_since(self.started).as_secs_f64());
         self.progress.status(format!("{records} records, {:.0}/s", records as f64 / seconds.max(0.001)));
         let Some(refusals) = &self.refusals else { return };
         let lasts = refusals.last.duration_since(refusals.since) >= REFUSAL_REPORT_AFTER;
@@ -173,7 +173,7 @@ impl<'a> Report<'a> {
 
     pub(super) fn finish(self, now: Instant) -> Summary {
         let mut summary = self.summary;
-        summary.seconds = (now.duration_since(self.begun).as_secs_f64() * 1e3).round() / 1e3;
+        summary.seconds = (now.duration_since(self.started).as_secs_f64() * 1e3).round() / 1e3;
         summary.records_per_second = (summary.records as f64 / summary.seconds.max(0.001)).round();
         summary
     }

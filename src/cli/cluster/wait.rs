@@ -9,26 +9,27 @@ use super::owners::Owners;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until all owners are ready, reach each other, and have caught up. See [`wait_for`] for `goes_on`.
+/// Waits until all owners are ready, reach each other, and have caught up. See [`wait_for`] for
+/// `keep_waiting`.
 pub(crate) fn wait_until_caught_up(
     options: &ConnectOptions,
     timeout: Duration,
-    goes_on: impl FnMut(&str) -> bool,
+    keep_waiting: impl FnMut(&str) -> bool,
 ) -> Result<(), String> {
-    wait_for(options, timeout, Duration::ZERO, goes_on, |client| {
+    wait_for(options, timeout, Duration::ZERO, keep_waiting, |client| {
         let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
         Owners::ask(client, &topology).check_caught_up()
     })
 }
 
 /// Waits until `check` has passed continuously for `stable`. If the check fails once `timeout` has elapsed,
-/// the wait ends with that error. Earlier failures are passed to `goes_on`, which returns whether to keep
-/// waiting.
+/// the wait ends with that error. Earlier failures are passed to `keep_waiting`, which returns whether to
+/// keep waiting.
 pub(crate) fn wait_for(
     options: &ConnectOptions,
     timeout: Duration,
     stable: Duration,
-    mut goes_on: impl FnMut(&str) -> bool,
+    mut keep_waiting: impl FnMut(&str) -> bool,
     mut check: impl FnMut(&Client) -> Result<(), String>,
 ) -> Result<(), String> {
     let (began, mut connected, mut passing_since) = (Instant::now(), None, None);
@@ -37,7 +38,7 @@ pub(crate) fn wait_for(
         match client.map_err(|error| error.to_string()).and_then(|client| check(connected.insert(client))) {
             Ok(()) if passing_since.get_or_insert_with(Instant::now).elapsed() >= stable => return Ok(()),
             Ok(()) => {}
-            Err(why) if began.elapsed() < timeout && goes_on(&why) => passing_since = None,
+            Err(why) if began.elapsed() < timeout && keep_waiting(&why) => passing_since = None,
             Err(why) if timeout.is_zero() => return Err(why),
             Err(why) => return Err(format!("gave up after {} s: {why}", began.elapsed().as_secs())),
         }

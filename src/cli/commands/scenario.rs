@@ -41,7 +41,7 @@ pub(crate) fn simulate(
 ) -> CommandResult {
     let scenario = read(file)?;
     let recording = trace.as_ref().map(|(recording, _)| recording.clone()).unwrap_or_default();
-    let outcome = starling_sim::run_scenario(&scenario, seed, recording, &mut |line| tell(line, json));
+    let outcome = starling_sim::run_scenario(&scenario, seed, recording, &mut |line| print_line(line, json));
     match trace {
         Some((_, Some(file))) => {
             let text = outcome.timeline.join("\n") + "\n";
@@ -59,11 +59,11 @@ pub(crate) fn simulate(
 
 /// Runs a scenario on a lab that has just been started.
 pub(crate) fn play_in(lab: &mut Lab, scenario: &Scenario, json: bool) -> CommandResult {
-    let outcome = run_scenario(scenario, lab, &mut |line| tell(line, json)).map_err(Failure::Failed)?;
+    let outcome = run_scenario(scenario, lab, &mut |line| print_line(line, json)).map_err(Failure::Failed)?;
     ended(&outcome, json)
 }
 
-fn tell(line: &str, json: bool) {
+fn print_line(line: &str, json: bool) {
     if !json {
         output::line(line);
     }

@@ -133,7 +133,7 @@ impl SoakArgs {
             // Clean up before printing, because the process exits on the spot if stdout is closed.
             drop(temporary);
         }
-        self.tell(&report, is_kept.then_some(dir.as_path()));
+        self.print_report(&report, is_kept.then_some(dir.as_path()));
         if report.is_ok() { Ok(()) } else { Err(Failure::AlreadyReported) }
     }
 
@@ -164,7 +164,7 @@ impl SoakArgs {
         });
     }
 
-    fn tell(&self, report: &SoakReport, kept: Option<&Path>) {
+    fn print_report(&self, report: &SoakReport, kept: Option<&Path>) {
         if self.json {
             output::line(&to_line(&ResultJson::of(report, kept)));
             return;
@@ -272,7 +272,7 @@ impl Watch {
         let (recorder, is_over) = (Arc::clone(recorder), Arc::clone(&over));
         let show = move || {
             let bar = output::time_bar(duration);
-            let begun = Instant::now();
+            let started = Instant::now();
             let (mut before, mut since) = (Counts::default(), Instant::now());
             let mut rate = 0;
             while !is_over.load(Ordering::Relaxed) {
@@ -282,7 +282,7 @@ impl Watch {
                     rate = (more as f64 / since.elapsed().as_secs_f64()) as u64;
                     (before, since) = (counts, Instant::now());
                 }
-                bar.set_position(begun.elapsed().min(duration).as_secs());
+                bar.set_position(started.elapsed().min(duration).as_secs());
                 let Counts { committed, unknown, not_applied, unavailable, .. } = counts;
                 let failed = not_applied + unavailable;
                 let now = recorder.status();

@@ -97,7 +97,7 @@ mod tests {
         [(NodeId(1), "n1".to_owned()), (NodeId(4), "n4".to_owned())].into_iter().collect()
     }
 
-    fn told(cause: ReapCause, again_in_ms: u64) -> (String, String) {
+    fn render(cause: ReapCause, again_in_ms: u64) -> (String, String) {
         let reaping = Reaping { driver: NodeId(1), wait: Ok(ReapWait { cause, again_in_ms }) };
         let json = serde_json::to_string(&json(&reaping, &names())).unwrap();
         (sentence(&reaping, &names()), json)
@@ -105,26 +105,26 @@ mod tests {
 
     #[test]
     fn text_names_the_cause_and_the_time_of_the_next_check() {
-        let (text, json) = told(ReapCause::Unreachable(NodeId(4)), 900);
+        let (text, json) = render(ReapCause::Unreachable(NodeId(4)), 900);
         assert_eq!(text, "the tombstone is kept: replica n4 is unreachable; n1 checks again in 900 ms");
         assert_eq!(
             json,
             r#"{"driver":"n1","waits_for":"unreachable","nodes":["n4"],"again_in_ms":900,"error":null}"#
         );
         let hints = ReapCause::Declined(NodeId(1), Obstacle::Hints(vec![NodeId(4)]));
-        let (text, json) = told(hints, 5_000);
+        let (text, json) = render(hints, 5_000);
         assert_eq!(
             text,
             "the tombstone is kept: n4 may hold hints of this slot for n1; n1 checks again in 5 s"
         );
         assert!(json.contains(r#""waits_for":"hints","nodes":["n4"]"#), "{json}");
-        let (text, _) = told(ReapCause::Young, 61_000);
+        let (text, _) = render(ReapCause::Young, 61_000);
         assert_eq!(
             text,
             "the tombstone is kept: an operation on the key may still be retried; n1 checks again in 61 s"
         );
-        assert!(told(ReapCause::UnderWay, 0).0.contains("is being garbage-collected"));
-        assert!(told(ReapCause::Unnoticed, 1_800_000).0.ends_with("n1 checks again in 30 min"));
+        assert!(render(ReapCause::UnderWay, 0).0.contains("is being garbage-collected"));
+        assert!(render(ReapCause::Unnoticed, 1_800_000).0.ends_with("n1 checks again in 30 min"));
     }
 
     #[test]

@@ -26,8 +26,8 @@ impl Lab {
     /// Starts a new node that joins the ring. Without a name, it gets the next number.
     pub fn add(&mut self, name: Option<&str>) -> Result<Vec<String>, String> {
         let (name, node) = self.start_new(name, true)?;
-        let said = format!("{name}: started and joining; use `wait` to wait until it has its slots");
-        self.begin_change(vec![RingEdit::Add { node }], said)
+        let message = format!("{name}: started and joining; use `wait` to wait until it has its slots");
+        self.begin_change(vec![RingEdit::Add { node }], message)
     }
 
     /// Decommissions members, which hand over their data and exit.
@@ -91,13 +91,13 @@ impl Lab {
         };
         let member = self.id_of_member(old)?;
         let (new, node) = self.start_new(new, false)?;
-        let said = format!("{new}: started and replacing {old}; use `wait` to wait for completion");
-        self.begin_change(vec![RingEdit::Replace { old: member, new: node, is_lost }], said)
+        let message = format!("{new}: started and replacing {old}; use `wait` to wait for completion");
+        self.begin_change(vec![RingEdit::Replace { old: member, new: node, is_lost }], message)
     }
 
     /// Makes membership commands return without waiting for the change to start. The caller must then drive
-    /// each change by calling [`open_change`](Lab::open_change) repeatedly.
-    pub fn wait_for_no_change(&mut self) {
+    /// each change by calling [`drive_change`](Lab::drive_change) repeatedly.
+    pub fn skip_change_waits(&mut self) {
         self.waits_for_changes = false;
     }
 
@@ -108,10 +108,10 @@ impl Lab {
     }
 
     /// Requests a change, and waits a limited time for it to start.
-    fn begin_change(&mut self, edits: Vec<RingEdit>, said: String) -> Result<Vec<String>, String> {
+    fn begin_change(&mut self, edits: Vec<RingEdit>, message: String) -> Result<Vec<String>, String> {
         if !self.waits_for_changes {
             self.wanted.edits.extend(edits);
-            return Ok(vec![said]);
+            return Ok(vec![message]);
         }
         let before = self.ask_ring(&RingRequest::QUESTION)?.ring;
         self.wanted.edits.extend(edits);
@@ -126,11 +126,11 @@ impl Lab {
                 }
             };
             if answer.ring.version() > before.version() || self.has_wanted_members(&answer.ring) {
-                return Ok(vec![said]);
+                return Ok(vec![message]);
             }
             if Instant::now() > deadline || self.is_interrupted() {
                 return Ok(vec![
-                    said,
+                    message,
                     "the ring change has not started yet: it needs a majority of the members, and of each \
                      slot's replicas"
                         .to_owned(),
@@ -142,7 +142,7 @@ impl Lab {
 
     /// Resends the pending membership change, and describes what it is waiting for. Returns `None` once all
     /// running nodes are members and none is leaving.
-    pub fn open_change(&mut self) -> Option<String> {
+    pub fn drive_change(&mut self) -> Option<String> {
         let answer = match self.ask_ring(&self.wanted.clone()) {
             Ok(answer) => answer,
             // No node could report on the ring. That is not worth waiting for, because the lab has no change

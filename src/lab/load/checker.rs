@@ -22,7 +22,7 @@ pub(super) struct WriteChecker {
     acknowledged: BTreeMap<u32, u64>,
     /// Keys that have not been read since their last acknowledged write.
     unchecked: BTreeSet<u32>,
-    under_way: BTreeSet<u32>,
+    in_flight: BTreeSet<u32>,
     /// The round-robin cursor for updates.
     next: u32,
     /// The round-robin cursor for reads that only check.
@@ -38,8 +38,8 @@ impl WriteChecker {
         self.counts
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        self.under_way.len()
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
     }
 
     pub(super) fn unchecked(&self) -> usize {
@@ -48,12 +48,12 @@ impl WriteChecker {
 
     /// Whether every write has finished and has been checked.
     pub(super) fn is_settled(&self) -> bool {
-        self.under_way.is_empty() && self.unchecked.is_empty()
+        self.in_flight.is_empty() && self.unchecked.is_empty()
     }
 
     /// Reserves the next key below `keys` that has no update in flight.
     pub(super) fn begin_next(&mut self, keys: u32) -> Option<u32> {
-        let key = (self.next..keys).chain(0..keys).find(|key| self.under_way.insert(*key))?;
+        let key = (self.next..keys).chain(0..keys).find(|key| self.in_flight.insert(*key))?;
         self.next = key + 1;
         Some(key)
     }
@@ -64,7 +64,7 @@ impl WriteChecker {
             .unchecked
             .range(self.next_unchecked..)
             .chain(&self.unchecked)
-            .find(|key| self.under_way.insert(**key))?;
+            .find(|key| self.in_flight.insert(**key))?;
         self.next_unchecked = key + 1;
         Some(key)
     }
@@ -90,7 +90,7 @@ impl WriteChecker {
 
     /// Releases a reserved key.
     pub(super) fn end(&mut self, key: u32) {
-        self.under_way.remove(&key);
+        self.in_flight.remove(&key);
     }
 }
 

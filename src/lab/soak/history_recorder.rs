@@ -16,7 +16,7 @@ use starling_core::time::Moment;
 /// Retries within the library are recorded as one operation with one outcome.
 #[derive(Debug)]
 pub struct HistoryRecorder {
-    begun: Instant,
+    started: Instant,
     owners: usize,
     state: Mutex<RecorderState>,
     tally: Tally,
@@ -141,7 +141,7 @@ impl HistoryRecorder {
     #[must_use]
     pub fn begin(owners: usize) -> Arc<HistoryRecorder> {
         Arc::new(HistoryRecorder {
-            begun: Instant::now(),
+            started: Instant::now(),
             owners,
             state: Mutex::default(),
             tally: Tally::default(),
@@ -158,7 +158,7 @@ impl HistoryRecorder {
     /// The time since the start, in microseconds.
     #[must_use]
     pub fn now(&self) -> Moment {
-        Moment(u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX))
+        Moment(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
     /// Records a cluster event.

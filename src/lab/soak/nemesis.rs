@@ -49,7 +49,7 @@ pub struct Nemesis {
     /// The initial number of nodes. The cluster never shrinks below it.
     nodes_min: usize,
     /// When to check the membership change next.
-    next_look: Instant,
+    next_poll: Instant,
     kinds: Vec<FaultKind>,
     rng: Rng,
     active: Vec<ActiveFault>,
@@ -93,9 +93,9 @@ impl Nemesis {
     pub fn new(mut lab: Lab, recorder: Arc<HistoryRecorder>, kinds: Vec<FaultKind>, rng: Rng) -> Nemesis {
         let nodes = lab.record().names();
         let (active, abandoned, report) = (Vec::new(), BTreeSet::new(), NemesisReport::default());
-        lab.wait_for_no_change();
-        let (nodes_min, next_look) = (nodes.len(), Instant::now());
-        Nemesis { lab, recorder, nodes, nodes_min, next_look, kinds, rng, active, abandoned, report }
+        lab.skip_change_waits();
+        let (nodes_min, next_poll) = (nodes.len(), Instant::now());
+        Nemesis { lab, recorder, nodes, nodes_min, next_poll, kinds, rng, active, abandoned, report }
     }
 
     /// Injects faults until `until`, or until `stop` is set.
@@ -104,7 +104,7 @@ impl Nemesis {
         while Instant::now() < until && !stop.load(Ordering::Relaxed) {
             self.end_expired_faults();
             self.restart_failed_nodes();
-            self.look_at_ring_change();
+            self.poll_ring_change();
             if let Some((scheduled, _)) = next
                 .take_if(|(scheduled, begins)| *begins <= Instant::now() && self.may_begin(&scheduled.fault))
             {
@@ -122,18 +122,18 @@ impl Nemesis {
         self.apply_link_faults();
         active.iter().for_each(|active| self.end_one(&active.fault));
         self.restart_failed_nodes();
-        let begun = Instant::now();
+        let started = Instant::now();
         let span = if self.lab.is_changing() { RING_CHANGE_MAX } else { RECOVERY_MAX };
         match self.lab.wait(span, &mut |_| {}) {
             Ok(()) => {
-                self.recorder.event(format!("healed; all nodes reconnected after {:.1?}", begun.elapsed()))
+                self.recorder.event(format!("healed; all nodes reconnected after {:.1?}", started.elapsed()))
             }
             Err(why) => self
                 .violated(Invariant::Liveness, format!("the cluster did not recover after healing: {why}")),
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         while let Some(node) = self.refilling() {
-            if begun.elapsed() > RECOVERY_MAX {
+            if started.elapsed() > RECOVERY_MAX {
                 let text = format!("{node} did not finish rebuilding its data after healing");
                 self.violated(Invariant::Liveness, text);
                 break;
@@ -302,8 +302,8 @@ impl Nemesis {
             _ => return,
         };
         match changed {
-            Ok(said) => {
-                self.recorder.event(said.join("; "));
+            Ok(lines) => {
+                self.recorder.event(lines.join("; "));
                 *self.report.faults.by_kind.entry(FaultKind::Members).or_default() += 1;
             }
             Err(why) => self.recorder.event(format!("membership change failed: {why}")),
@@ -312,15 +312,15 @@ impl Nemesis {
     }
 
     /// Drives a pending membership change, which the cluster may have rolled back.
-    fn look_at_ring_change(&mut self) {
-        if !self.lab.is_changing() || Instant::now() < self.next_look {
+    fn poll_ring_change(&mut self) {
+        if !self.lab.is_changing() || Instant::now() < self.next_poll {
             return;
         }
-        if self.lab.open_change().is_none() {
+        if self.lab.drive_change().is_none() {
             self.recorder.event("membership change completed".to_owned());
         }
         self.nodes = self.lab.members();
-        self.next_look = Instant::now() + RING_CHANGE_POLL;
+        self.next_poll = Instant::now() + RING_CHANGE_POLL;
     }
 
     /// Starts nodes and kills them again after `delay`, whether or not they have finished starting.
@@ -341,9 +341,9 @@ impl Nemesis {
     fn restart(&mut self, nodes: &[String]) {
         // Restart one at a time, so that a node that fails to start does not keep the others down.
         for node in nodes.iter().filter(|node| !self.abandoned.contains(*node)).cloned().collect::<Vec<_>>() {
-            let begun = Instant::now();
+            let started = Instant::now();
             match self.lab.restart(std::slice::from_ref(&node)) {
-                Ok(_) => self.recorder.event(format!("{node} restarted in {:.1?}", begun.elapsed())),
+                Ok(_) => self.recorder.event(format!("{node} restarted in {:.1?}", started.elapsed())),
                 Err(why) if !self.down().contains(&node) => {
                     // The node is running, but its link faults could not be applied. The next fault change
                     // applies them.

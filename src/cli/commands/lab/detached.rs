@@ -74,8 +74,8 @@ pub(super) fn detach(
     let progress = output::spinner("starting");
     let mut error = "the lab exited during startup; see supervisor.log in its directory".to_owned();
     let (mut ready, mut notes, mut page) = (false, Vec::new(), None);
-    if let Some(said) = child.stdout.take() {
-        for line in BufReader::new(said).lines().map_while(Result::ok) {
+    if let Some(pipe) = child.stdout.take() {
+        for line in BufReader::new(pipe).lines().map_while(Result::ok) {
             if line == READY {
                 ready = true;
                 break;
@@ -111,13 +111,13 @@ impl DetachedLabArgs {
         let _ = nix::unistd::setsid();
         match self.start() {
             Ok((interpreter, mut events)) => {
-                tell(READY);
+                send(READY);
                 super::serve(interpreter, &mut events);
                 Ok(())
             }
             Err(failure) => {
                 if let Failure::Failed(why) | Failure::Usage(why) = &failure {
-                    tell(&format!("{FAILED}{}", escaped(why)));
+                    send(&format!("{FAILED}{}", escaped(why)));
                 }
                 Err(failure)
             }
@@ -129,22 +129,22 @@ impl DetachedLabArgs {
         let interrupted = super::catch_signals()?;
         let mut lab =
             Lab::open(&self.dir, self.nodes, self.replicas, interrupted).map_err(Failure::failed)?;
-        if let Err(error) = lab.start(&mut tell) {
+        if let Err(error) = lab.start(&mut send) {
             lab.shutdown();
             return Err(Failure::failed(error));
         }
         let events = Events::new(lab.dir())?;
-        super::refusals(&mut lab).iter().for_each(|refusal| tell(&format!("{NOTE}{refusal}")));
+        super::refusals(&mut lab).iter().for_each(|refusal| send(&format!("{NOTE}{refusal}")));
         let mut interpreter = Interpreter::new(lab, events.web_commands(), None);
         if let Some(listener) = listener {
-            tell(&format!("{PAGE}{}", interpreter.serve_web(listener).map_err(Failure::Failed)?));
+            send(&format!("{PAGE}{}", interpreter.serve_web(listener).map_err(Failure::Failed)?));
         }
         Ok((interpreter, events))
     }
 }
 
 /// Sends a line to the parent process. Errors are ignored, since the parent may have exited.
-fn tell(line: &str) {
+fn send(line: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }

@@ -178,7 +178,7 @@ impl Interpreter {
     /// prompt the `wait` command does that, but users of the page do not type `wait`.
     pub(super) fn tick(&mut self) {
         if self.serves_web() && self.lab.is_changing() {
-            self.lab.open_change();
+            self.lab.drive_change();
         }
         self.publish_layout();
     }
@@ -286,12 +286,12 @@ impl Interpreter {
             Command::Partition(groups) => {
                 let groups_text: Vec<_> = groups.iter().map(|group| group.join(",")).collect();
                 let later = self.lab.change_faults(|faults, _| faults.partition(&groups))?;
-                said_first(format!("cut: {}", groups_text.join(" | ")), later)
+                prepend(format!("cut: {}", groups_text.join(" | ")), later)
             }
             Command::Fault(links, change) => {
                 self.lab.change_faults(|faults, nodes| faults.change(&links, change, nodes))?
             }
-            Command::Heal => said_first(
+            Command::Heal => prepend(
                 "removed all network faults".to_owned(),
                 self.lab.change_faults(|faults, _| faults.heal())?,
             ),
@@ -438,7 +438,7 @@ fn done(verb: &str, said: &[String], shown: OutputOptions) -> Outcome {
     Outcome { out, ok: true }
 }
 
-fn said_first(first: String, rest: Vec<String>) -> Vec<String> {
+fn prepend(first: String, rest: Vec<String>) -> Vec<String> {
     std::iter::once(first).chain(rest).collect()
 }
 

@@ -187,16 +187,16 @@ fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
     let dir = lab.dir().to_owned();
     let killed = lab.shutdown();
     control::close(&dir);
-    let mut said = String::new();
+    let mut warning = String::new();
     if !killed.is_empty() {
-        said = format!("{} did not stop in time and had to be killed", killed.join(", "));
+        warning = format!("{} did not stop in time and had to be killed", killed.join(", "));
     }
     match last {
         Some((command, reply)) => {
             let origin = command.origin;
-            failed |= !command.answer(ControlReply { err: said, ..reply }) && origin.is_standard_input();
+            failed |= !command.answer(ControlReply { err: warning, ..reply }) && origin.is_standard_input();
         }
-        None if !said.is_empty() => say(&said),
+        None if !warning.is_empty() => say(&warning),
         None => {}
     }
     failed

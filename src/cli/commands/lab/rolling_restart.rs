@@ -16,7 +16,7 @@ pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
         return Err(format!("{name} is not running: restart it first, or two nodes would be down at once"));
     }
     wait(lab, WAIT.0).map_err(|why| format!("no node was restarted: {why}"))?;
-    let mut said = Vec::new();
+    let mut lines = Vec::new();
     for name in lab.members() {
         if lab.is_interrupted() {
             return Err(format!("interrupted before restarting {name}"));
@@ -24,9 +24,9 @@ pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
         let began = Instant::now();
         lab.restart(std::slice::from_ref(&name))?;
         wait(lab, WAIT.1).map_err(|why| format!("aborted after restarting {name}: {why}"))?;
-        said.push(format!("{name} restarted; caught up after {:.1} s", began.elapsed().as_secs_f64()));
+        lines.push(format!("{name} restarted; caught up after {:.1} s", began.elapsed().as_secs_f64()));
     }
-    Ok(said)
+    Ok(lines)
 }
 
 fn wait(lab: &mut Lab, span: Duration) -> Result<(), String> {

@@ -129,8 +129,8 @@ impl LeaseArgs {
         let interrupted = || Failure::failed("interrupted before the command was run");
         let host = nix::unistd::gethostname().unwrap_or_default();
         let holder = format!("{} {}", host.to_string_lossy(), std::process::id());
-        let begun = Instant::now();
-        let mut has_told = false;
+        let started = Instant::now();
+        let mut has_reported = false;
         loop {
             let mut is_taken = false;
             let why = match block_on(client.acquire(&self.name, &holder, self.ttl)) {
@@ -163,7 +163,7 @@ impl LeaseArgs {
             if signals.is_cancelled() {
                 return Err(interrupted());
             }
-            let left = self.wait.map_or(RETRY_MAX, |wait| wait.saturating_sub(begun.elapsed()));
+            let left = self.wait.map_or(RETRY_MAX, |wait| wait.saturating_sub(started.elapsed()));
             if left.is_zero() && !is_taken {
                 return Err(Failure::Failed(format!("{} {why}", self.name)));
             }
@@ -171,7 +171,7 @@ impl LeaseArgs {
                 eprintln!("starling: {} {why}", self.name);
                 return Err(Failure::NotDone);
             }
-            if !std::mem::replace(&mut has_told, true) {
+            if !std::mem::replace(&mut has_reported, true) {
                 eprintln!("starling: {} {why}; waiting", self.name);
             }
             let until = Instant::now() + left.min(RETRY_MAX);

@@ -375,7 +375,7 @@ fn follow(
     let names = NodeNames::of_members(&topology.members);
     let began = Instant::now();
     let progress = output::spinner("starting the ring change");
-    let (mut answered_at, mut said) = (began, String::new());
+    let (mut answered_at, mut last_text) = (began, String::new());
     let (mut waits_for, mut waiting_since) = (None, began);
     loop {
         match ask(client, &mut leader, &request) {
@@ -412,11 +412,11 @@ fn follow(
                         text += ": start it, or run `starling members remove` if it is lost for good";
                     }
                 }
-                if progress.is_hidden() && text != said {
+                if progress.is_hidden() && text != last_text {
                     eprintln!("{text}");
                 }
                 progress.set_message(crate::output::escape::controls(&text).into_owned());
-                said = text;
+                last_text = text;
             }
             Err(problem) if is_refusal(&problem) => {
                 progress.finish_and_clear();

@@ -16,7 +16,7 @@ use crate::output::node_names::natural_order;
 use crate::output::{Columns, coloured};
 
 /// The timeout for each node, unless `--deadline` is given.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Each node's view of the members, or `None` if it did not reply.
 type Views = Vec<(Name, Option<Topology>)>;

@@ -76,7 +76,7 @@ impl MembersArgs {
         }
         if self.matrix {
             let mut options = self.connection.clone().or_defaults()?.options()?;
-            options.deadlines.request = self.connection.deadline.unwrap_or(matrix::PATIENCE);
+            options.deadlines.request = self.connection.deadline.unwrap_or(matrix::TIMEOUT);
             let session = Session::open(options)?;
             output::line(&matrix::render(&matrix::ask(session.client()), self.json));
             return Ok(());

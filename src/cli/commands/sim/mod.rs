@@ -193,9 +193,9 @@ impl SimArgs {
             stop: &stop,
             progress: Progress::new(self.count),
             totals: Totals::default(),
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
             again: None,
-            trouble: None,
+            trace_error: None,
         };
         if !self.json {
             // Print the command first, in case the run hangs.
@@ -211,7 +211,7 @@ impl SimArgs {
         workers::run_all(seeds, jobs, &stop, options, |news| match news {
             CampaignEvent::Ran(simulated) => campaign.progress.ran(simulated),
             CampaignEvent::Next(report) => campaign.take(&report),
-            CampaignEvent::Tick => campaign.progress.says(""),
+            CampaignEvent::Tick => campaign.progress.set_status(""),
         });
         campaign.end()
     }
@@ -264,10 +264,10 @@ struct Campaign<'a> {
     totals: Totals,
     /// Invariants for which a violation has been reported in full. For later violations of the same
     /// invariant, only a summary and the command are printed.
-    told: BTreeSet<Invariant>,
+    reported: BTreeSet<Invariant>,
     /// The command that reproduces the first failure, shrunk if possible.
     again: Option<String>,
-    trouble: Option<Failure>,
+    trace_error: Option<Failure>,
 }
 
 impl Campaign<'_> {
@@ -280,13 +280,13 @@ impl Campaign<'_> {
         self.totals.add(report);
         let shrunk = report.violations.first().and_then(|violation| {
             self.progress.failed();
-            self.told.insert(violation.invariant).then(|| self.shrink(report)).flatten()
+            self.reported.insert(violation.invariant).then(|| self.shrink(report)).flatten()
         });
         if self.args.json {
             self.progress
                 .line(&to_line(&ReportJson::of(report, shrunk.as_ref().map(|shrunk| &shrunk.report))));
         } else {
-            self.tell(report, shrunk.as_ref());
+            self.print_report(report, shrunk.as_ref());
         }
         if !report.is_ok() {
             let smallest = shrunk.as_ref().map_or(report, |shrunk| &shrunk.report);
@@ -309,7 +309,7 @@ impl Campaign<'_> {
                 .line(&format!("seed {seed} failed; searching for a smaller run that fails in the same way"));
         }
         shrink::shrink(&report.options, shrink::RUNS_MAX, &mut |search| {
-            progress.says(&format!(
+            progress.set_status(&format!(
                 "seed {seed}: {} after {} runs of {}",
                 search.size, search.runs, search.runs_max
             ));
@@ -318,7 +318,7 @@ impl Campaign<'_> {
     }
 
     /// Prints a seed's report. With several seeds, only failures are printed.
-    fn tell(&self, report: &Report, shrunk: Option<&Shrunk>) {
+    fn print_report(&self, report: &Report, shrunk: Option<&Shrunk>) {
         let mut text = String::new();
         match (shrunk, report.violations.first()) {
             (Some(shrunk), Some(violation)) => {
@@ -352,7 +352,7 @@ impl Campaign<'_> {
             text += &format!("{line}\n");
         }
         if let Err(error) = std::fs::write(file, text) {
-            self.trouble = Some(Failure::failed(format!("cannot write {}: {error}", file.display())));
+            self.trace_error = Some(Failure::failed(format!("cannot write {}: {error}", file.display())));
         }
     }
 
@@ -380,7 +380,7 @@ impl Campaign<'_> {
             );
             return Err(Failure::AlreadyReported);
         }
-        self.trouble.map_or(Ok(()), Err)
+        self.trace_error.map_or(Ok(()), Err)
     }
 }
 

@@ -16,7 +16,7 @@ const LINE_EVERY: Duration = Duration::from_secs(20);
 pub(super) struct Progress {
     bar: Option<ProgressBar>,
     count: u64,
-    begun: Instant,
+    started: Instant,
     cpu_before: Duration,
     last_line: Instant,
     seeds: u64,
@@ -36,7 +36,7 @@ impl Progress {
         Progress {
             bar,
             count,
-            begun: Instant::now(),
+            started: Instant::now(),
             cpu_before: cpu(),
             last_line: Instant::now(),
             seeds: 0,
@@ -58,7 +58,7 @@ impl Progress {
     }
 
     /// Shows a status message, for example while shrinking.
-    pub(super) fn says(&mut self, what: &str) {
+    pub(super) fn set_status(&mut self, what: &str) {
         self.show(what);
     }
 
@@ -106,7 +106,7 @@ impl Progress {
 
     /// Wall time so far.
     pub(super) fn elapsed(&self) -> Duration {
-        self.begun.elapsed()
+        self.started.elapsed()
     }
 
     /// Seconds of virtual time per second of CPU time.
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn durations_use_a_suitable_unit() {
-        let told = [0, 119, 120, 7_199, 7_200, 9_000].map(|seconds| span(Duration::from_secs(seconds)));
-        assert_eq!(told, ["0 s", "119 s", "2 min", "119 min", "2.0 h", "2.5 h"]);
+        let texts = [0, 119, 120, 7_199, 7_200, 9_000].map(|seconds| span(Duration::from_secs(seconds)));
+        assert_eq!(texts, ["0 s", "119 s", "2 min", "119 min", "2.0 h", "2.5 h"]);
     }
 }

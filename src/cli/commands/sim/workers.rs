@@ -32,7 +32,7 @@ pub(super) fn run_all(
     jobs: usize,
     stop: &AtomicBool,
     options: impl Fn(u64) -> Options + Sync,
-    mut tell: impl FnMut(CampaignEvent),
+    mut on_event: impl FnMut(CampaignEvent),
 ) {
     let mut order = SeedOrder::from(seeds.start);
     let next = AtomicU64::new(seeds.start);
@@ -55,13 +55,13 @@ pub(super) fn run_all(
         loop {
             match receiver.recv_timeout(TICK) {
                 Ok(report) => {
-                    tell(CampaignEvent::Ran(report.simulated));
+                    on_event(CampaignEvent::Ran(report.simulated));
                     order.put(report.options.seed, report);
                     while let Some(report) = order.take() {
-                        tell(CampaignEvent::Next(Box::new(report)));
+                        on_event(CampaignEvent::Next(Box::new(report)));
                     }
                 }
-                Err(RecvTimeoutError::Timeout) => tell(CampaignEvent::Tick),
+                Err(RecvTimeoutError::Timeout) => on_event(CampaignEvent::Tick),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }

@@ -277,9 +277,9 @@ mod tests {
             (state(status), is_well(status))
         };
         assert_eq!(short(0), ("serving".to_owned(), true));
-        let told = "serving, refuses writes: 100 MiB of disk free, the floor is 512 MiB";
-        assert_eq!(short(1), (told.to_owned(), false));
-        assert!(render(&answers, false).contains(told));
+        let expected = "serving, refuses writes: 100 MiB of disk free, the floor is 512 MiB";
+        assert_eq!(short(1), (expected.to_owned(), false));
+        assert!(render(&answers, false).contains(expected));
     }
 
     #[test]

@@ -23,10 +23,10 @@ impl SettingsReport {
     /// Queries the nodes that returned a status. Older releases do not report their settings.
     pub(super) fn ask(client: &Client, answers: &Answers) -> SettingsReport {
         let names = || answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(name, _)| name);
-        let told = block_on(client.batch(names().map(|name| client.settings(name))));
+        let replies = block_on(client.batch(names().map(|name| client.settings(name))));
         let mut report = SettingsReport::default();
         for (node, settings) in
-            names().zip(told).filter_map(|(node, told)| Some((node.to_string(), told.ok()?)))
+            names().zip(replies).filter_map(|(node, reply)| Some((node.to_string(), reply.ok()?)))
         {
             for (setting, value) in settings.values {
                 report
