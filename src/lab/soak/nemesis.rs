@@ -204,8 +204,11 @@ impl Nemesis {
     }
 
     fn begin(&mut self, ScheduledFault { mut fault, span, .. }: ScheduledFault) {
-        // Skip nodes that are already down or paused.
-        let not_running: Vec<String> = self.down();
+        // Skip nodes that are already down or paused, or that have left since the fault was drawn.
+        let not_running: Vec<String> = self.lab.down();
+        if matches!(&fault, Fault::Wipe(node) if not_running.contains(node)) {
+            return;
+        }
         if let Fault::Kill(nodes, _) | Fault::Stop(nodes) | Fault::Pause(nodes) = &mut fault {
             nodes.retain(|node| !not_running.contains(node));
             if nodes.is_empty() {
@@ -344,7 +347,7 @@ impl Nemesis {
             let started = Instant::now();
             match self.lab.restart(std::slice::from_ref(&node)) {
                 Ok(_) => self.recorder.event(format!("{node} restarted in {:.1?}", started.elapsed())),
-                Err(why) if !self.down().contains(&node) => {
+                Err(why) if !self.lab.down().contains(&node) => {
                     // The node is running, but its link faults could not be applied. The next fault change
                     // applies them.
                     self.recorder.event(format!("{node} is running again, but the lab reported: {why}"));
@@ -386,9 +389,10 @@ impl Nemesis {
         }
     }
 
-    /// The nodes that are not running, including those that have left the cluster.
+    /// The members that are not running. Nodes that have left the cluster do not count.
     fn down(&mut self) -> Vec<String> {
-        self.lab.down()
+        let members = self.lab.members();
+        self.lab.down().into_iter().filter(|node| members.contains(node)).collect()
     }
 
     /// Records a violation that the nemesis found itself.
