@@ -132,7 +132,7 @@ pub fn span(text: &str, bare: Bare) -> Result<Duration, String> {
         let factor = Kind::Span.factor(unit).ok_or_else(wrong)?;
         nanos += Decimal::of(number).ok_or_else(wrong)?.times(factor);
         if nanos > SPAN_MAX.as_nanos() {
-            return Err(format!("{text:?} is not a valid duration: the maximum is one year"));
+            return Err(format!("{text:?} is not a valid duration: the maximum is 370 days"));
         }
         rest = remainder;
         if rest.is_empty() {

@@ -218,8 +218,8 @@ impl KeyRequest<'_> {
         Ok(match put.decide().await? {
             Decided::Done(receipt) => committed(&self.client, &receipt),
             Decided::NotDone(found) => {
-                let message = "the key uses conditional writes, and has a value that this write has not \
-                               seen; read it again";
+                let message = "the key uses conditional writes, and this write is not based on its current \
+                               value; read it again";
                 not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
             }
         })

@@ -143,7 +143,7 @@ pub enum RunError {
     /// Another process has taken over this node's identity by recovering it without its data. This process
     /// must exit, because its acknowledgements no longer count.
     #[error(
-        "this node was recovered by another process (amnesia generation {generation}), so this process is \
+        "this node was recovered by another process (recovery id {generation}), so this process is \
          fenced off. Either move its data directory aside, or stop the other process and restart this one \
          with --recover"
     )]
@@ -205,7 +205,8 @@ pub enum RunError {
 fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
     let BootClaim { now, began, .. } = claim;
     format!(
-        "incarnation {} reached log position {}, but this directory's log ended at {} before incarnation {}",
+        "incarnation {} reached log position {}, but this directory's log only reached {} when incarnation \
+         {} started",
         remembers.incarnation.0, remembers.position.0, began.0, now.incarnation.0
     )
 }

@@ -148,7 +148,7 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "seed {}: {}, {}, {}, {}, {:.0?} simulated, {operations} operations, {messages} messages ({lost} lost), {}, \
-             {crashes} crashes, {events} events, trace {:016x}",
+             {crashes} crash{}, {events} events, trace {:016x}",
             self.options.seed,
             counted(self.nodes as u64, "node"),
             counted(self.replicas.get() as u64, "replica"),
@@ -156,6 +156,7 @@ impl fmt::Display for Report {
             counted(u64::from(self.keys), "key"),
             self.simulated,
             counted(faults, "fault"),
+            if crashes == 1 { "" } else { "es" },
             self.trace_hash,
         )?;
         writeln!(f, "faults: {}", self.faults())?;

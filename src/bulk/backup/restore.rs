@@ -177,8 +177,8 @@ impl RestoreOptions {
             let decided =
                 write.deadline(self.patience).decide().await.map_err(|error| error.problem().clone())?;
             if !decided.is_done() {
-                let message = "the key now uses conditional writes, so it cannot take several values or be \
-                               restored while others are writing it; set it manually";
+                let message = "the key now uses conditional writes, and either the backup has several values \
+                               for it or another client is writing it; set it manually";
                 return Err(Problem::new(Code::BadRequest, message));
             }
         }

@@ -62,7 +62,7 @@ pub(crate) fn disk_full_note(status: &Status) -> Option<String> {
     }
     let mebibytes = |name| counter(status, name).unwrap_or(0) >> 20;
     Some(format!(
-        "refuses writes: {} MiB of disk free, the floor is {} MiB",
+        "refuses writes: {} MiB of disk free, below the minimum of {} MiB",
         mebibytes("disk_free_bytes"),
         mebibytes("disk_free_floor_bytes")
     ))

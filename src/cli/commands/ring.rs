@@ -145,12 +145,13 @@ fn shares(ring: &Ring, names: &NodeNames, json: bool) -> String {
     zones.sort_unstable();
     zones.dedup();
     format!(
-        "{}\n{SLOTS} slots with {} replicas each, {} nodes, {} zones; loads from {least:.3} to {most:.3} of \
-         the fair share",
+        "{}\n{SLOTS} slots with {} replicas each, {} nodes, {} zone{}; loads from {least:.3} to {most:.3} \
+         of the fair share",
         columns.text(),
         ring.replicas().get().min(shares.len()),
         shares.len(),
         zones.len(),
+        if zones.len() == 1 { "" } else { "s" },
     )
 }
 
@@ -183,7 +184,7 @@ mod tests {
         );
         assert!(
             shares(&ring, &names, false)
-                .ends_with("3 nodes, 1 zones; loads from 1.000 to 1.000 of the fair share")
+                .ends_with("3 nodes, 1 zone; loads from 1.000 to 1.000 of the fair share")
         );
     }
 

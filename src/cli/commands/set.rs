@@ -16,8 +16,9 @@ Reads the key, then writes the value in place of whatever the read returned: a s
 values (siblings) or a counter. The read uses the consistency level of --w, or one replica with --sloppy.
 
 A value that another client writes at the same time is not lost. It is kept as a sibling, the output says \
-so, and the next set replaces both. A key that has had a conditional write holds only one value, so there \
-the set is retried until it comes last. To write only if the key has not changed, see `starling put`.
+so, and the next set replaces both. A key that has had a conditional write holds only one value. If another \
+client changes such a key between the read and the write, set reads it again and retries. To write only if \
+the key has not changed, see `starling put`.
 
 Examples:
   starling set user:1 Ada --lab ./lab

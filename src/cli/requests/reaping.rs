@@ -33,7 +33,7 @@ pub(super) fn sentence(reaping: &Reaping, names: &NodeNames) -> String {
         }
         ReapCause::Due => "the next GC round is due".to_owned(),
         ReapCause::Young => "an operation on the key may still be retried".to_owned(),
-        ReapCause::Unnoticed => format!("{driver} has not noticed it since starting"),
+        ReapCause::Unnoticed => format!("{driver} has not come across the tombstone since it started"),
         ReapCause::Unreachable(node) => format!("replica {} is unreachable", name(node)),
         ReapCause::Silent(node) => format!("replica {} did not reply in time", name(node)),
         ReapCause::Unequal => "the replicas' records differ".to_owned(),

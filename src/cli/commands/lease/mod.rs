@@ -43,8 +43,8 @@ renewed until the last one has exited, and then released. If this machine dies, 
 
 SIGTERM, SIGINT and SIGQUIT stop the job: they are sent to all of its processes, and the lease is held \
 while they shut down. SIGHUP goes to the command's process group, SIGUSR1 and SIGUSR2 to the command. If \
-the lease cannot be renewed, the job gets SIGTERM when a sixth of --ttl is left (at most --grace, or 90s \
-without it), and SIGKILL before anyone else can acquire the lease.
+the lease cannot be renewed, the job gets SIGTERM shortly before the lease expires, and SIGKILL before \
+anyone else can acquire it. This notice period is a sixth of --ttl, but no more than --grace (90s if unset).
 
 STARLING_LEASE_TOKEN holds a fencing token that is higher than that of every earlier holder. A resource \
 that rejects lower tokens is safe even from a holder whose whole machine was paused.

@@ -277,7 +277,7 @@ mod tests {
             (state(status), is_well(status))
         };
         assert_eq!(short(0), ("serving".to_owned(), true));
-        let expected = "serving, refuses writes: 100 MiB of disk free, the floor is 512 MiB";
+        let expected = "serving, refuses writes: 100 MiB of disk free, below the minimum of 512 MiB";
         assert_eq!(short(1), (expected.to_owned(), false));
         assert!(render(&answers, false).contains(expected));
     }
