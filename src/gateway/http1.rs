@@ -48,8 +48,9 @@ struct Connection {
 impl Listener {
     pub(super) fn bind(address: SocketAddr, has_tls: bool) -> Result<Listener, String> {
         let scheme = if has_tls { "https" } else { "http" };
-        let failed =
-            |error| format!("cannot listen on TCP {address}: {error}; choose another address with --{scheme}");
+        let failed = |error| {
+            format!("cannot listen on TCP {address}: {error}; choose another address with --{scheme}")
+        };
         let socket = Async::<TcpListener>::bind(address).map_err(failed)?;
         let url = format!("{scheme}://{}", socket.get_ref().local_addr().map_err(failed)?);
         Ok(Listener { socket, has_tls, url })

@@ -136,12 +136,6 @@ impl Lab {
         &self.record
     }
 
-    /// The link faults in effect.
-    #[must_use]
-    pub fn faults(&self) -> &LinkFaults {
-        &self.faults
-    }
-
     /// Starts all nodes and waits until they can all reach each other. `say` receives progress messages.
     pub fn start(&mut self, say: &mut dyn FnMut(&str)) -> Result<(), LabError> {
         for _ in 1..PORT_ATTEMPTS {

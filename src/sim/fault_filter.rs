@@ -7,8 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use starling_core::time::Moment;
-
 use super::faults::FaultKind;
 
 /// A fault that was injected.
@@ -18,8 +16,6 @@ pub struct InjectedFault {
     /// so later faults are not renumbered.
     pub number: u32,
     pub kind: FaultKind,
-    /// When it was injected.
-    pub at: Moment,
 }
 
 /// Whether faults of this kind are individual, numbered events ("single" faults). The other kinds are
@@ -53,12 +49,12 @@ impl FaultFilter {
     }
 
     /// Assigns the next number to a fault, and returns it if the fault should be injected.
-    pub(super) fn admit(&mut self, kind: FaultKind, at: Moment) -> Option<u32> {
+    pub(super) fn admit(&mut self, kind: FaultKind) -> Option<u32> {
         self.last += 1;
         let number = self.last;
         let is_wanted = self.only.as_ref().is_none_or(|only| only.contains(&number));
         if is_wanted {
-            self.injected.push(InjectedFault { number, kind, at });
+            self.injected.push(InjectedFault { number, kind });
         }
         is_wanted.then_some(number)
     }
@@ -71,13 +67,10 @@ mod tests {
     #[test]
     fn omitted_fault_keeps_its_number() {
         let mut filter = FaultFilter::new(Some(BTreeSet::from([1, 3])));
-        let came: Vec<_> = (0..4).map(|at| filter.admit(FaultKind::Crash, Moment(at))).collect();
+        let came: Vec<_> = (0..4).map(|_| filter.admit(FaultKind::Crash)).collect();
         assert_eq!(came, [Some(1), None, Some(3), None]);
-        assert_eq!(filter.injected[1], InjectedFault { number: 3, kind: FaultKind::Crash, at: Moment(2) });
+        assert_eq!(filter.injected[1], InjectedFault { number: 3, kind: FaultKind::Crash });
         let mut all = FaultFilter::new(None);
-        assert_eq!(
-            (all.admit(FaultKind::Stop, Moment(0)), all.admit(FaultKind::Stop, Moment(0))),
-            (Some(1), Some(2))
-        );
+        assert_eq!((all.admit(FaultKind::Stop), all.admit(FaultKind::Stop)), (Some(1), Some(2)));
     }
 }

@@ -46,7 +46,6 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -399,11 +398,6 @@ impl Disk {
             ("live_bytes", self.store_size.live_bytes.load(Ordering::Relaxed)),
             ("memtable_bytes", self.engine.unflushed_bytes()),
         ]
-    }
-
-    #[must_use]
-    pub fn path(&self) -> &PathBuf {
-        &self.directory.path
     }
 
     fn on_event(&mut self, event: Event, replies: &mut Vec<DiskReply>) {

@@ -127,11 +127,6 @@ impl AntiEntropy {
         self.next_reachability_check = self.next_reachability_check.min(now);
     }
 
-    /// The nodes that share slots with this one, each with the shared slots.
-    pub fn shared(&self) -> impl Iterator<Item = (NodeId, &SlotSet)> {
-        self.schedule.shared_with_peers().map(|(node, shared)| (node, shared.slots()))
-    }
-
     /// Records that a write could not be delivered to a replica. The next session with that replica starts
     /// with this slot.
     pub fn missed(&mut self, node: NodeId, slot: Slot) {

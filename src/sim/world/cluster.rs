@@ -72,7 +72,7 @@ impl Cluster {
 
     /// Numbers a fault, and returns false if the options exclude it.
     pub(super) fn inject(&mut self, kind: FaultKind) -> bool {
-        let Some(number) = self.fault_filter.admit(kind, self.now()) else { return false };
+        let Some(number) = self.fault_filter.admit(kind) else { return false };
         self.hash_event(b'f', kind as usize, u64::from(number));
         self.trace.fault(Some(number));
         self.counts.faults += 1;
