@@ -184,14 +184,13 @@ impl Cluster {
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
         let candidate = |node: NodeId| {
             let entry = state.nodes.get(&node);
-            let ConnectionLoad { pending, has_open_batch, is_prompt, is_silent, takes_direct_reads } =
+            let ConnectionLoad { pending, is_prompt, is_silent, takes_direct_reads } =
                 entry.map(|entry| entry.connection.load(now)).unwrap_or_default();
             Candidate {
                 node,
                 is_owner: owners.contains(&node),
                 reachability: if is_silent { Reachability::Doubtful } else { state.reachability(node, now) },
                 is_connected: state.connection(node).is_some(),
-                has_open_batch,
                 is_prompt,
                 takes_direct_reads,
                 pending,

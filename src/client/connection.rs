@@ -34,10 +34,6 @@ const SILENCE_EXPIRES_AFTER: Duration = Duration::from_secs(3);
 /// example in a restart. QUIC on its own would only keep probing at ever longer intervals.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
-/// Routing prefers a connection that has queued requests, so that they share datagrams, until the queue
-/// reaches this size. Beyond that, it is better to spread the load.
-const BATCH_BYTES_MAX: usize = 32 << 10;
-
 /// A connection is *prompt* while none of its requests has waited this long.
 const PROMPT_WITHIN: Duration = Duration::from_millis(20);
 
@@ -76,8 +72,6 @@ struct State {
 pub(super) struct ConnectionLoad {
     /// The number of requests awaiting a response.
     pub(super) pending: usize,
-    /// Whether requests are queued for sending, so that another one would share their datagrams.
-    pub(super) has_open_batch: bool,
     /// Whether there are pending requests and all are younger than [`PROMPT_WITHIN`].
     pub(super) is_prompt: bool,
     /// Whether requests have waited longer than [`SILENT_AFTER`] without any response.
@@ -230,7 +224,6 @@ impl Connection {
 
     /// The load figures that routing uses to choose a node.
     pub(super) fn load(&self, now: Instant) -> ConnectionLoad {
-        let has_open_batch = (1..BATCH_BYTES_MAX).contains(&self.sender.queued_bytes());
         let mut state = self.state();
         state.unanswered_since.take_if(|since| now - *since > SILENCE_EXPIRES_AFTER);
         let is_silent = state.unanswered_since.is_some_and(|since| now - since > SILENT_AFTER);
@@ -238,13 +231,7 @@ impl Connection {
             state.pending.values().next().is_some_and(|oldest| now - oldest.sent_at < PROMPT_WITHIN);
         let takes_direct_reads = self.sender.version() > ProtocolVersion::V1
             && state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
-        ConnectionLoad {
-            pending: state.pending.len(),
-            has_open_batch,
-            is_prompt,
-            is_silent,
-            takes_direct_reads,
-        }
+        ConnectionLoad { pending: state.pending.len(), is_prompt, is_silent, takes_direct_reads }
     }
 
     /// Whether the node appears not to be receiving our datagrams; see [`STALE_AFTER`]. Call this before

@@ -59,7 +59,7 @@ pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instan
     candidates.retain(|owner| owner.takes_direct_reads);
     cluster.with_rng(|rng| {
         let choose_next = |_| {
-            let node = routing::choose(&candidates, Preference::LeastBusy { running: reads + writes }, rng)?;
+            let node = routing::choose(&candidates, Preference::LeastBusy, rng)?;
             candidates.retain(|owner| owner.node != node);
             Some(node)
         };

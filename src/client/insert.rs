@@ -58,7 +58,7 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
         }
         let best = || {
             let candidates = cluster.candidates(Some(key), &[], clock::now());
-            cluster.with_rng(|rng| routing::choose(&candidates, Preference::LeastBusy { running: 0 }, rng))
+            cluster.with_rng(|rng| routing::choose(&candidates, Preference::LeastBusy, rng))
         };
         groups.extend(via.or_else(best).filter(|node| owners.contains(node)).map(|node| (node, vec![place])));
     }

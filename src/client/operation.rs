@@ -342,13 +342,12 @@ impl Run<'_> {
         }
         let candidates = self.candidates(operation.slow_nodes(), now);
         let writes = self.cluster.write_throttle.running();
-        let running = self.cluster.read_throttle.running() + writes;
         let preference = match () {
             () if operation.prefers_first_owner() => Preference::First,
             // While writes are in flight, send reads to the same coordinator too. Callers then get their
             // responses together and issue their next writes together, which keeps the batches large.
-            () if writes > 0 && !operation.is_large() => Preference::Together { running },
-            () => Preference::LeastBusy { running },
+            () if writes > 0 && !operation.is_large() => Preference::Together,
+            () => Preference::LeastBusy,
         };
         self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))
     }

@@ -26,8 +26,6 @@ pub(super) struct Candidate {
     pub(super) is_owner: bool,
     pub(super) reachability: Reachability,
     pub(super) is_connected: bool,
-    /// Whether other requests are queued for sending to the node.
-    pub(super) has_open_batch: bool,
     /// Whether the node has pending requests from this client, all of them recent.
     pub(super) is_prompt: bool,
     /// Whether the node is connected and likely to accept a direct read.
@@ -71,10 +69,6 @@ const NON_OWNER_HANDICAP: u32 = 3;
 /// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
 
-/// A batch may always grow to this many requests. Splitting requests into smaller batches would cost more in
-/// overhead than it gains in parallelism.
-const BATCH_REQUESTS_MIN: usize = 8;
-
 /// Under [`Preference::Together`], a replica that responds promptly is preferred until it has this many
 /// pending requests.
 const TOGETHER_MAX: usize = 64;
@@ -85,15 +79,12 @@ pub(super) enum Preference {
     /// The key's first replica. This is for operations that contend with each other if different nodes
     /// coordinate them for the same key.
     First,
-    /// The replica with the fewest pending requests. However, if a batch of requests is already queued for a
-    /// replica, the request joins that batch, to share datagrams and wake-ups on every hop. A batch is capped
-    /// at half of the client's `running` operations. If all operations travelled in one batch, the client and
-    /// the nodes would take turns working on it instead of running in parallel.
-    LeastBusy { running: usize },
+    /// The replica with the fewest pending requests.
+    LeastBusy,
     /// A replica that already has requests from this client and is responding promptly; otherwise as
     /// `LeastBusy`. Writes through one coordinator stay batched and share group commits on all replicas. If
     /// the writes were spread over several coordinators, they would split into ever smaller groups.
-    Together { running: usize },
+    Together,
 }
 
 impl Preference {
@@ -102,14 +93,10 @@ impl Preference {
         let Candidate { pending, refused, .. } = *candidate;
         match self {
             Preference::First => (0, 0),
-            Preference::Together { .. } if candidate.is_prompt && refused == 0 && pending < TOGETHER_MAX => {
+            Preference::Together if candidate.is_prompt && refused == 0 && pending < TOGETHER_MAX => {
                 (0, TOGETHER_MAX - pending)
             }
-            Preference::LeastBusy { running } | Preference::Together { running } => {
-                let joins_batch =
-                    candidate.has_open_batch && pending < running.div_ceil(2).max(BATCH_REQUESTS_MIN);
-                if joins_batch { (1, 0) } else { (2, pending + refused) }
-            }
+            Preference::LeastBusy | Preference::Together => (1, pending + refused),
         }
     }
 }
@@ -152,7 +139,6 @@ mod tests {
             is_owner,
             reachability,
             is_connected: false,
-            has_open_batch: false,
             is_prompt: false,
             takes_direct_reads: false,
             pending: 0,
@@ -165,7 +151,7 @@ mod tests {
     fn chosen(candidates: &[Candidate]) -> BTreeSet<u64> {
         let mut rng = Rng::from_number(3);
         (0..200)
-            .filter_map(|_| choose(candidates, Preference::LeastBusy { running: 64 }, &mut rng))
+            .filter_map(|_| choose(candidates, Preference::LeastBusy, &mut rng))
             .map(|node| node.0)
             .collect()
     }
@@ -216,22 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn request_joins_a_batch_unless_another_replica_is_better() {
-        let mut all =
-            [candidate(1, true, Good, 0), candidate(2, true, Good, 0), candidate(3, true, Doubtful, 0)];
-        all[2].has_open_batch = true;
-        assert_eq!(chosen(&all), [1, 2].into());
-        all[1].has_open_batch = true;
-        assert_eq!(chosen(&all), [2].into());
-        assert_eq!(choose(&all, Preference::First, &mut Rng::from_number(3)), Some(NodeId(1)));
-    }
-
-    #[test]
-    fn least_busy_replica_is_chosen_once_a_batch_has_half_of_all_operations() {
+    fn least_busy_replica_is_chosen() {
         let mut all = [1, 2, 3].map(|node| candidate(node, true, Good, 0));
-        (all[0].has_open_batch, all[0].pending, all[1].pending) = (true, 31, 1);
-        assert_eq!(chosen(&all), [1].into());
-        all[0].pending = 32;
+        (all[0].pending, all[1].pending) = (31, 1);
         assert_eq!(chosen(&all), [3].into());
         assert_eq!(choose(&all, Preference::First, &mut Rng::from_number(3)), Some(NodeId(1)));
     }
@@ -241,7 +214,7 @@ mod tests {
         let busy = |node, pending| Candidate { is_prompt: true, pending, ..candidate(node, true, Good, 0) };
         let chosen = |first| {
             let all = [first, busy(2, 1), candidate(3, true, Good, 0)];
-            choose(&all, Preference::Together { running: 64 }, &mut Rng::from_number(3)).unwrap().0
+            choose(&all, Preference::Together, &mut Rng::from_number(3)).unwrap().0
         };
         assert_eq!([chosen(busy(1, TOGETHER_MAX - 1)), chosen(busy(1, TOGETHER_MAX))], [1, 2]);
         assert_eq!(chosen(Candidate { is_prompt: false, ..busy(1, 9) }), 2);
