@@ -55,12 +55,8 @@ const MTU_MAX: u16 = 6_500;
 /// one needless retransmission.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// The other side is asked to acknowledge only after more than this many packets. With QUIC's default of
-/// every second packet, a third of the packets that a busy node sends are bare ACKs.
-const ACK_THRESHOLD: u32 = 9;
-
-/// The longest that an acknowledgement may be delayed. This also bounds the stall caused by a small
-/// congestion window or a lost packet.
+/// The longest that an acknowledgement may be delayed. A sender waits this much longer than the round-trip
+/// time before it retransmits the last packet of a burst, so QUIC's default of 25 ms would slow recovery.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// How much unread data one stream buffers. A link between nodes has two streams with separate windows, so
@@ -158,7 +154,7 @@ impl EndpointOptions {
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(MTU_MAX);
         let mut acks = quinn::AckFrequencyConfig::default();
-        acks.ack_eliciting_threshold(ACK_THRESHOLD.into()).max_ack_delay(Some(ACK_DELAY_MAX));
+        acks.max_ack_delay(Some(ACK_DELAY_MAX));
         let streams = match side {
             LinkSide::Dialler => 0_u32,
             LinkSide::Acceptor => 1,

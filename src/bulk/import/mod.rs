@@ -41,7 +41,7 @@ use bulk::BulkWorker;
 pub use layout::{Format, LayoutOptions};
 use load::{Event, Finished, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
-use queue::{JobQueue, REFILL_WAIT_MAX};
+use queue::JobQueue;
 use records::Records;
 use report::Report;
 pub use report::Summary;
@@ -277,9 +277,6 @@ impl Import<'_> {
     /// Queues a record for the workers, waiting for room if necessary.
     fn queue_job(&mut self, queue: &Mutex<JobQueue>, job: Job) {
         let queue = || queue.lock().unwrap_or_else(PoisonError::into_inner);
-        if queue().wake_for_refill() {
-            std::thread::park_timeout(REFILL_WAIT_MAX);
-        }
         while queue().is_full() {
             if !self.wait() {
                 self.stop("the import cannot continue; run it again");

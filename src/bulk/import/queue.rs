@@ -5,8 +5,6 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use std::thread::{self, Thread};
-use std::time::Duration;
 
 use async_std::channel::{Receiver, Sender, unbounded};
 
@@ -18,10 +16,6 @@ const BYTES_MAX: u64 = 32 << 20;
 /// The queue is also full when its number of records reaches the in-flight limit times this factor.
 const JOBS_PER_IN_FLIGHT: usize = 4;
 
-/// How long the reader waits for a full queue to become half empty. After that, it continues as soon as there
-/// is any room.
-pub(super) const REFILL_WAIT_MAX: Duration = Duration::from_millis(20);
-
 /// Records that have been read but have not finished loading.
 pub(super) struct JobQueue {
     ready: Sender<Job>,
@@ -30,7 +24,6 @@ pub(super) struct JobQueue {
     jobs: usize,
     jobs_max: usize,
     bytes: u64,
-    waiting_reader: Option<Thread>,
 }
 
 impl JobQueue {
@@ -44,7 +37,6 @@ impl JobQueue {
                 jobs: 0,
                 jobs_max: in_flight * JOBS_PER_IN_FLIGHT,
                 bytes: 0,
-                waiting_reader: None,
             },
             receiver,
         )
@@ -53,13 +45,6 @@ impl JobQueue {
     /// Whether the reader has to wait.
     pub(super) fn is_full(&self) -> bool {
         self.jobs >= self.jobs_max || self.bytes >= BYTES_MAX
-    }
-
-    /// If the queue is full, returns true and arranges to unpark this thread once it is half empty. Waking
-    /// the reader for every record would cost more than reading the record.
-    pub(super) fn wake_for_refill(&mut self) -> bool {
-        self.waiting_reader = self.is_full().then(thread::current);
-        self.waiting_reader.is_some()
     }
 
     pub(super) fn push(&mut self, job: Job) {
@@ -86,10 +71,6 @@ impl JobQueue {
     pub(super) fn finish(&mut self, job: &Job) -> Option<Job> {
         self.jobs -= 1;
         self.bytes -= job.bytes();
-        let is_half_empty = self.jobs <= self.jobs_max / 2 && self.bytes <= BYTES_MAX / 2;
-        if let Some(reader) = self.waiting_reader.take_if(|_| is_half_empty) {
-            reader.unpark();
-        }
         let next = self.held_back.get_mut(&job.key_hash())?.pop_front();
         if next.is_none() {
             self.held_back.remove(&job.key_hash());

@@ -80,8 +80,6 @@ pub struct Engine<S> {
     groups: VecDeque<Group>,
     /// The last LSN and the size in bytes of the group being written.
     in_flight: Option<(Lsn, usize)>,
-    /// The largest recent group size, decaying by an eighth with each group.
-    recent_group_bytes: usize,
     is_batch_in_flight: bool,
     last: Lsn,
     synced: Lsn,
@@ -114,7 +112,6 @@ impl<S: Store> Engine<S> {
             encoded: Vec::new(),
             groups: VecDeque::new(),
             in_flight: None,
-            recent_group_bytes: 0,
             is_batch_in_flight: false,
             last: scan.end,
             synced: scan.end,
@@ -348,10 +345,7 @@ impl<S: Store> Engine<S> {
     /// Calls `push` to add one entry to the open group.
     fn append(&mut self, push: impl FnOnce(&mut Group) -> Lsn) -> Lsn {
         if self.groups.back().is_none_or(|group| group.len() >= GROUP_BYTES_MAX) {
-            let mut group = Group::new(Lsn(self.last.0 + 1));
-            // Preallocate for the size of recent groups, to avoid copying as it grows.
-            group.reserve(self.recent_group_bytes);
-            self.groups.push_back(group);
+            self.groups.push_back(Group::new(Lsn(self.last.0 + 1)));
         }
         if let Some(group) = self.groups.back_mut() {
             self.last = push(group);
@@ -401,7 +395,6 @@ impl<S: Store> Engine<S> {
         let mut group = self.groups.pop_front()?;
         group.note_synced(self.synced);
         self.in_flight = Some((group.through(), group.len()));
-        self.recent_group_bytes = group.len().max(self.recent_group_bytes / 8 * 7);
         Some(group)
     }
 

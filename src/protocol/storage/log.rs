@@ -139,10 +139,6 @@ impl Group {
         Group { synced, ..Group::new(Lsn(synced.0 + 1)) }
     }
 
-    pub(super) fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes);
-    }
-
     /// Appends an entry and returns its LSN.
     pub fn push(&mut self, entry: &Entry) -> Lsn {
         self.push_encoded(entry)

@@ -183,7 +183,6 @@ impl Memtable {
     pub(super) fn next_flush_batch(&self, entries_max: usize, flushed: Lsn) -> FlushBatch {
         let Generation { records, unindexed, .. } = &self.frozen;
         let of_slot = |slot| {
-            records.prefetch_slot(slot, entries_max);
             let first = first_by_key(records.unordered(slot), entries_max.saturating_add(1));
             first.into_iter().map(move |(record, _)| (slot, record))
         };

@@ -139,13 +139,6 @@ impl<T> RecordMap<T> {
         records.into_iter().for_each(touch);
     }
 
-    /// Prefetches all records of a slot, unless it has more than `records_max`.
-    pub(super) fn prefetch_slot(&self, slot: Slot, records_max: usize) {
-        if self.len_of(slot) <= records_max {
-            self.unordered(slot).for_each(|(record, _)| touch(record.head(PREFETCH_BYTES_MAX)));
-        }
-    }
-
     /// The number of records in a slot.
     pub(super) fn len_of(&self, slot: Slot) -> usize {
         self.slots.get(slot).map_or(0, HashTable::len)
