@@ -38,8 +38,8 @@ pub enum Kind {
 /// The longest accepted duration: a little over a year.
 const SPAN_MAX: Duration = Duration::from_secs(370 * 24 * 3_600);
 
-/// The maximum number of digits on either side of the decimal point. Keeps every product below within 128
-/// bits.
+/// The maximum number of digits on either side of the decimal point. Ensures that the multiplications in this
+/// module fit in 128 bits.
 const DIGITS_MAX: usize = 12;
 
 impl Kind {

@@ -20,7 +20,8 @@ use super::{Gateway, STOPPING, not_ready};
 use crate::json::EventJson;
 use crate::text::to_line;
 
-/// A server-sent events comment is sent after this much silence, so that proxies keep the connection open.
+/// When the stream has been idle for this long, a comment line is sent so that proxies keep the connection
+/// open.
 const KEEP_ALIVE: Duration = Duration::from_secs(6);
 
 /// How long clients should wait before they reconnect.
@@ -84,7 +85,7 @@ fn waiting_event(error: &HttpError) -> String {
     format!("retry: {}\nevent: waiting\ndata: {}\n\n", RECONNECT_DELAY.as_millis(), to_line(error))
 }
 
-/// Fails when the node begins to stop.
+/// Waits until the node begins to shut down, then returns an error.
 async fn stopping<T>(gateway: &Gateway) -> Result<T, HttpError> {
     gateway.draining.wait().await;
     Err(not_ready(STOPPING))

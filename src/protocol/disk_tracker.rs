@@ -33,7 +33,8 @@ pub enum DiskPurpose {
         from: NodeId,
         /// The coordinator's request id.
         request: RequestId,
-        /// The actor whose context entry the acknowledgement reports.
+        /// The actor named in the request. The acknowledgement includes this actor's entry in the merged
+        /// record's context.
         actor: Actor,
         /// The slot of the key.
         slot: Slot,
@@ -59,7 +60,7 @@ pub enum DiskPurpose {
         from: NodeId,
         /// Its request id.
         request: RequestId,
-        /// For each record, whether this node can say authoritatively if it has that record.
+        /// For each record, whether this node can give a definite answer. If not, it replies `Unknown`.
         is_authoritative: Vec<bool>,
     },
     /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
@@ -131,8 +132,8 @@ pub enum DiskPurpose {
         /// The bytes that the [hint store](crate::hints::store::HintStore) has reserved for the hint.
         bytes: u64,
     },
-    /// Persists a hint's GC epoch. Nothing waits for it, because the hint comes later in the log, so the
-    /// epoch is durable by the time the hint is.
+    /// Persists a hint's GC epoch. Nothing waits for this write: it precedes the hint in the log, so syncing
+    /// the hint also syncs the epoch.
     HintEpoch,
     /// Scans the slots that this node does not own, to find hints stored before a restart.
     HintScan,

@@ -20,11 +20,11 @@ async fn greet(client: &Client) -> Done {
 }
 
 async fn edit_a_page(client: &Client) -> Result<Receipt, Box<dyn Error>> {
-    // The context goes out with the text, as a hidden field of the form.
+    // Send the context to the browser along with the text, in a hidden form field.
     let page = client.get("page:home").await?;
     let hidden_field = page.context().to_bytes();
 
-    // The form comes back. This replaces the text that its user has seen, and nothing else.
+    // When the form is submitted, replace only the text that the user saw.
     let seen = Context::from_bytes(&hidden_field)?;
     let receipt = client.put_with(&seen, "Opening hours: 9 to 5").await?;
     if receipt.siblings > 1 {
@@ -46,7 +46,7 @@ async fn pay(client: &Client) -> Done {
 async fn keep_a_session(client: &Client) -> Done {
     client.put_blind("session:4711", "user 8").ttl(HALF_AN_HOUR).await?;
 
-    // The user comes back: the same value for another half an hour.
+    // When the user returns, rewrite the value to extend the session by half an hour.
     let session = client.get("session:4711").await?;
     if let Some(user) = session.latest() {
         client.put_with(session.context(), user.clone()).ttl(HALF_AN_HOUR).await?;
@@ -61,14 +61,14 @@ async fn count_visits(client: &Client) -> Done {
         println!("{} visits", String::from_utf8_lossy(visits));
     }
 
-    // Somebody bills the visits so far. Those that come in meanwhile stay for the next bill.
+    // Bill the visits so far by subtracting them. Concurrent visits remain for the next bill.
     let billed = visits.latest().map(|sum| String::from_utf8_lossy(sum).parse::<i64>());
     client.increment("visits", -billed.transpose()?.unwrap_or_default()).await?;
     Ok(())
 }
 
 async fn fill_a_cart(client: &Client) -> Done {
-    // Each item is a key, and how many there are is a counter. Others may fill the same cart meanwhile.
+    // Each item is a key whose counter holds the quantity. Other clients may update the cart concurrently.
     client.increment("cart:7/apples", 2).await?;
     client.increment("cart:7/pears", 1).await?;
     client.delete("cart:7/pears").await?;
@@ -82,13 +82,13 @@ async fn fill_a_cart(client: &Client) -> Done {
 }
 
 async fn write_on_conditions(client: &Client) -> Done {
-    // Of all programs that ask at the same time, one leads.
+    // Leader election: if several clients try this at once, only one succeeds.
     match client.put_if("leader", Condition::Absent, "n1").await? {
         Decided::Done(_) => println!("n1 leads"),
         Decided::NotDone(found) => println!("{:?} leads", found.values),
     }
 
-    // A change of what was read, unless somebody else has changed it since.
+    // Write the new value only if the key has not changed since it was read.
     let settings = client.get("settings").await?;
     if let Some(version) = settings.version() {
         let decided = client.put_if("settings", Condition::Version(version), "dark").await?;
@@ -99,7 +99,7 @@ async fn write_on_conditions(client: &Client) -> Done {
 
 async fn write_a_report(client: &Client) -> Done {
     if let Acquired::Held(mut lease) = client.acquire("nightly report", "n1", HALF_A_MINUTE).await? {
-        // Whoever stores the report can refuse it if a higher token has come before.
+        // The service that stores the report can reject it if it has already seen a higher fencing token.
         let token = lease.token();
         println!("writes the first half with the token {token}");
         if lease.renew().await? {

@@ -101,7 +101,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Counts the result of a record, and reports a failure.
+    /// Adds one record's result to the summary, and prints a message if the record failed or was a lease.
     pub(super) fn record_result(&mut self, finished: &Finished) {
         self.summary.records += 1;
         match &finished.result {

@@ -27,7 +27,7 @@ pub struct RegisterOperation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterAction {
     Read,
-    /// Writes a value that no other operation writes, or deletes the key.
+    /// Writes a value or deletes the key. Each write uses a unique value.
     Write {
         /// The precondition: the expected value, `Some(None)` if the key must be absent, or `None` for an
         /// unconditional write.

@@ -51,7 +51,7 @@ pub enum Reap {
         proposal: u64,
         /// For each proposed key, whether the sender's record has the same hash.
         equal: Vec<bool>,
-        /// The sender's current actor, which may still write.
+        /// The sender's current actor. It may write again, so compaction must keep its context entries.
         writing: Actor,
     },
     /// The sender did not agree. Nothing was changed.
@@ -74,7 +74,8 @@ pub enum Reap {
         compacted: Vec<CertifiedKey>,
         /// The current actors of all replicas.
         writing: Vec<Actor>,
-        /// Forget operations that started before this node time.
+        /// Compaction drops the retry-deduplication ids of operations that started before this time. It is in
+        /// *node time*, the median of the nodes' wall clocks.
         marks_before: WallTime,
     },
     /// The commit is durable on the sender.
@@ -141,7 +142,8 @@ pub struct ReapState {
     /// The latest round whose removals this node has applied. If the node has no record of a key, it rejects
     /// incoming records of that key that were read under an earlier epoch.
     pub committed: ReapEpoch,
-    /// GC may have removed the ids of operations that started before this node time, along with their keys'
-    /// records. The node therefore cannot tell a retry of such an operation from a first attempt.
+    /// If an operation started before this time (in node time), GC may have removed its key's record, and
+    /// with it the operation's id. The node therefore cannot tell a retry of such an operation from a first
+    /// attempt.
     pub forgotten: WallTime,
 }

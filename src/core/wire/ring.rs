@@ -67,8 +67,8 @@ pub enum RingMessage {
         #[serde(default)]
         progress: LogProgress,
     },
-    /// A non-member asks to join the ring. Receivers also send it any newer versions, because it needs to
-    /// know the members.
+    /// A non-member asks to join the ring. The receiver replies with any newer ring versions, so that the
+    /// sender learns who the members are.
     Join {
         /// The sender's current version.
         version: RingVersion,
@@ -107,7 +107,8 @@ pub enum OfferAnswer {
     Held,
     /// The replica has a different record of the key, or none.
     Lacking,
-    /// The replica cannot tell yet: it disagrees about the slot's replicas, or is rebuilding the slot.
+    /// The replica cannot answer yet: it disagrees with the sender about the slot's configuration, has closed
+    /// the slot, or is overloaded.
     Unknown,
 }
 
@@ -119,7 +120,8 @@ pub enum RingWait {
     /// A one-member cluster waits for a second newcomer, because with two members both must be up for every
     /// write.
     SecondNewcomer,
-    /// The node is configured to wait for an operator's command, or was first started with 0.1.0.
+    /// The node is waiting for an operator to admit it, because it has `--join manual` or was first started
+    /// under Starling 0.1.0.
     Command,
     /// An operator cancelled the node's admission.
     OnHold,
@@ -171,7 +173,7 @@ impl RingWait {
             RingWait::Unreachable(node) => format!("{} cannot be reached", name(*node)),
             RingWait::Copying(node) => format!("{} is copying records for its new slots", name(*node)),
             RingWait::MissingOwner { node, slots } => {
-                format!("{}, a replica of {slots} slots that must be copied, cannot be reached", name(*node))
+                format!("{} cannot be reached, and {slots} slots must be copied from it", name(*node))
             }
             RingWait::HandingOver(node) => {
                 format!("{} has left, and is handing over its records", name(*node))

@@ -1,8 +1,8 @@
 //! Invariant 23: a key's replicas are spread across zones.
 //!
 //! A ring that puts all replicas in one zone works normally until that zone fails, so only a direct check can
-//! find the bug. The replicas of every used key must span as many zones as possible: the number of zones or
-//! of replicas, whichever is lower. The check uses the configured zones, not the nodes' view of them.
+//! find the bug. For every key that the run used, the replicas must span min(zones, replicas) distinct zones.
+//! The check uses the configured zones, not the nodes' view of them.
 
 use std::collections::BTreeSet;
 

@@ -7,7 +7,8 @@ use starling_lab::cluster::Lab;
 use crate::cluster::wait::wait_until_caught_up;
 use crate::output;
 
-/// How long the cluster may take to catch up: (before the first restart, after each restart).
+/// Timeouts for the cluster to catch up. The first applies before any node is restarted, and the second after
+/// each restart.
 const WAIT: (Duration, Duration) = (Duration::from_secs(90), Duration::from_secs(600));
 
 /// Restarts the nodes one at a time, waiting for the cluster to catch up before each.

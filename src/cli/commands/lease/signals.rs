@@ -58,7 +58,8 @@ mod queue {
 
     impl Queue {
         pub(super) fn open() -> std::io::Result<Queue> {
-            // Do not block ignored signals, because Linux queues a blocked signal even if it is ignored.
+            // Leave ignored signals unblocked so that they stay ignored. Linux would queue them if they were
+            // blocked, and we would then forward them.
             let this = Process::find(Pid::this());
             let is_ignored = |signal: &Signal| this.as_ref().is_some_and(|this| this.may_ignore(*signal));
             let signals = SigSet::from_iter(FORWARDED.into_iter().filter(|signal| !is_ignored(signal)));
@@ -101,7 +102,8 @@ mod queue {
 
         pub(super) fn pop(&self) -> Option<Received> {
             let signal = self.0.try_recv().ok()?;
-            // `sigwait` does not name the sender. Assume the terminal whenever it could have sent the signal.
+            // `sigwait` does not report the sender. Assume that SIGINT and SIGQUIT come from the terminal if
+            // this process is in the foreground process group.
             let is_from_terminal = matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
                 && File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()));
             Some(Received { signal, is_from_terminal })

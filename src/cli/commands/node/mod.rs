@@ -73,12 +73,12 @@ pub(crate) struct NodeArgs {
     /// Node name, unique in the cluster [default: derived from the address]
     #[arg(long)]
     name: Option<String>,
-    /// Failure domain, such as a rack or a room. Read when the node becomes a member; change it later with
+    /// Failure domain, such as a rack or a room. Applies only when the node first joins; change it later with
     /// `starling members set` [default: default]
     #[arg(long)]
     zone: Option<String>,
-    /// Share of the data, relative to other nodes. Read when the node becomes a member; change it later with
-    /// `starling members set` [default: 1]
+    /// Share of the data, relative to other nodes. Applies only when the node first joins; change it later
+    /// with `starling members set` [default: 1]
     #[arg(long)]
     weight: Option<u16>,
     /// Replicas per key; fixed when the cluster is bootstrapped [default: 3]
@@ -117,7 +117,7 @@ pub(crate) struct NodeArgs {
     /// Any old data is moved aside, not deleted. Has no effect if the data is intact
     #[arg(long)]
     recover: bool,
-    /// After data loss, serve whatever is left of slots that have no other replica
+    /// If a slot has lost data and has no other replica to rebuild from, serve its remaining records
     #[arg(long)]
     accept_loss: bool,
     /// Format of the log, which goes to stderr: text or json

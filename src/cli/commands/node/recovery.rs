@@ -83,7 +83,7 @@ impl From<String> for Refusal {
     }
 }
 
-/// Polls the members until none of them can reach a node with this name, and returns its member entry.
+/// Waits until no member can reach the node called `name`, then returns that node's membership entry.
 async fn find_lost_member(
     launch: &ServerOptions,
     name: &Name,
@@ -133,7 +133,7 @@ async fn collect_views(
 enum Decision {
     /// No member can reach the node. Holds the newest membership entry that the members have for it.
     Recover(Box<Entry>),
-    /// The member with this name can still reach the node.
+    /// Another member can still reach the node. Holds that member's name.
     StillAlive(String),
 }
 
