@@ -179,9 +179,13 @@ impl Reader {
         Ok(None)
     }
 
-    /// Verifies the file by reading all of it.
-    pub(super) fn check(mut self) -> Result<Summary, Error> {
-        while self.next()?.is_some() {}
+    /// Verifies the file by reading all of it. Passes `on_record` the number of records read so far.
+    pub(super) fn check(mut self, on_record: impl Fn(u64)) -> Result<Summary, Error> {
+        let mut records = 0;
+        while self.next()?.is_some() {
+            records += 1;
+            on_record(records);
+        }
         Ok(self.summary.unwrap_or_default())
     }
 

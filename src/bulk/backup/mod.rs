@@ -148,14 +148,14 @@ pub fn check(
     directory.newest()?;
     let mut last_sound = None;
     for (number, path) in directory.files {
-        progress.status(format!("checking backup {number}"));
         checked(Reader::open(&path).and_then(|(header, reader)| {
             if header.base.is_some() && header.base != last_sound {
                 return Err(Error::Failed(format!(
                     "backup {number} depends on a backup that is missing or corrupt"
                 )));
             }
-            let summary = reader.check()?;
+            let summary = reader
+                .check(|records| progress.status(format!("checking backup {number}: {records} records")))?;
             last_sound = Some(header.id.clone());
             Ok(Backup { number, path, header, summary })
         }));

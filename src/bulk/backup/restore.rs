@@ -106,10 +106,10 @@ impl RestoreOptions {
                 "the backup is of a different cluster; to prune this cluster anyway, add --other-cluster",
             ));
         }
-        progress.status("verifying the backup".to_owned());
         let (mut all, mut done) = (0, 0);
         while let Some(record) = chain.next()? {
             all += u64::from(record.key.starts_with(prefix.as_bytes()));
+            progress.status(format!("verifying the backup: {all} keys"));
         }
         if all == 0 && !self.prefix.is_empty() {
             return Err(Error::Failed(format!("the backup has no keys with the prefix {prefix:?}")));
