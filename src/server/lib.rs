@@ -143,7 +143,7 @@ pub enum RunError {
     /// Another process has taken over this node's identity by recovering it without its data. This process
     /// must exit, because its acknowledgements no longer count.
     #[error(
-        "this node was recovered by another process (recovery id {generation}), so this process is \
+        "this node was recovered by another process (amnesia generation {generation}), so this process is \
          fenced off. Either move its data directory aside, or stop the other process and restart this one \
          with --recover"
     )]
