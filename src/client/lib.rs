@@ -520,8 +520,8 @@ impl Client {
         self.cluster.view().member(node).map(|member| member.entry.name.clone())
     }
 
-    /// Closes all connections. In-flight requests return at once with the outcome that the client knows so
-    /// far, and later requests fail.
+    /// Closes all connections. In-flight requests return immediately, so the outcome of a write may be
+    /// unknown. Later requests fail.
     ///
     /// Dropping the last clone of a client does the same, but does not wait for the nodes to be notified.
     pub async fn close(&self) {
