@@ -177,6 +177,7 @@ fn forwarded_answers() -> Vec<(&'static str, Answer)> {
         ("written", written(None)),
         ("condition-failed", written(Some(read(None, &[])))),
         ("condition-failed-expiring", written(Some(read(soon, &[])))),
+        ("condition-failed-several-expiring", written(Some(read(soon, &[later, None])))),
         ("read", Answer::Read(read(None, &[]))),
         ("read-expiring", Answer::Read(read(soon, &[]))),
         ("read-several-expiring", Answer::Read(read(soon, &[later, None]))),

@@ -55,6 +55,9 @@ struct Conditional {
     found: Option<Bytes>,
     #[serde(default)]
     found_expires: Option<u64>,
+    /// The expiry times of the older values in `found`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    found_others: Vec<Option<WallTime>>,
 }
 
 impl Extension {
@@ -78,7 +81,9 @@ impl Extension {
             }
             Extension::Found(read) => {
                 let (found, found_expires) = (Some(codec::encode(&read).into()), read.expires.map(|at| at.0));
-                let body = Conditional { message, found, found_expires, ..Conditional::default() };
+                let found_others = read.others_expire;
+                let body =
+                    Conditional { message, found, found_expires, found_others, ..Conditional::default() };
                 envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
             }
         }
@@ -102,8 +107,9 @@ impl Extension {
                 Conditional { message, condition: Some(condition), ms, .. } => {
                     (message, Extension::Condition(condition, ms))
                 }
-                Conditional { message, found: Some(found), found_expires, .. } => {
-                    let found = ReadAnswer { expires: found_expires.map(WallTime), ..codec::decode(&found)? };
+                Conditional { message, found: Some(found), found_expires, found_others, .. } => {
+                    let (expires, others_expire) = (found_expires.map(WallTime), found_others);
+                    let found = ReadAnswer { expires, others_expire, ..codec::decode(&found)? };
                     (message, Extension::Found(Box::new(found)))
                 }
                 Conditional { .. } => return Err(DecodeError::new("a conditional message has no condition")),
