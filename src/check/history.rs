@@ -129,6 +129,9 @@ pub struct History {
     /// majority acknowledged it or an atomic read returned it; any other write may have existed only on that
     /// disk.
     pub lost_disks: Vec<(Moment, usize)>,
+    /// The dot in the response to each write that [`History::after_lost_disks`] changed to *unknown*, by the
+    /// index of the operation. The write's client saw its value under that dot, even if no read did.
+    pub downgraded_dots: BTreeMap<usize, Dot>,
     /// The number of hints left on each node at the end, for the nodes that reported it.
     pub hints: Vec<(String, u64)>,
     /// For each key, the final read from all replicas after healing.
@@ -473,12 +476,13 @@ impl History {
         }
         let mut history = self.clone();
         let majority = Level::Majority.of(self.owners);
-        for operation in history.operations.iter_mut() {
-            if let (Action::Write { w, sloppy, .. }, Ending::Committed(_)) =
+        for (index, operation) in history.operations.iter_mut().enumerate() {
+            if let (Action::Write { w, sloppy, .. }, Ending::Committed(dot)) =
                 (&operation.action, &operation.ending)
                 && (*sloppy || w.of(self.owners) < majority)
                 && self.disks_lost_since(operation.invoked) >= w.of(self.owners)
             {
+                history.downgraded_dots.extend(dot.map(|dot| (index, dot)));
                 operation.ending = Ending::Unknown;
             }
         }

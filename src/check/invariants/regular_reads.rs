@@ -136,6 +136,8 @@ fn must_meet(history: &History, r: Level, write: &IndexedWrite<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use starling_core::time::Moment;
+
     use super::super::fixture::{HistoryBuilder, dot};
     use super::*;
 
@@ -199,6 +201,21 @@ mod tests {
             seen.values[0].1 = dot(9);
         }
         assert_eq!(check(&builder.history), []);
+    }
+
+    #[test]
+    fn acknowledged_dot_still_counts_after_a_disk_loss() {
+        let violations = |dot_in_read| {
+            let mut builder = HistoryBuilder::new(3);
+            builder.put_of(Level::One, 1, &[], 0..10).put(2, &[1], 12..15).read(&[1, 2], 20..30);
+            builder.history.lost_disks.push((Moment(40), 0));
+            if let Ending::Answered(seen) = &mut builder.history.operations[2].ending {
+                seen.values[0].1 = dot_in_read;
+            }
+            check(&builder.history.after_lost_disks()).len()
+        };
+        assert_eq!(violations(dot(1)), 1, "the read returns the dot that v2 superseded");
+        assert_eq!(violations(dot(9)), 0, "the read returns the dot of another attempt");
     }
 
     #[test]

@@ -43,6 +43,11 @@ impl<'a> Writes<'a> {
             let operation = &history.operations[index];
             match (operation.as_write(index), &operation.ending) {
                 (Some(write), Ending::Committed(dot)) => seen_under(write.id, *dot),
+                (Some(write), Ending::Unknown) => {
+                    if let Some(dot) = history.downgraded_dots.get(&index) {
+                        seen_under(write.id, Some(*dot));
+                    }
+                }
                 (_, Ending::Answered(seen)) => {
                     seen.values.iter().for_each(|(id, dot)| seen_under(*id, Some(*dot)));
                 }

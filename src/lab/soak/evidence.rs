@@ -382,6 +382,7 @@ mod tests {
             owners: 3,
             operations: (0..).zip(told).map(operation).collect(),
             lost_disks: vec![(Moment(7), 2)],
+            downgraded_dots: BTreeMap::new(),
             owners_change: true,
             retries_are_exact: true,
             reaped: None,

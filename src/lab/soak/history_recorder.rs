@@ -291,6 +291,7 @@ impl HistoryRecorder {
             hints: Vec::new(),
             owners: self.owners,
             lost_disks,
+            downgraded_dots: Default::default(),
             // Retries are deduplicated exactly, because all nodes run on one machine and share a clock. The
             // caller sets `owners_change`.
             owners_change: false,
