@@ -419,12 +419,10 @@ impl Lab {
             self.start_and_wait(*index).map_err(|error| error.to_string())?;
         }
         if self.record.addresses() == addresses {
-            let running = self.running_names().into_iter().filter(|name| names.contains(name));
-            self.apply_faults(&running.collect::<Vec<_>>())?;
+            self.apply_faults_after_start(names)?;
         } else if !self.faults.is_empty() {
             // Faults are keyed by address, so every node must be updated when an address changes.
-            let running = self.running_names();
-            self.apply_faults(&running)?;
+            self.apply_faults_after_start(&self.record.names())?;
         }
         Ok(self.each(names, |lab, index| match lab.nodes[index].state(&mut lab.supervisor) {
             State::Running { pid } => format!("restarted, process {pid}"),

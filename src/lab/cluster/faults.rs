@@ -1,5 +1,7 @@
 //! Pushes link faults to the lab's nodes.
 
+use std::time::{Duration, Instant};
+
 use futures_lite::future::block_on;
 use starling_check::scenario::link_faults::LinkFaults;
 use starling_client::{AdminError, Client};
@@ -7,7 +9,9 @@ use starling_core::ring::entry::Name;
 use starling_core::wire::client::{AdminAnswer, AdminRequest, Code};
 
 use super::super::process::State;
-use super::Lab;
+use super::{Lab, START_DEADLINE};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Lab {
     /// Changes the link faults and applies them on the running nodes. Paused and stopped nodes get them when
@@ -33,6 +37,21 @@ impl Lab {
         let running = self.running_names();
         self.apply_faults(&running)?;
         Ok(later)
+    }
+
+    /// Applies the link faults on those of these nodes that are running, and retries until they respond. A
+    /// node that has just started may find that its data directory is stale. It then refuses connections
+    /// until it has either rejoined with an empty directory or exited.
+    pub(super) fn apply_faults_after_start(&mut self, names: &[String]) -> Result<(), String> {
+        let deadline = Instant::now() + START_DEADLINE;
+        loop {
+            let mut running = self.running_names();
+            running.retain(|name| names.contains(name));
+            match self.apply_faults(&running) {
+                Err(_) if Instant::now() < deadline => std::thread::sleep(RETRY_INTERVAL),
+                result => return result,
+            }
+        }
     }
 
     /// Applies the link faults on these running nodes, in parallel.
