@@ -114,8 +114,12 @@ fn full_node_accepts_deletes_of_every_kind_of_key() {
     target.await_log("the node is full");
     for write in [&["put", "plain", "w"][..], &["increment", "counter"], &["put", "new", "v", "--if-absent"]]
     {
-        let refused = target.run(&[write, &["--deadline", "300ms", "--json"]].concat());
-        assert_eq!(refused.json()["outcome"], "not_applied", "{refused:?}");
+        // On a busy machine, the deadline may pass before the node responds.
+        eventually("the write is refused", || {
+            let refused = target.run(&[write, &["--deadline", "300ms", "--json"]].concat());
+            assert_ne!(refused.json()["outcome"], "committed", "{refused:?}");
+            refused.json()["outcome"] == "not_applied"
+        });
     }
     for key in ["plain", "counter", "register"] {
         target.run(&["delete", key]).ok();
