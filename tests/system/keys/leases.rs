@@ -4,6 +4,10 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use starling::lab::process_table::Process;
+
 use crate::program::{Node, Place, eventually, runs, signal};
 use crate::terminal::AtTerminal;
 
@@ -18,6 +22,17 @@ echo $$ > service.pid
 while [ -e service ] && ! [ "$stopping" -a -e proceed ]; do sleep 0.05; done
 echo saved >> log"#;
 
+/// A test run in the background or under `nohup` ignores SIGINT or SIGHUP, and so would every process it
+/// starts. A handler that does nothing has the same effect on this process, but `exec` resets it.
+fn stop_passing_on_ignored_signals() {
+    let this = Process::find(Pid::this()).unwrap();
+    for signal in [Signal::SIGINT, Signal::SIGHUP] {
+        if cfg!(target_os = "linux") && this.may_ignore(signal) {
+            signal_hook::flag::register(signal as i32, Default::default()).unwrap();
+        }
+    }
+}
+
 struct Jobs {
     place: Place,
     address: String,
@@ -26,6 +41,7 @@ struct Jobs {
 
 impl Jobs {
     fn new() -> Jobs {
+        stop_passing_on_ignored_signals();
         let place = Place::new();
         let (_node, address) = place.lone_node();
         place.write("worker", WORKER.as_bytes());
