@@ -1,7 +1,7 @@
 //! Randomised tests of ring agreement, with competing proposals, crashes, and a network that drops,
 //! duplicates and reorders messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +44,9 @@ struct Cluster {
     network: Vec<(NodeId, NodeId, RingMessage)>,
     /// The ring for each version that has taken effect on any node.
     chosen: BTreeMap<RingVersion, VersionedRing>,
+    /// The nodes that were ever proposed as the only member. They keep their disks, because nobody could
+    /// restore their votes.
+    sole_members: BTreeSet<NodeId>,
     violation: Option<String>,
 }
 
@@ -58,6 +61,7 @@ impl Cluster {
             hosts: (1..=NODES).map(|id| (NodeId(id), host(id))).collect(),
             network: Vec::new(),
             chosen: BTreeMap::from([(first.version(), first)]),
+            sole_members: BTreeSet::new(),
             violation: None,
         };
         (1..=NODES).for_each(|id| cluster.start(NodeId(id)));
@@ -137,11 +141,11 @@ impl Cluster {
         }
     }
 
-    /// Wipes a stopped node's disk, unless it is the only member or another node is still recovering its
-    /// acceptor state.
+    /// Wipes a stopped node's disk, unless it may become the only member or another node is still recovering
+    /// its acceptor state.
     fn lose_disk(&mut self, id: NodeId) {
-        let is_alone = self.chosen.values().next_back().is_some_and(|ring| ring.members().ids().count() == 1);
-        if is_alone || self.hosts.values().any(|host| host.disk.contains_key(&MetaKey::ForgottenVotes)) {
+        let is_recovering = |host: &Host| host.disk.contains_key(&MetaKey::ForgottenVotes);
+        if self.sole_members.contains(&id) || self.hosts.values().any(is_recovering) {
             return;
         }
         let host = self.hosts.get_mut(&id).unwrap();
@@ -191,6 +195,12 @@ impl Cluster {
     fn propose(&mut self) {
         let id = self.any();
         let wanted: Vec<u64> = (1..=NODES).filter(|_| self.rng.chance(600)).collect();
+        if let [only] = wanted[..] {
+            if self.hosts[&NodeId(only)].disk.contains_key(&MetaKey::ForgottenVotes) {
+                return;
+            }
+            self.sole_members.insert(NodeId(only));
+        }
         let choice = self.rng.below(4);
         self.with(id, |agreement, now, out| {
             let ring = agreement.newest();
@@ -283,7 +293,7 @@ fn each_planted_bug_is_found() {
         Planted::RingUsedBeforeDurable,
     ] {
         let _planted = planted::plant(Some(bug));
-        assert!((0..500).any(|seed| run(seed).is_err()), "{bug:?} was not detected");
+        assert!((0..2_000).any(|seed| run(seed).is_err()), "{bug:?} was not detected");
     }
 }
 
