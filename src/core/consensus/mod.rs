@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use super::id::Actor;
 
 pub use proposer::Proposer;
-pub use vote_recovery::{Recovered, VoteRecovery};
+pub use vote_recovery::VoteRecovery;
 pub use voter::Voter;
 
 /// A Paxos proposal number. Higher ballots win.

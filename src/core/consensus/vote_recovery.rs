@@ -13,31 +13,30 @@ use crate::id::NodeId;
 /// to reject lower ballots. From then on, a delayed reply from before the disk loss can no longer complete a
 /// majority. The node then makes the same promise itself.
 ///
-/// If a value was accepted, it may already be chosen. In that case the node proposes it, and runs recovery
-/// again for the next decision.
+/// If a value was accepted, it may already be chosen, and the node may have been one of its acceptors. The
+/// node therefore restores that proposal as its own accepted one, and can then vote on this decision. It may
+/// also have voted on later decisions, so it proposes the value, and runs recovery again for the next one.
 ///
-/// A recovering node does not reply to other recovering nodes. If half of the voters lose their disks at the
-/// same time, none of them can vote again.
+/// A recovering node does not reply to other recovering nodes. If a majority of the voters lose their disks
+/// at the same time, none of them can vote again.
 #[derive(Debug)]
 pub struct VoteRecovery<V> {
     ballot: Option<Ballot>,
     promised: BTreeSet<NodeId>,
     highest_accepted: Option<Proposal<V>>,
     highest_seen: Option<Ballot>,
-}
-
-/// The result of a [`VoteRecovery`].
-#[derive(Debug)]
-pub enum Recovered<V> {
-    /// Nothing has been chosen yet. The node may vote again, starting from this state.
-    Vote(Voter<V>),
-    /// This value may already be chosen.
-    Accepted(V),
+    is_complete: bool,
 }
 
 impl<V> Default for VoteRecovery<V> {
     fn default() -> VoteRecovery<V> {
-        VoteRecovery { ballot: None, promised: BTreeSet::new(), highest_accepted: None, highest_seen: None }
+        VoteRecovery {
+            ballot: None,
+            promised: BTreeSet::new(),
+            highest_accepted: None,
+            highest_seen: None,
+            is_complete: false,
+        }
     }
 }
 
@@ -54,9 +53,18 @@ impl<V: Clone> VoteRecovery<V> {
         Request::Prepare { ballot }
     }
 
-    /// Handles a reply, ignoring those for other ballots. Returns the result once a majority of the `others`
-    /// has promised.
-    pub fn handle(&mut self, from: NodeId, response: &Response<V>, others: usize) -> Option<Recovered<V>> {
+    /// Whether [`handle`](VoteRecovery::handle) has returned the voter state.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Handles a reply, ignoring those for other ballots. Returns the voter state exactly once, when a
+    /// majority of the `others` has promised. If that state has no accepted proposal, nothing is chosen yet.
+    pub fn handle(&mut self, from: NodeId, response: &Response<V>, others: usize) -> Option<Voter<V>> {
+        if self.is_complete {
+            return None;
+        }
         match response {
             Response::Promised { ballot, accepted } if Some(*ballot) == self.ballot => {
                 self.promised.insert(from);
@@ -72,9 +80,7 @@ impl<V: Clone> VoteRecovery<V> {
             }
             _ => return None,
         }
-        (self.promised.len() > others / 2).then(|| match &self.highest_accepted {
-            Some(proposal) => Recovered::Accepted(proposal.value.clone()),
-            None => Recovered::Vote(Voter { promised: self.ballot, accepted: None }),
-        })
+        self.is_complete = self.promised.len() > others / 2;
+        self.is_complete.then(|| Voter { promised: self.ballot, accepted: self.highest_accepted.take() })
     }
 }

@@ -6,9 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use starling_core::codec::{self, DecodeError};
-use starling_core::consensus::{
-    Ballot, BallotIssuer, Proposer, Recovered, Request, Response, VoteRecovery, Voter,
-};
+use starling_core::consensus::{Ballot, BallotIssuer, Proposer, Request, Response, VoteRecovery, Voter};
 use starling_core::id::{Actor, NodeId};
 use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{RingVersion, VersionedRing};
@@ -84,7 +82,8 @@ pub struct Agreement {
     writes: BTreeMap<PersistToken, AfterWrite>,
     last_write: u64,
     next_gossip: Moment,
-    /// Set while this node is recovering the acceptor state that it lost with its disk.
+    /// Set from the loss of this node's disk until it finds a version for which nothing has been accepted. The
+    /// recovery is for the next version.
     forgotten: Option<VoteRecovery<VersionedRing>>,
     rng: Rng,
 }
@@ -270,7 +269,8 @@ impl Agreement {
 
     fn ask_for_forgotten_votes(&mut self, out: &mut Vec<Effect>) {
         let (version, others) = (self.newest().version().next(), self.other_voters());
-        let Some(recovery) = self.forgotten.as_mut().filter(|_| self.adopting.is_empty()) else { return };
+        let is_needed = |recovery: &&mut VoteRecovery<_>| !recovery.is_complete() && self.adopting.is_empty();
+        let Some(recovery) = self.forgotten.as_mut().filter(is_needed) else { return };
         let request = recovery.request(&mut self.ballots);
         for to in others {
             out.push(Effect::Send {
@@ -351,7 +351,8 @@ impl Agreement {
             Request::Accept(proposal) => self.newest().can_precede(&proposal.value),
         };
         // If a version is being adopted, it has already been chosen and there is nothing left to vote on.
-        let votes = self.forgotten.is_none() && self.newest().members().contains(self.own);
+        let has_state = self.forgotten.as_ref().is_none_or(VoteRecovery::is_complete);
+        let votes = has_state && self.newest().members().contains(self.own);
         if !is_legal || !self.adopting.is_empty() || !votes {
             return;
         }
@@ -373,14 +374,8 @@ impl Agreement {
         }
         let others = self.other_voters().len();
         let recovery = self.forgotten.as_mut().filter(|_| self.adopting.is_empty());
-        match recovery.and_then(|recovery| recovery.handle(from, &response, others)) {
-            None => {}
-            Some(Recovered::Accepted(ring)) => drop(self.propose(now, ring, &[], out)),
-            Some(Recovered::Vote(voter)) => {
-                (self.voter, self.forgotten) = (voter, None);
-                let vote = (MetaKey::RingVote, Some(encode(&self.voter)));
-                self.persist(vec![vote, (MetaKey::ForgottenVotes, None)], AfterWrite::Vote, out);
-            }
+        if let Some(voter) = recovery.and_then(|recovery| recovery.handle(from, &response, others)) {
+            self.restore_vote(now, voter, out);
         }
         let Some(proposer) = &mut self.proposer else { return };
         let mut requests = Vec::new();
@@ -395,6 +390,20 @@ impl Agreement {
                 }
                 self.on_versions(vec![chosen], out);
             }
+        }
+    }
+
+    /// Installs the recovered acceptor state for the next version.
+    fn restore_vote(&mut self, now: Moment, voter: Voter<VersionedRing>, out: &mut Vec<Effect>) {
+        self.voter = voter;
+        if let Some(accepted) = self.voter.accepted() {
+            // The version may be chosen, and this node may have moved past it before it lost its disk. It
+            // helps to decide the version, and then recovers its state for the one after.
+            self.propose(now, accepted.value.clone(), &[], out);
+        } else {
+            self.forgotten = None;
+            let vote = (MetaKey::RingVote, Some(encode(&self.voter)));
+            self.persist(vec![vote, (MetaKey::ForgottenVotes, None)], AfterWrite::Vote, out);
         }
     }
 
