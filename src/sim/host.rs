@@ -70,15 +70,25 @@ pub(super) enum CopyState {
 pub(super) struct PerMillisecond {
     millisecond: u64,
     count: usize,
+    /// The number of events in this millisecond that are not counted.
+    exempt: usize,
 }
 
 impl PerMillisecond {
     /// Counts an event, and returns how many came before it in the same millisecond.
     pub(super) fn count(&mut self, now: Moment) -> usize {
         let millisecond = now.0 / 1_000;
-        self.count = if self.millisecond == millisecond { self.count + 1 } else { 0 };
-        self.millisecond = millisecond;
-        self.count
+        if self.millisecond == millisecond {
+            self.count += 1;
+        } else {
+            *self = PerMillisecond { millisecond, count: 0, exempt: 0 };
+        }
+        self.count.saturating_sub(self.exempt)
+    }
+
+    /// Leaves this many events of the current millisecond out of the count.
+    pub(super) fn exempt(&mut self, events: usize) {
+        self.exempt += events;
     }
 }
 
@@ -197,6 +207,15 @@ pub(super) fn config(index: usize, nodes: usize) -> Result<NodeConfig, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_exemption_lasts_for_one_millisecond() {
+        let mut events = PerMillisecond::default();
+        assert_eq!(events.count(Moment(5_000)), 0);
+        events.exempt(2);
+        assert_eq!([5_001, 5_002, 5_003].map(|at| events.count(Moment(at))), [0, 0, 1]);
+        assert_eq!([6_000, 6_001].map(|at| events.count(Moment(at))), [0, 1]);
+    }
 
     #[test]
     fn addresses_and_hosts_match() {

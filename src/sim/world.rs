@@ -77,6 +77,10 @@ const WAKES_PER_MILLI_MAX: usize = 2_000;
 /// More events than this per node in one virtual millisecond are also a violation.
 const EVENTS_PER_MILLI_MAX: usize = 10_000;
 
+/// A node that resumes after a pause handles its whole backlog at once, which is not a busy loop. Each event
+/// in the backlog raises the limit by this much: the event itself, the reply, and the sender's next request.
+const EVENTS_PER_HELD_EVENT: usize = 3;
+
 /// The parts of one simulation.
 struct World {
     cluster: Cluster,
@@ -244,7 +248,9 @@ impl World {
             }
             Event::EndFault(end) => nemesis::end_fault(cluster, end),
             Event::Resume { host } if cluster.is_paused(host) => {}
-            Event::Resume { host } => cluster.queue.release_held(host),
+            Event::Resume { host } => {
+                self.events.exempt(cluster.queue.release_held(host) * EVENTS_PER_HELD_EVENT)
+            }
             Event::PowerLoss { host, down, .. } => cluster.crash(host, down, "crashes"),
             Event::StopTimeout { host, down, .. } => {
                 cluster.crash(host, down, "is killed after a shutdown timeout")

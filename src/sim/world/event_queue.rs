@@ -53,11 +53,12 @@ impl EventQueue {
         self.held.entry(host).or_default().push(event);
     }
 
-    /// Queues a host's held events again, in their order and before any later event.
-    pub(super) fn release_held(&mut self, host: usize) {
-        for event in self.held.remove(&host).unwrap_or_default() {
-            self.push(self.now, event);
-        }
+    /// Queues a host's held events again, in their order and before any later event. Returns their number.
+    pub(super) fn release_held(&mut self, host: usize) -> usize {
+        let held = self.held.remove(&host).unwrap_or_default();
+        let count = held.len();
+        held.into_iter().for_each(|event| self.push(self.now, event));
+        count
     }
 
     pub(super) fn discard_held(&mut self, host: usize) {
