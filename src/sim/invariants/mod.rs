@@ -17,5 +17,6 @@ pub mod one_process;
 pub mod read_replies;
 pub mod repair_only_adds;
 pub mod requests_end;
+pub mod ring_history;
 pub mod views_agree;
 pub mod zones_spread;

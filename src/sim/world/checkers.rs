@@ -21,6 +21,7 @@ use crate::invariants::forward_loops::ForwardCounts;
 use crate::invariants::honest_answers::Named;
 use crate::invariants::incarnations::{NodeAction, Starts};
 use crate::invariants::issued_dots::Dots;
+use crate::invariants::ring_history::RingHistory;
 use crate::invariants::views_agree::{self, View};
 use crate::observer::{Observer, Origin};
 
@@ -29,6 +30,7 @@ pub(super) struct Checkers {
     pub(super) observer: Observer,
     pub(super) dots: Dots,
     pub(super) starts: Starts,
+    pub(super) rings: RingHistory,
     forward_counts: ForwardCounts,
     /// The run stops once this is not empty.
     pub(super) violations: Vec<Violation>,
@@ -47,6 +49,7 @@ impl Checkers {
             observer,
             dots: Dots::default(),
             starts: Starts::default(),
+            rings: RingHistory::default(),
             forward_counts: ForwardCounts::default(),
             violations: Vec::new(),
         }
@@ -72,6 +75,7 @@ impl Checkers {
         if let Some(view) = node.ring_view() {
             self.observer.set_owners(view.fewest_owners());
         }
+        self.violations.extend(node.ring().and_then(|ring| self.rings.check(index, ring)));
         self.observer.input(index, now, input, &mut self.dots);
         let Input::Client { session, id, request, .. } = input else { return None };
         matches!(request, Request::Write(_) | Request::Read(_) | Request::Explain { .. })

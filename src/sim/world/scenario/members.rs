@@ -75,6 +75,9 @@ impl SimTarget {
                 self.hosts(names).into_iter().map(edit).collect::<Result<_, _>>()?
             }
             Command::Remove(names) | Command::GiveUp(names) => {
+                if matches!(command, Command::GiveUp(_)) {
+                    self.world.cluster.checkers.rings.on_forced_removal();
+                }
                 let edit_of = |node| match command {
                     Command::GiveUp(_) => RingEdit::GiveUp { node },
                     _ => RingEdit::Remove { node, is_lost: true },
