@@ -142,14 +142,31 @@ impl<V: Clone> Proposer<V> {
     /// Resends unanswered requests, or retries with a higher ballot after a rejection.
     pub fn tick(&mut self, now: Moment, ballots: &mut BallotIssuer, out: &mut Vec<(NodeId, Request<V>)>) {
         if now >= self.restart_at {
-            self.ballot = ballots.issue_above(self.highest_seen);
-            self.phase = Phase::Preparing { promised: BTreeSet::new(), highest_accepted: None };
-            self.restart_at = Moment::NEVER;
-            self.resend_pause = RESEND_AFTER;
-            self.send(now, out);
+            self.restart(now, ballots, out);
         } else if now >= self.resend_at {
             self.send(now, out);
         }
+    }
+
+    /// Reports that a voter may have forgotten its promise. If phase 1 is incomplete, it starts again with a
+    /// new ballot, so that neither the promises so far nor those in flight count.
+    pub fn discard_promises(
+        &mut self,
+        now: Moment,
+        ballots: &mut BallotIssuer,
+        out: &mut Vec<(NodeId, Request<V>)>,
+    ) {
+        if matches!(self.phase, Phase::Preparing { .. }) {
+            self.restart(now, ballots, out);
+        }
+    }
+
+    fn restart(&mut self, now: Moment, ballots: &mut BallotIssuer, out: &mut Vec<(NodeId, Request<V>)>) {
+        self.ballot = ballots.issue_above(self.highest_seen);
+        self.phase = Phase::Preparing { promised: BTreeSet::new(), highest_accepted: None };
+        self.restart_at = Moment::NEVER;
+        self.resend_pause = RESEND_AFTER;
+        self.send(now, out);
     }
 
     /// When to call [`tick`](Proposer::tick).

@@ -11,7 +11,11 @@ use crate::id::NodeId;
 /// Recovery needs promises from a majority of the other voters. These voters overlap with every majority that
 /// this node voted in before it lost its disk. A voter in the overlap reports what was accepted, and promises
 /// to reject lower ballots. From then on, a delayed reply from before the disk loss can no longer complete a
-/// majority. The node then makes the same promise itself.
+/// majority for a lower ballot. The node then makes the same promise itself.
+///
+/// The node may also have promised a higher ballot, which none of these voters has seen yet. The caller must
+/// ensure that the proposer of that ballot [discards the promise](super::Proposer::discard_promises) before
+/// one of them promises too.
 ///
 /// If a value was accepted, it may already be chosen, and the node may have been one of its acceptors. The
 /// node therefore restores that proposal as its own accepted one, and can then vote on this decision. It may

@@ -34,6 +34,9 @@ pub enum RingMessage {
         /// The version being decided.
         version: RingVersion,
         request: Request<VersionedRing>,
+        /// The voter ignores a `Prepare` if its own digest differs. Nodes of release 0.2.0 send none.
+        #[serde(default)]
+        generations: Option<GenerationDigest>,
     },
     /// A voter's Paxos response.
     Response {
@@ -90,6 +93,11 @@ pub enum RingMessage {
         progress: LogProgress,
     },
 }
+
+/// A hash of the amnesia generations of all ring members, as one node knows them. It changes whenever the
+/// node learns that a member has lost data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GenerationDigest(pub u64);
 
 /// A record left over on a former replica of its slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use starling_core::ring::version::{RingVersion, VersionedRing};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
-use starling_core::wire::ring::RingMessage;
+use starling_core::wire::ring::{GenerationDigest, RingMessage};
 
 use crate::storage::op::MetaKey;
 
@@ -63,6 +63,10 @@ pub enum Effect {
 /// version n. A member votes only on the version that follows its latest, and only for a valid successor. So
 /// each version number has exactly one ring, and no member skips a version.
 ///
+/// A member that loses its disk forgets its promises, so they must stop counting. A voter therefore promises
+/// only if it knows of the same data losses as the proposer, and a proposer that learns of another loss
+/// starts phase 1 again; see [`set_generations`](Agreement::set_generations).
+///
 /// # Contract
 /// As for [`Membership`](crate::membership::Membership): call [`tick`](Agreement::tick) once
 /// [`next_deadline`](Agreement::next_deadline) has passed, and call [`persisted`](Agreement::persisted) in
@@ -78,6 +82,7 @@ pub struct Agreement {
     voter: Voter<VersionedRing>,
     proposer: Option<Proposer<VersionedRing>>,
     ballots: BallotIssuer,
+    generations: GenerationDigest,
     /// The action to take when each pending write becomes durable.
     writes: BTreeMap<PersistToken, AfterWrite>,
     last_write: u64,
@@ -162,6 +167,7 @@ impl Agreement {
             voter,
             proposer: None,
             ballots: BallotIssuer::new(actor),
+            generations: GenerationDigest::default(),
             writes: BTreeMap::new(),
             last_write: 0,
             next_gossip: Moment::default(),
@@ -187,6 +193,22 @@ impl Agreement {
     #[must_use]
     pub fn is_proposing(&self) -> bool {
         self.proposer.is_some()
+    }
+
+    /// Sets the digest of the members' durable amnesia generations. Call it before each
+    /// [`propose`](Agreement::propose), [`handle`](Agreement::handle) and [`tick`](Agreement::tick).
+    pub fn set_generations(&mut self, now: Moment, generations: GenerationDigest, out: &mut Vec<Effect>) {
+        if std::mem::replace(&mut self.generations, generations) == generations {
+            return;
+        }
+        if let Some(recovery) = self.forgotten.as_mut().filter(|recovery| !recovery.is_complete()) {
+            *recovery = VoteRecovery::default();
+        }
+        let mut requests = Vec::new();
+        if let Some(proposer) = &mut self.proposer {
+            proposer.discard_promises(now, &mut self.ballots, &mut requests);
+        }
+        self.send_requests(requests, out);
     }
 
     /// Proposes the next version. A competing proposal may win; [`Effect::Adopted`] reports the outcome. The
@@ -215,7 +237,9 @@ impl Agreement {
     /// Handles a message from another node.
     pub fn handle(&mut self, now: Moment, from: NodeId, message: RingMessage, out: &mut Vec<Effect>) {
         match message {
-            RingMessage::Request { version, request } => self.on_request(from, version, request, out),
+            RingMessage::Request { version, request, generations } => {
+                self.on_request(from, version, request, generations, out)
+            }
             RingMessage::Response { version, response, .. } => {
                 self.on_response(now, from, version, response, out)
             }
@@ -268,16 +292,11 @@ impl Agreement {
     }
 
     fn ask_for_forgotten_votes(&mut self, out: &mut Vec<Effect>) {
-        let (version, others) = (self.newest().version().next(), self.other_voters());
+        let others = self.other_voters();
         let is_needed = |recovery: &&mut VoteRecovery<_>| !recovery.is_complete() && self.adopting.is_empty();
         let Some(recovery) = self.forgotten.as_mut().filter(is_needed) else { return };
         let request = recovery.request(&mut self.ballots);
-        for to in others {
-            out.push(Effect::Send {
-                to,
-                message: RingMessage::Request { version, request: request.clone() },
-            });
-        }
+        self.send_requests(others.into_iter().map(|to| (to, request.clone())).collect(), out);
     }
 
     fn other_voters(&self) -> Vec<NodeId> {
@@ -319,12 +338,15 @@ impl Agreement {
     }
 
     fn send_requests(&mut self, requests: Vec<(NodeId, Request<VersionedRing>)>, out: &mut Vec<Effect>) {
-        let version = self.newest().version().next();
+        let (version, generations) = (self.newest().version().next(), Some(self.generations));
         for (to, request) in requests {
             if to == self.own {
-                self.on_request(to, version, request, out);
+                self.on_request(to, version, request, generations, out);
             } else {
-                out.push(Effect::Send { to, message: RingMessage::Request { version, request } });
+                out.push(Effect::Send {
+                    to,
+                    message: RingMessage::Request { version, request, generations },
+                });
             }
         }
     }
@@ -336,6 +358,7 @@ impl Agreement {
         from: NodeId,
         version: RingVersion,
         request: Request<VersionedRing>,
+        generations: Option<GenerationDigest>,
         out: &mut Vec<Effect>,
     ) {
         let newest = self.newest().version();
@@ -347,7 +370,7 @@ impl Agreement {
             return out.push(Effect::Send { to: from, message: RingMessage::Newest { version: newest } });
         }
         let is_legal = match &request {
-            Request::Prepare { .. } => true,
+            Request::Prepare { .. } => generations.is_none_or(|theirs| theirs == self.generations),
             Request::Accept(proposal) => self.newest().can_precede(&proposal.value),
         };
         // If a version is being adopted, it has already been chosen and there is nothing left to vote on.

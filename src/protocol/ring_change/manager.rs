@@ -9,8 +9,9 @@ use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::Health;
-use starling_core::wire::ring::{RingMessage, RingWait};
+use starling_core::wire::ring::{GenerationDigest, RingMessage, RingWait};
 use starling_core::wire::ring_request::{EDITS_MAX, RingAnswer, RingRequest};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::agreement::Agreement;
 use super::joiner::{Joiner, namesake};
@@ -130,7 +131,7 @@ impl RingManager {
 
     /// Runs the timers of the agreement.
     pub fn tick_agreement(&mut self, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
-        if let Some(agreement) = &mut self.agreement {
+        if let Some(agreement) = self.updated_agreement(env, out) {
             agreement.tick(env.now, out);
         }
     }
@@ -183,7 +184,7 @@ impl RingManager {
             }
             _ => {}
         }
-        if let Some(agreement) = &mut self.agreement {
+        if let Some(agreement) = self.updated_agreement(env, out) {
             agreement.handle(env.now, from, message, out);
         }
     }
@@ -207,10 +208,20 @@ impl RingManager {
 
     /// Proposes the next ring version.
     pub fn propose(&mut self, next: VersionedRing, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
-        if let Some(agreement) = self.agreement.as_mut().filter(|_| env.is_confirmed) {
-            let given_up: Vec<NodeId> = self.leader.given_up().collect();
+        let given_up: Vec<NodeId> = self.leader.given_up().collect();
+        if let Some(agreement) = self.updated_agreement(env, out).filter(|_| env.is_confirmed) {
             agreement.propose(env.now, next, &given_up, out);
         }
+    }
+
+    /// The agreement, after it has been told about the data losses that this node knows of.
+    fn updated_agreement(&mut self, env: &RingEnv<'_>, out: &mut Vec<Effect>) -> Option<&mut Agreement> {
+        let agreement = self.agreement.as_mut()?;
+        let members = agreement.newest().members().ids();
+        let bytes: Vec<u8> =
+            members.flat_map(|id| env.membership.durable_amnesia_of(id).to_le_bytes()).collect();
+        agreement.set_generations(env.now, GenerationDigest(xxh3_64(&bytes)), out);
+        Some(agreement)
     }
 
     /// Answers an operator's request about `ring`, the version in effect. The leader also accepts the
