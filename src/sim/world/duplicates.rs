@@ -117,7 +117,7 @@ impl Duplicates {
         if self.running.is_some() || !is_running || !has_peers || !cluster.hosts.are_bootstrapped() {
             return;
         }
-        let (state, dependents) = backups.state_if_restored(cluster, index);
+        let (state, mut dependents) = backups.state_if_restored(cluster, index);
         let Some(copy) = backups.disk(index).filter(|_| state != CopyState::Undetectable) else {
             return backups.copy(cluster, index);
         };
@@ -139,6 +139,10 @@ impl Duplicates {
                 return cluster.report_malfunction(index, &format!("failed to start from a copy: {error}"));
             }
         };
+        // As for a restored backup, a member that the copy has no record of does not count, because the clone
+        // does not know to ask it.
+        let membership = process.node.membership();
+        dependents.retain(|by| cluster.hosts[by.host].id.is_some_and(|id| membership.entry(id).is_some()));
         let kind = Kind::Clone { state, dependents, started_at: cluster.now() };
         let clone = self.add(cluster, index, id, (clock, disk, process), kind);
         clone.execute(cluster, backups, clients, outputs);
