@@ -41,6 +41,7 @@ pub mod preference;
 pub mod replicas;
 pub mod shared_slots;
 pub mod slot;
+mod slot_groups;
 pub mod slot_set;
 pub mod version;
 pub mod view;

@@ -37,6 +37,7 @@ use super::member::RingMember;
 use super::owner_lists::OwnerLists;
 use super::replicas::Replicas;
 use super::slot::{SLOTS, Slot};
+use super::slot_set::SlotSet;
 use crate::id::NodeId;
 
 /// The replicas of every slot: a pure function of the members and the replication factor N.
@@ -61,6 +62,7 @@ pub struct Ring {
     ranking: Ranking,
     caps: Vec<u32>,
     loads: Vec<u32>,
+    slots: Vec<SlotSet>,
     pub(super) owners: OwnerLists,
 }
 
@@ -84,7 +86,14 @@ impl Ring {
         let selection = selection::select(&ranking, &targets, &caps);
         let owners =
             OwnerLists::new(&Vec::from_iter(selection.owners.iter().map(|member| members[*member].node)));
-        Ring { replicas, members, by_node, targets, ranking, caps, loads: selection.loads, owners }
+        let mut slots = vec![SlotSet::new(); members.len()];
+        let per_slot = selection.owners.len() / usize::from(SLOTS);
+        for slot in Slot::all() {
+            for member in &selection.owners[slot.index() * per_slot..][..per_slot] {
+                slots[*member].insert(slot);
+            }
+        }
+        Ring { replicas, members, by_node, targets, ranking, caps, loads: selection.loads, slots, owners }
     }
 
     /// Whether this ring was built from these members.
@@ -137,9 +146,10 @@ impl Ring {
         self.index_of(node).is_some()
     }
 
-    /// The slots that a node stores, in ascending order.
-    pub fn slots_of(&self, node: NodeId) -> impl Iterator<Item = Slot> {
-        Slot::all().filter(move |slot| self.owns(node, *slot))
+    /// The slots that a node stores; empty if it is not a member.
+    #[must_use]
+    pub fn slots_of(&self, node: NodeId) -> SlotSet {
+        self.index_of(node).map(|index| self.slots[index].clone()).unwrap_or_default()
     }
 
     /// How many slots a node stores; zero if it is not a member.

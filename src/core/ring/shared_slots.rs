@@ -1,12 +1,14 @@
 //! The slots that two nodes have in common, which anti-entropy compares.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::hash_range::HashRange;
 use super::slot::Slot;
 use super::slot_set::SlotSet;
-use super::view::SlotView;
+use super::view::RingView;
 use crate::id::NodeId;
 
 /// A hash of the [slot digests](super::view::SlotDigest) of all slots that two nodes share. It covers the
@@ -22,32 +24,22 @@ pub struct SharedSlots {
 }
 
 impl SharedSlots {
-    /// Computes the slots that `own` shares with each other node, given every slot and the nodes that store
-    /// it. A slot does not count if both nodes are still acquiring it, since neither has anything to offer.
-    pub(super) fn of<'a>(
-        own: NodeId,
-        slots: impl Iterator<Item = (SlotView<'a>, &'a [NodeId])>,
-    ) -> impl Iterator<Item = (NodeId, SharedSlots)> {
-        let mut found: Vec<(NodeId, SlotSet, Vec<u8>)> = Vec::new();
-        for (slot, holders) in slots.filter(|(_, holders)| holders.contains(&own)) {
-            let is_owner = slot.is_owner(own);
-            for node in holders.iter().filter(|node| **node != own && (is_owner || slot.is_owner(**node))) {
-                let at = match found.iter().position(|(known, ..)| known == node) {
-                    Some(at) => at,
-                    None => {
-                        found.push((*node, SlotSet::new(), Vec::new()));
-                        found.len() - 1
-                    }
-                };
-                let (_, slots, hashed) = &mut found[at];
-                slots.insert(slot.slot);
-                hashed.extend_from_slice(&slot.slot.get().to_le_bytes());
-                hashed.extend_from_slice(&slot.digest.0.to_le_bytes());
+    /// Computes the slots that `own` shares with each other node. A slot does not count if both nodes are still
+    /// acquiring it, since neither has anything to offer.
+    pub(super) fn of(own: NodeId, view: &RingView) -> impl Iterator<Item = (NodeId, SharedSlots)> {
+        let (held, owned) = (view.held_slots(own), view.owned_slots(own));
+        let slots = view.representative_slots().filter(|slot| held.contains(*slot));
+        let peers: BTreeSet<NodeId> = slots.flat_map(|slot| view.holders(slot)).copied().collect();
+        peers.into_iter().filter(move |peer| *peer != own).filter_map(move |peer| {
+            let slots = view.held_slots(peer) & &held & &(view.owned_slots(peer) | &owned);
+            let mut hashed = vec![[0; 10]; slots.len()];
+            for (bytes, slot) in hashed.iter_mut().zip(slots.iter()) {
+                bytes[..2].copy_from_slice(&slot.get().to_le_bytes());
+                bytes[2..].copy_from_slice(&view.digest_of(slot).0.to_le_bytes());
             }
-        }
-        found
-            .into_iter()
-            .map(|(node, slots, hashed)| (node, SharedSlots { slots, digest: PairDigest(xxh3_64(&hashed)) }))
+            let digest = PairDigest(xxh3_64(hashed.as_flattened()));
+            (!slots.is_empty()).then_some((peer, SharedSlots { slots, digest }))
+        })
     }
 
     /// The shared slots.

@@ -1,6 +1,7 @@
 //! A set of slots.
 
 use std::fmt;
+use std::ops::{BitAnd, BitOr, Sub};
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -71,17 +72,28 @@ impl SlotSet {
     }
 
     /// The slots in ascending order. Scans 256 words, plus one step per slot in the set.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.words.iter().enumerate().flat_map(|(at, word)| bits(at, *word))
+        let (mut at, mut word) = (0, self.words[0]);
+        std::iter::from_fn(move || {
+            while word == 0 {
+                word = *self.words.get(at + 1)?;
+                at += 1;
+            }
+            pop_slot(at, &mut word)
+        })
     }
 
     /// Keeps the slots for which `keeps` returns true.
-    pub fn retain(&mut self, keeps: impl Fn(Slot) -> bool) {
+    pub fn retain(&mut self, mut keeps: impl FnMut(Slot) -> bool) {
         for (at, word) in self.words.iter_mut().enumerate() {
-            for slot in bits(at, *word).filter(|slot| !keeps(*slot)) {
-                *word &= !place(slot).1;
-                self.len -= 1;
+            let (mut rest, mut removed) = (*word, 0);
+            while let Some(slot) = pop_slot(at, &mut rest) {
+                // No branch: placement is pseudo-random, so the CPU could not predict it.
+                removed |= place(slot).1 * u64::from(!keeps(slot));
             }
+            *word &= !removed;
+            self.len -= removed.count_ones() as usize;
         }
     }
 
@@ -108,7 +120,8 @@ impl SlotSet {
         for (at, word) in self.words.iter().enumerate() {
             // A range starts or ends wherever a bit differs from its predecessor, so visit only those bits.
             let before = u64::from(range_start.is_some());
-            for slot in bits(at, word ^ (word << 1 | before)) {
+            let mut edges = word ^ (word << 1 | before);
+            while let Some(slot) = pop_slot(at, &mut edges) {
                 range_start = match range_start {
                     None => Some(slot),
                     Some(first) => {
@@ -137,17 +150,45 @@ impl SlotSet {
     }
 }
 
-/// The slots whose bits are set in the word at index `at`.
-fn bits(at: usize, word: u64) -> impl Iterator<Item = Slot> {
-    let unless_empty = |word: u64| Some(word).filter(|word| *word != 0);
-    let words = std::iter::successors(unless_empty(word), move |rest| unless_empty(rest & (rest - 1)));
+/// Clears the lowest set bit of the word at index `at`, and returns that bit's slot.
+#[inline]
+fn pop_slot(at: usize, word: &mut u64) -> Option<Slot> {
+    let bit = word.trailing_zeros() as u16;
+    *word &= word.checked_sub(1)?;
     // Every bit of every word maps to a valid slot.
-    words.filter_map(move |rest| Slot::new((at * 64) as u16 + rest.trailing_zeros() as u16).ok())
+    Slot::new((at * 64) as u16 + bit).ok()
 }
 
 #[inline]
 fn place(slot: Slot) -> (usize, u64) {
     (slot.index() / 64, 1 << (slot.index() % 64))
+}
+
+impl BitAnd<&SlotSet> for SlotSet {
+    type Output = SlotSet;
+
+    fn bitand(mut self, other: &SlotSet) -> SlotSet {
+        self.intersect(other);
+        self
+    }
+}
+
+impl BitOr<&SlotSet> for SlotSet {
+    type Output = SlotSet;
+
+    fn bitor(mut self, other: &SlotSet) -> SlotSet {
+        self.unite(other);
+        self
+    }
+}
+
+impl Sub<&SlotSet> for SlotSet {
+    type Output = SlotSet;
+
+    fn sub(mut self, other: &SlotSet) -> SlotSet {
+        self.subtract(other);
+        self
+    }
 }
 
 impl Default for SlotSet {

@@ -16,6 +16,7 @@ use super::placement::Ring;
 use super::replicas::Replicas;
 use super::shared_slots::SharedSlots;
 use super::slot::Slot;
+use super::slot_groups::{SlotGroup, SlotGroups};
 use super::slot_set::SlotSet;
 use super::version::{RingStage, RingVersion, VersionedRing};
 use crate::id::{ClusterId, NodeId};
@@ -51,7 +52,8 @@ struct RingState {
     change: Option<OwnerChange>,
     /// The bytes that each member contributes to slot digests.
     owner_bytes: BTreeMap<NodeId, OwnerBytes>,
-    /// One digest per distinct replica list or, in the joint stage, one per slot.
+    groups: SlotGroups,
+    /// One digest per group.
     digests: Vec<SlotDigest>,
     /// For each member, the slots that it shares with every other member. Computed on first use.
     shared_slots: BTreeMap<NodeId, OnceLock<SharedWithOthers>>,
@@ -68,8 +70,6 @@ struct RingState {
 struct OwnerChange {
     /// The ring after the change.
     next: Arc<Ring>,
-    /// For each slot, its old replicas followed by the replicas that the change adds.
-    holders: Vec<Box<[NodeId]>>,
     /// The slots whose replica set changes.
     changed: SlotSet,
     /// Whether requests also need a quorum of the new replica set.
@@ -78,20 +78,13 @@ struct OwnerChange {
 
 impl OwnerChange {
     fn new(present: &Ring, next: Arc<Ring>, is_joint: bool) -> OwnerChange {
-        let all = |slot| {
-            let present = present.owners(slot);
-            let gained = next.owners(slot).iter().filter(|owner| !present.contains(owner));
-            present.iter().chain(gained).copied().collect()
-        };
-        let changed =
-            Slot::all().filter(|slot| sets_differ(present.owners(*slot), next.owners(*slot))).collect();
-        OwnerChange { holders: Slot::all().map(all).collect(), changed, next, is_joint }
+        let mut changed = SlotSet::new();
+        for member in present.members().iter().chain(next.members()) {
+            let (before, after) = (present.slots_of(member.node), next.slots_of(member.node));
+            changed = changed | &(before.clone() - &after) | &(after - &before);
+        }
+        OwnerChange { next, changed, is_joint }
     }
-}
-
-/// Whether two replica lists differ, ignoring order.
-fn sets_differ(present: &[NodeId], next: &[NodeId]) -> bool {
-    next.len() != present.len() || next.iter().any(|owner| !present.contains(owner))
 }
 
 /// The bytes that a replica contributes to slot digests: its id, its amnesia generation and, in ring version
@@ -213,7 +206,8 @@ impl RingView {
         let ring = ring_of(members);
         let change = next.map(|(next, is_joint)| OwnerChange::new(&ring, ring_of(next), is_joint));
         let joint = change.as_ref().filter(|change| change.is_joint).map(|change| &*change.next);
-        let digests = digests(cluster, version, &ring, joint, &owner_bytes);
+        let groups = SlotGroups::new(&ring, change.as_ref().map_or(&ring, |change| &change.next));
+        let digests = digests(cluster, version, &ring, joint, &groups, &owner_bytes);
         let shared_slots = owner_bytes.keys().map(|node| (*node, OnceLock::new())).collect();
         let given_up = given_up.to_vec();
         let view = Arc::new(RingState {
@@ -222,6 +216,7 @@ impl RingView {
             ring,
             change,
             owner_bytes,
+            groups,
             digests,
             shared_slots,
             owner_sets: OnceLock::new(),
@@ -289,27 +284,61 @@ impl RingView {
         self.0.change.as_ref().map(|change| change.changed.clone()).unwrap_or_default()
     }
 
+    /// The slots for which requests use `node` as a replica; see [`SlotView::is_owner`].
+    #[must_use]
+    pub fn owned_slots(&self, node: NodeId) -> SlotSet {
+        if self.is_joint() { self.held_slots(node) } else { self.0.ring.slots_of(node) }
+    }
+
+    /// The slots that `node` stores after the current change; see [`next_owners`](RingView::next_owners).
+    #[must_use]
+    pub fn next_slots(&self, node: NodeId) -> SlotSet {
+        self.0.change.as_ref().map_or(&self.0.ring, |change| &change.next).slots_of(node)
+    }
+
+    /// The slots that `node` stores before or after the current change; see [`holders`](RingView::holders).
+    #[must_use]
+    pub fn held_slots(&self, node: NodeId) -> SlotSet {
+        self.0.ring.slots_of(node) | &self.next_slots(node)
+    }
+
+    /// One slot from each group of slots that have the same old and new replicas.
+    pub fn representative_slots(&self) -> impl Iterator<Item = Slot> {
+        self.0.groups.all().iter().map(|group| group.first)
+    }
+
+    /// The subset of `slots` that satisfies `predicate`. The predicate must depend only on a slot's replicas,
+    /// because it is called once for all slots that have the same ones.
+    #[must_use]
+    pub fn filter_by_replicas(&self, mut slots: SlotSet, predicate: impl Fn(Slot) -> bool) -> SlotSet {
+        let mut results = vec![None; self.0.groups.all().len()];
+        slots.retain(|slot| *results[self.0.groups.index_of(slot)].get_or_insert_with(|| predicate(slot)));
+        slots
+    }
+
     /// The replicas and digest of a slot.
     #[must_use]
     #[inline]
     pub fn slot(&self, slot: Slot) -> SlotView<'_> {
-        let present = self.0.ring.owners(slot);
+        let (digest, present) = (self.digest_of(slot), self.0.ring.owners(slot));
         let Some(change) = self.0.change.as_ref().filter(|change| change.is_joint) else {
-            let digest = self.0.digests[self.0.ring.owners.number_of(slot)];
             return SlotView { slot, digest, owners: present, quorum_sets: (present, None) };
         };
-        let (digest, next) = (self.0.digests[slot.index()], change.next.owners(slot));
-        let quorum_sets = (present, change.changed.contains(slot).then_some(next));
-        SlotView { slot, digest, owners: &change.holders[slot.index()], quorum_sets }
+        let quorum_sets = (present, change.changed.contains(slot).then_some(change.next.owners(slot)));
+        SlotView { slot, digest, owners: self.holders(slot), quorum_sets }
+    }
+
+    #[inline]
+    pub(super) fn digest_of(&self, slot: Slot) -> SlotDigest {
+        self.0.digests[self.0.groups.index_of(slot)]
     }
 
     /// A combined digest of all slots, for requests that span the whole ring.
     #[must_use]
     pub fn digest(&self) -> SlotDigest {
         *self.0.digest.get_or_init(|| {
-            let bytes: Vec<u8> =
-                Slot::all().flat_map(|slot| self.slot(slot).digest.0.to_le_bytes()).collect();
-            SlotDigest(xxh3_64(&bytes))
+            let digests: Vec<_> = Slot::all().map(|slot| self.digest_of(slot).0.to_le_bytes()).collect();
+            SlotDigest(xxh3_64(digests.as_flattened()))
         })
     }
 
@@ -322,7 +351,8 @@ impl RingView {
     /// The distinct replica sets. A request that spans all slots needs a quorum in each of them.
     #[must_use]
     pub fn owner_sets(&self) -> Arc<OwnerSets> {
-        let of_all = || OwnerSets::of(Slot::all().flat_map(|slot| self.slot(slot).quorum_sets()));
+        let of_all =
+            || OwnerSets::of(self.representative_slots().flat_map(|slot| self.slot(slot).quorum_sets()));
         Arc::clone(self.0.owner_sets.get_or_init(|| Arc::new(of_all())))
     }
 
@@ -332,8 +362,7 @@ impl RingView {
     #[must_use]
     #[inline]
     pub fn holders(&self, slot: Slot) -> &[NodeId] {
-        let change = self.0.change.as_ref();
-        change.map_or_else(|| self.0.ring.owners(slot), |change| &change.holders[slot.index()])
+        &self.0.groups.all()[self.0.groups.index_of(slot)].holders
     }
 
     /// Whether `node` is one of the [holders](RingView::holders) of a slot.
@@ -355,8 +384,7 @@ impl RingView {
     pub fn shared_slots(&self, own: NodeId) -> &[(NodeId, Arc<SharedSlots>)] {
         let Some(shared_slots) = self.0.shared_slots.get(&own) else { return &[] };
         shared_slots.get_or_init(|| {
-            let slots = Slot::all().map(|slot| (self.slot(slot), self.holders(slot)));
-            SharedSlots::of(own, slots).map(|(node, common)| (node, Arc::new(common))).collect()
+            SharedSlots::of(own, self).map(|(node, common)| (node, Arc::new(common))).collect()
         })
     }
 }
@@ -381,13 +409,14 @@ impl From<&Entry> for RingMember {
     }
 }
 
-/// Computes one digest per distinct replica list, or one per slot if there is a `joint` ring. The digests of
-/// ring version 1 are frozen, because 0.1.0 nodes compute them too.
+/// Computes the digest of each group. The digests of ring version 1 are frozen, because 0.1.0 nodes compute
+/// them too.
 fn digests(
     cluster: ClusterId,
     version: RingVersion,
     ring: &Ring,
     joint: Option<&Ring>,
+    groups: &SlotGroups,
     owner_bytes: &BTreeMap<NodeId, OwnerBytes>,
 ) -> Vec<SlotDigest> {
     let mut bytes = cluster.0.to_le_bytes().to_vec();
@@ -396,16 +425,15 @@ fn digests(
         bytes.extend(version.0.to_le_bytes());
     }
     let common = bytes.len();
-    let mut digest = |present: &[NodeId], next: &[NodeId]| {
+    let digest = |group: &SlotGroup| {
+        let (present, next) =
+            (ring.owners(group.first), joint.map_or(&[][..], |next| next.owners(group.first)));
         bytes.truncate(common);
         // No separator is needed: the ring version determines where the first set ends.
         present.iter().chain(next).filter_map(|owner| owner_bytes.get(owner)).for_each(|of| bytes.extend(of));
         SlotDigest(xxh3_64(&bytes))
     };
-    match joint {
-        None => ring.owners.distinct().map(|owners| digest(owners, &[])).collect(),
-        Some(next) => Slot::all().map(|slot| digest(ring.owners(slot), next.owners(slot))).collect(),
-    }
+    groups.all().iter().map(digest).collect()
 }
 
 /// Converts the active entries to ring members and their contributions to slot digests.
@@ -586,5 +614,42 @@ mod tests {
         assert!(left.upgrade().is_none());
         build(8, Replicas::THREE, &entries);
         assert_eq!(VIEWS_IN_USE.with_borrow(Vec::len), 1);
+    }
+
+    #[test]
+    fn slot_sets_agree_with_the_replicas_of_each_slot_in_every_stage() {
+        use crate::ring::version::RingMembers;
+
+        let members = |ids: &[u64]| {
+            RingMembers::new(ids.iter().map(|id| RingMember::new(NodeId(*id))).collect()).unwrap()
+        };
+        let slots_where = |predicate: &dyn Fn(Slot) -> bool| {
+            Slot::all().filter(|slot| predicate(*slot)).collect::<SlotSet>()
+        };
+        for (old, new) in
+            [(&[1, 2, 3, 4, 5][..], &[2, 3, 4, 5, 6][..]), (&[1], &[1, 2, 3]), (&[1, 2, 3], &[1, 2])]
+        {
+            let preparing = VersionedRing::founded(members(old)).prepare(members(new)).unwrap();
+            let joint = preparing.enter_joint().unwrap();
+            for ring in [joint.finish().unwrap(), joint, preparing] {
+                let view = RingView::of_version(ClusterId(1), Replicas::THREE, &ring, |_| 0);
+                let is_old = |node, slot| view.ring().owns(node, slot);
+                let is_new = |node, slot| view.next_owners(slot).contains(&node);
+                let nodes = || (1..=7).map(NodeId);
+                for node in nodes() {
+                    let held = slots_where(&|slot| is_old(node, slot) || is_new(node, slot));
+                    assert_eq!(view.held_slots(node), held);
+                    assert_eq!(
+                        view.filter_by_replicas(SlotSet::all(), |slot| view.is_holder(node, slot)),
+                        held
+                    );
+                    assert_eq!(view.next_slots(node), slots_where(&|slot| is_new(node, slot)));
+                    assert_eq!(view.owned_slots(node), slots_where(&|slot| view.slot(slot).is_owner(node)));
+                }
+                let changed =
+                    slots_where(&|slot| nodes().any(|node| is_old(node, slot) != is_new(node, slot)));
+                assert_eq!(view.changed_slots(), changed);
+            }
+        }
     }
 }

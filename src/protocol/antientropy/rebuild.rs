@@ -117,14 +117,11 @@ impl Rebuild {
     }
 
     fn update_wanted(&mut self, now: Moment) {
-        let synchronised: Vec<Slot> =
-            self.unsynchronised.iter().filter(|slot| self.is_synchronised(*slot)).collect();
-        synchronised.into_iter().for_each(|slot| {
-            self.unsynchronised.remove(slot);
-        });
-        let mut wanted = self.rebuildable.clone();
-        wanted.unite(&self.unsynchronised);
-        let has_more = wanted.iter().any(|slot| !self.wanted.contains(slot));
+        let mut unsynchronised = self.unsynchronised.clone();
+        unsynchronised.retain(|slot| !self.is_synchronised(slot));
+        self.unsynchronised = unsynchronised;
+        let wanted = self.rebuildable.clone() | &self.unsynchronised;
+        let has_more = !(wanted.clone() - &self.wanted).is_empty();
         for source in self.sources.values_mut() {
             source.copied.intersect(&wanted);
             source.copied_while_unreadable.intersect(&wanted);
@@ -170,7 +167,7 @@ impl Rebuild {
                     let copied = known.filter(|_| is_same_version).map(|source| source.copied);
                     let mut present = shared.slots().clone();
                     if view.is_changing() {
-                        present.retain(|slot| view.ring().owns(node, slot));
+                        present.intersect(&view.ring().slots_of(node));
                     }
                     RebuildSource::new(Arc::clone(shared), present, copied.unwrap_or_default(), now)
                 }
@@ -298,7 +295,7 @@ impl Rebuild {
             if node == *own { !self.unreadable.contains(slot) } else { self.is_copied(node, slot) }
         };
         planted!(CopiedFromOneReplica => return view.ring().owners(slot).iter().copied().any(holds_all));
-        view.slot(slot).quorum_sets().next().is_some_and(|owners| has_enough(view, owners, holds_all))
+        has_enough(view, view.ring().owners(slot), holds_all)
     }
 
     /// Whether the slot was copied from `node` at a time when `node` could serve reads for it.

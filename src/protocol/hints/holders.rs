@@ -119,9 +119,8 @@ impl HintHolders {
     #[must_use]
     pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> (MetaKey, Option<Bytes>) {
         for member in view.members() {
-            let is_owner = |slot| view.ring().owns(member, slot) && view.next_owners(slot).contains(&member);
-            let not_owned: SlotSet = slots.iter().filter(|slot| !is_owner(*slot)).collect();
-            self.suspects.entry(member).or_default().unite(&not_owned);
+            let kept = view.ring().slots_of(member) & &view.next_slots(member);
+            self.suspects.entry(member).or_default().unite(&(slots.clone() - &kept));
         }
         self.suspects.retain(|_, slots| !slots.is_empty());
         self.ignore_earlier_answers();

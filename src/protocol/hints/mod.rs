@@ -82,8 +82,7 @@ impl HintedHandoff {
             // Nodes gain and lose copies of these slots during the change. Treat every member as a hint
             // holder, so that no tombstone is garbage-collected until each member has confirmed that it holds
             // no leftover records.
-            let mut slots = view.changed_slots();
-            slots.retain(|slot| view.ring().owns(own, slot) || view.next_owners(slot).contains(&own));
+            let slots = view.changed_slots() & &view.held_slots(own);
             entries.push(self.holders.suspect_members(&slots, view));
         } else {
             entries.extend(self.holders.release(|node| ring.is_released(node)));

@@ -229,8 +229,8 @@ impl HintStore {
     ) -> Vec<(MetaKey, Option<Bytes>)> {
         planted!(LeftWithoutHandingOver => let before = None);
         if let Some(before) = before {
-            let is_lost = |slot: &Slot| before.is_holder(own, *slot) && !view.is_holder(own, *slot);
-            self.scan.resume(Slot::all().filter(is_lost));
+            let lost = before.held_slots(own) - &view.held_slots(own);
+            self.scan.resume(lost.iter());
         }
         let owned = self.epochs.extract_if(.., |slot, _| view.slot(*slot).is_owner(own));
         owned.map(|(slot, _)| (MetaKey::HintEpoch(slot), None)).collect()

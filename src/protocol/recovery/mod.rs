@@ -338,7 +338,7 @@ impl Recovery {
     fn release_unowned(&mut self, env: &RecoveryEnv<'_>) {
         if let Some(view) = env.view.filter(|_| env.is_ring_known) {
             let own = env.membership.own().id;
-            self.slots.release_unowned(|slot| view.slot(slot).is_owner(own));
+            self.slots.release_unowned(&view.owned_slots(own));
         }
     }
 
@@ -425,9 +425,7 @@ impl Recovery {
             Verdict::Wait => {}
             Verdict::Vote => out.push(Effect::RecordVote),
             Verdict::Open(slots) => {
-                for slot in slots.iter() {
-                    self.slots.apply(slot, SlotEvent::Confirmed);
-                }
+                self.slots.apply_all(slots, SlotEvent::Confirmed);
                 self.act_on_slots(now, env, out);
             }
         }

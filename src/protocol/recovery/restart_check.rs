@@ -135,8 +135,8 @@ impl RestartCheck {
             waited >= ask_again_after(env) && silent.iter().all(|node| env.membership.is_gone(*node));
         let has_all_answers = silent.is_empty() || are_others_down;
         let own = env.membership.own().id;
-        let is_open = |slot: &Slot| {
-            let owners = view.slot(*slot).read_set();
+        let is_open = |slot: Slot| {
+            let owners = view.slot(slot).read_set();
             let others = owners.iter().filter(|node| **node != own);
             let is_confirmed =
                 |node: &&NodeId| self.confirmed_by.contains(node) || env.given_up.contains(node);
@@ -146,7 +146,7 @@ impl RestartCheck {
         };
         let unconfirmed = slots.unconfirmed();
         let open: SlotSet = if has_all_answers || !self.waits_for_all {
-            unconfirmed.iter().filter(is_open).collect()
+            view.filter_by_replicas(unconfirmed.clone(), is_open)
         } else {
             SlotSet::new()
         };

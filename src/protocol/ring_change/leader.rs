@@ -312,24 +312,21 @@ impl ChangeLeader {
 /// Whether, in every affected slot, a majority of the new replicas satisfies `meets`.
 fn has_majorities(env: &LeaderEnv<'_>, meets: impl Fn(NodeId) -> bool) -> bool {
     let nodes: BTreeMap<NodeId, bool> = env.ring.all_members().map(|node| (node, meets(node))).collect();
-    env.view.changed_slots().iter().all(|slot| has_majority(env.view.next_owners(slot), |node| nodes[&node]))
+    changed_sets(env.view).all(|(_, new)| has_majority(new, |node| nodes[&node]))
 }
 
 /// Finds the slots that cannot be copied because too few of their old replicas are reachable, and returns the
 /// unreachable replica that holds up the most of them.
 fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
     let given_up = env.view.given_up();
-    let mut missing: BTreeMap<NodeId, u16> = BTreeMap::new();
-    for slot in env.view.changed_slots().iter() {
+    let is_away = |node: &NodeId| *node != env.own && !(env.is_reachable)(*node);
+    let waiting = env.view.filter_by_replicas(env.view.changed_slots(), |slot| {
         let owners = env.view.ring().owners(slot);
-        let is_away = |node: &&NodeId| **node != env.own && !(env.is_reachable)(**node);
-        let away = owners.iter().filter(is_away);
-        if owners.len() - away.clone().count() < enough_owners(owners, given_up) {
-            away.filter(|node| !given_up.contains(node))
-                .for_each(|node| *missing.entry(*node).or_default() += 1);
-        }
-    }
-    let (node, slots) = missing.into_iter().max_by_key(|(_, slots)| *slots)?;
+        owners.iter().filter(|node| !is_away(node)).count() < enough_owners(owners, given_up)
+    });
+    let missing = env.view.members().filter(|node| is_away(node) && !given_up.contains(node));
+    let counts = missing.map(|node| (node, (env.view.ring().slots_of(node) & &waiting).len() as u16));
+    let (node, slots) = counts.filter(|(_, slots)| *slots > 0).max_by_key(|(_, slots)| *slots)?;
     Some(RingWait::MissingOwner { node, slots })
 }
 
@@ -338,10 +335,15 @@ fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
 fn is_blocked(env: &LeaderEnv<'_>) -> bool {
     let is_up = |node: NodeId| node == env.own || (env.is_reachable)(node);
     let nodes: BTreeMap<NodeId, bool> = env.ring.all_members().map(|node| (node, is_up(node))).collect();
-    env.view.changed_slots().iter().any(|slot| {
-        has_majority(env.view.ring().owners(slot), |node| nodes[&node])
-            && !has_majority(env.view.next_owners(slot), |node| nodes[&node])
-    })
+    changed_sets(env.view)
+        .any(|(old, new)| has_majority(old, |node| nodes[&node]) && !has_majority(new, |node| nodes[&node]))
+}
+
+/// The distinct pairs of old and new replicas among the slots that the change affects.
+fn changed_sets(view: &RingView) -> impl Iterator<Item = (&[NodeId], &[NodeId])> {
+    let changed = view.changed_slots();
+    let slots = view.representative_slots().filter(move |slot| changed.contains(*slot));
+    slots.map(|slot| (view.ring().owners(slot), view.next_owners(slot)))
 }
 
 fn has_majority(owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {

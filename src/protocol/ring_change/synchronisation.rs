@@ -76,11 +76,9 @@ impl Synchronisation {
         let is_saving = self.being_saved.take().is_some();
         let before = self.gained.clone();
         // Some slots may be left over from an earlier change that this node did not finish.
-        self.gained.retain(|slot| view.slot(slot).is_owner(own));
-        let mut changed = view.changed_slots();
-        changed.retain(|slot| view.next_owners(slot).contains(&own));
-        let mut gained = changed.clone();
-        gained.retain(|slot| !view.ring().owns(own, slot));
+        self.gained.intersect(&view.owned_slots(own));
+        let changed = view.changed_slots() & &view.next_slots(own);
+        let gained = changed.clone() - &view.ring().slots_of(own);
         (self.needed, self.to_gain) = (SlotSet::new(), SlotSet::new());
         if !view.is_joint() {
             self.to_gain = gained;

@@ -250,7 +250,40 @@ impl SlotTable {
 
     /// Applies an event to a slot. Returns whether its state changed.
     pub fn apply(&mut self, slot: Slot, event: SlotEvent) -> bool {
-        let before = self.state(slot);
+        self.transition(self.state(slot), event, |set, is_member| {
+            if is_member {
+                set.insert(slot)
+            } else {
+                set.remove(slot)
+            };
+        })
+    }
+
+    /// Applies an event to many slots. All slots in the same state move together.
+    pub fn apply_all(&mut self, mut slots: SlotSet, event: SlotEvent) {
+        loop {
+            let Some(state) = slots.iter().next().map(|slot| self.state(slot)) else { return };
+            let mut same = slots.clone();
+            for (set, is_member) in self.sets_of(state) {
+                same = if is_member { same & set } else { same - set };
+            }
+            self.transition(
+                state,
+                event,
+                |set, is_member| if is_member { set.unite(&same) } else { set.subtract(&same) },
+            );
+            slots.subtract(&same);
+        }
+    }
+
+    /// Applies an event to slots in the state `before`, and returns whether the state changed. `update` adds
+    /// those slots to a set, or removes them from it.
+    fn transition(
+        &mut self,
+        before: SlotState,
+        event: SlotEvent,
+        update: impl Fn(&mut SlotSet, bool),
+    ) -> bool {
         let after = before.after(event);
         if after == before {
             return false;
@@ -259,22 +292,22 @@ impl SlotTable {
         // Save on every new corruption, so that the log records the corruption before the amnesia generation
         // that is raised for it.
         self.is_unsaved |= is_new_damage || after.durable() != before.durable();
-        let sets = [
-            (&mut self.damaged, after.stage == RecoveryStage::Damaged),
-            (&mut self.announced, after.stage == RecoveryStage::Announced),
-            (&mut self.corrupt_dropped, after.stage == RecoveryStage::CorruptDropped),
-            (&mut self.rebuilding, after.stage == RecoveryStage::Rebuilding),
-            (&mut self.unfenced, after.is_unfenced),
-            (&mut self.unconfirmed, after.is_unconfirmed),
-        ];
-        for (slots, is_member) in sets {
-            if is_member {
-                slots.insert(slot)
-            } else {
-                slots.remove(slot)
-            };
+        for (set, is_member) in self.sets_of(after) {
+            update(set, is_member);
         }
         true
+    }
+
+    /// Each set of the table, and whether a slot in this state belongs to it.
+    fn sets_of(&mut self, state: SlotState) -> [(&mut SlotSet, bool); 6] {
+        [
+            (&mut self.damaged, state.stage == RecoveryStage::Damaged),
+            (&mut self.announced, state.stage == RecoveryStage::Announced),
+            (&mut self.corrupt_dropped, state.stage == RecoveryStage::CorruptDropped),
+            (&mut self.rebuilding, state.stage == RecoveryStage::Rebuilding),
+            (&mut self.unfenced, state.is_unfenced),
+            (&mut self.unconfirmed, state.is_unconfirmed),
+        ]
     }
 
     /// Closes all slots until the members confirm that the data directory is not a stale copy.
@@ -282,13 +315,9 @@ impl SlotTable {
         self.unconfirmed = SlotSet::all();
     }
 
-    /// Applies [`SlotEvent::NotOwned`] to the slots for which `is_owned` is false.
-    pub fn release_unowned(&mut self, is_owned: impl Fn(Slot) -> bool) {
-        let mut affected = self.unconfirmed.clone();
-        affected.unite(&self.rebuilding);
-        for slot in affected.iter().filter(|slot| !is_owned(*slot)) {
-            self.apply(slot, SlotEvent::NotOwned);
-        }
+    /// Applies [`SlotEvent::NotOwned`] to all slots except `owned`.
+    pub fn release_unowned(&mut self, owned: &SlotSet) {
+        self.apply_all(SlotSet::all() - owned, SlotEvent::NotOwned);
     }
 
     /// The slots that have lost records: all whose stage is not `Intact`.

@@ -4,7 +4,6 @@
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Phase};
-use starling_core::ring::slot::Slot;
 use starling_core::ring::version::RingVersion;
 use starling_core::ring::view::RingView;
 use starling_core::wire::client::Health;
@@ -33,12 +32,6 @@ impl View {
     #[must_use]
     pub fn of(name: String, node: &Node) -> View {
         let membership = node.membership();
-        // The slot digests are already hashes, and there are many, so combine them cheaply.
-        let fold = |sum: u64, digest: u64| (sum ^ digest).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
-        let ring = node.ring_view().map(|view| {
-            let digests = Slot::all().map(|slot| view.slot(slot).digest.0);
-            digests.fold(0, fold)
-        });
         View {
             name,
             version: node.ring_view().map(RingView::version),
@@ -49,7 +42,7 @@ impl View {
                 .flat_map(RingView::members)
                 .map(|id| (id, membership.durable_amnesia_of(id)))
                 .collect(),
-            ring,
+            ring: node.ring_view().map(|view| view.digest().0),
             members: membership
                 .members()
                 .into_iter()

@@ -87,7 +87,7 @@ impl Preview {
 
     /// The number of slots that a node gains.
     fn gained(&self, node: NodeId) -> usize {
-        self.after.slots_of(node).filter(|slot| !self.before.owns(node, *slot)).count()
+        (self.after.slots_of(node) - &self.before.slots_of(node)).len()
     }
 
     /// Formats the plan as a table, followed by the total to copy and any warnings.

@@ -120,7 +120,7 @@ fn a_node_outside_the_ring_owns_nothing() {
     let ring = Ring::build(&equal(3, 1), Replicas::THREE);
     let stranger = NodeId(1);
     assert!(!ring.contains(stranger) && ring.member(stranger).is_none());
-    assert_eq!((ring.load(stranger), ring.load_max(stranger), ring.slots_of(stranger).count()), (0, 0, 0));
+    assert_eq!((ring.load(stranger), ring.load_max(stranger), ring.slots_of(stranger).len()), (0, 0, 0));
     assert_eq!(ring.fair_share(stranger), 0.0);
 }
 
@@ -293,6 +293,6 @@ proptest! {
             let renamed = before.owners(slot).iter().map(|node| if *node == old { new } else { *node });
             prop_assert!(after.owners(slot).iter().copied().eq(renamed), "slot {} changed", slot);
         }
-        prop_assert!(after.slots_of(new).eq(before.slots_of(old)));
+        prop_assert!(after.slots_of(new) == before.slots_of(old));
     }
 }

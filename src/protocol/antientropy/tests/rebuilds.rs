@@ -68,7 +68,7 @@ fn rebuild_restores_every_acknowledged_write_despite_network_faults() {
         for (key, record) in committed {
             assert_eq!(world.hosts[0].holds(&key), Stored::Present(record), "seed {seed}");
         }
-        let owned = view.ring().slots_of(NodeId(1)).count();
+        let owned = view.ring().slots_of(NodeId(1)).len();
         assert_eq!((world.hosts[0].rebuilt.len(), world.hosts[0].fenced.len()), (owned, owned));
     }
 }

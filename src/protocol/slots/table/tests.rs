@@ -84,6 +84,12 @@ fn transitions_match_the_state_table() {
             assert_eq!(slots.state(slot(5)), before);
             assert_eq!(slots.apply(slot(5), event), expected != before, "{event:?} in {before:?}");
             assert_eq!(SlotTable { is_unsaved: false, ..slots.clone() }, table_with(expected));
+            // Slots 4 and 6 are intact, so this moves slots from up to two states.
+            let (mut together, mut singly) = (table_with(before), slots.clone());
+            together.apply_all((4..=6).map(slot).collect(), event);
+            singly.apply(slot(4), event);
+            singly.apply(slot(6), event);
+            assert_eq!(together, singly, "{event:?} in {before:?}");
             let is_saved = slots.is_unsaved;
             let is_damaged_anew = stage == Damaged && before.stage != Damaged;
             assert_eq!(
@@ -146,7 +152,7 @@ fn slot_is_corrupt_again_after_a_crash_unless_dropping_its_records_was_durable()
 fn after_a_disk_loss_slots_refuse_requests_until_the_old_process_is_fenced() {
     let mut table = SlotTable::lost();
     assert!(table.damaged().is_empty(), "the node already restarts with a new amnesia generation");
-    table.release_unowned(|slot| slot.get() < 2);
+    table.release_unowned(&(0..2).map(slot).collect());
     assert_eq!((table.incomplete().len(), table.unfenced().len()), (2, 2));
     assert_eq!(table.status(slot(0)), SlotStatus::Closed);
     assert_eq!(table.rebuildable(), [slot(0), slot(1)].into_iter().collect());
@@ -172,7 +178,7 @@ fn slots_refuse_requests_until_peers_confirm_the_data_directory_is_not_stale() {
 #[test]
 fn the_stored_bytes_match_the_pinned_format() {
     let mut table = SlotTable::lost();
-    table.release_unowned(|slot| (16..=20).contains(&slot.get()));
+    table.release_unowned(&(16..=20).map(slot).collect());
     table.apply(slot(17), SlotEvent::Fenced);
     table.apply(slot(258), SlotEvent::DamageFound);
     let bytes = table.save().flatten().unwrap();
