@@ -66,6 +66,10 @@ pub enum RingMessage {
         version: RingVersion,
         /// Whether the sender has finished the work that this version requires of it, such as copying slots.
         is_done: bool,
+        /// A new replica that the sender cannot reach, and without which the joint stage blocks one of the
+        /// sender's slots. Nodes of release 0.2.0 send none.
+        #[serde(default)]
+        blocked_by: Option<NodeId>,
         /// The sender's log position.
         #[serde(default)]
         progress: LogProgress,

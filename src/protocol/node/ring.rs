@@ -16,7 +16,7 @@ use crate::hints::comparison;
 use crate::output::{Notice, Output};
 use crate::recovery::Event;
 use crate::replication::replica;
-use crate::ring_change::{Effect, RingEnv, RingManager};
+use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
 use crate::storage::op::DiskRequest;
 
 impl Node {
@@ -103,16 +103,21 @@ impl Node {
         }
     }
 
-    /// This node's progress report: its ring version, and whether it has finished its work for that version.
-    fn ring_progress(&mut self, out: &mut Vec<Output>) -> Option<(RingVersion, bool)> {
+    /// This node's report to the leader of ring changes.
+    fn ring_progress(&mut self, out: &mut Vec<Output>) -> Option<ProgressReport> {
         let version = self.view.as_ref()?.version();
         if self.ring().is_some_and(|ring| ring.is_retired(self.id())) {
-            return Some((version, self.handoff.store.has_none()));
+            return Some(ProgressReport {
+                version,
+                is_done: self.handoff.store.has_none(),
+                blocked_by: None,
+            });
         }
         self.finish_synchronisation(out);
         let unsynchronised = self.antientropy.unsynchronised();
-        let is_done = self.synchronisation.is_done(self.view.as_ref()?, unsynchronised);
-        Some((version, is_done && self.is_ring_confirmed()))
+        let view = self.view.as_ref()?;
+        let is_done = self.synchronisation.is_done(view, unsynchronised) && self.is_ring_confirmed();
+        Some(ProgressReport::new(self.id(), view, is_done, |node| self.membership.is_reachable(node)))
     }
 
     /// Durably records that this node has synchronised its slots, if it has.
@@ -130,8 +135,8 @@ impl Node {
     }
 
     pub(super) fn tick_ring_change(&mut self, now: Now, out: &mut Vec<Output>) {
-        if let (Some((_, is_done)), Some(view)) = (self.ring_progress(out), self.view.clone()) {
-            self.with_ring(now, out, |ring, env, effects| ring.tick_change(&view, is_done, env, effects));
+        if let (Some(report), Some(view)) = (self.ring_progress(out), self.view.clone()) {
+            self.with_ring(now, out, |ring, env, effects| ring.tick_change(&view, report, env, effects));
         }
     }
 
@@ -155,9 +160,9 @@ impl Node {
     ) {
         match message {
             RingMessage::AskProgress { version: asked } => {
-                if let Some((version, is_done)) = self.ring_progress(out) {
+                if let Some(ProgressReport { version, is_done, blocked_by }) = self.ring_progress(out) {
                     let progress = self.membership.progress();
-                    let message = RingMessage::Progress { version, is_done, progress };
+                    let message = RingMessage::Progress { version, is_done, blocked_by, progress };
                     self.send(from, PeerMessage::Ring(message), out);
                 }
                 // Compare ring versions too, because either the sender or this node may have missed some.

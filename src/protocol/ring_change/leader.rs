@@ -14,6 +14,8 @@ use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
 
+use super::progress::{ProgressReport, blocking_replica, changed_sets, has_majority};
+
 /// How often the leader polls the other nodes for their progress.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
@@ -25,12 +27,16 @@ const ANSWER_VALID: Duration = Duration::from_secs(5);
 /// so that each record moves only once.
 const NEWCOMERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long the preparing stage waits for unresponsive new replicas before the change is cancelled.
+/// How long the preparing stage waits for unresponsive or unreachable new replicas before the change is
+/// cancelled.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 
-/// How long the joint stage may block a slot before the change is cancelled. A slot is blocked if a majority
-/// of its old replicas is reachable, but no majority of its new replicas is.
+/// How long the joint stage may [block](blocking_replica) a slot before the change is cancelled.
 const BLOCKED_MAX: Duration = Duration::from_secs(3);
+
+/// How long a report of a blocked slot stays valid. Shorter than `BLOCKED_MAX`, so that a single report cannot
+/// cancel a change.
+const BLOCKED_VALID: Duration = Duration::from_secs(2);
 
 /// How long the leader waits for stragglers once a majority of every slot's new replicas has synchronised.
 const STRAGGLERS_MAX: Duration = Duration::from_secs(10);
@@ -64,8 +70,8 @@ pub struct LeaderEnv<'a> {
 /// counts only for the version that it names.
 #[derive(Debug, Default)]
 pub struct ChangeLeader {
-    /// Each node's latest report: when it arrived, the node's ring version, and whether the node is done.
-    answers: BTreeMap<NodeId, (Moment, RingVersion, bool)>,
+    /// Each node's latest report, and when it arrived.
+    answers: BTreeMap<NodeId, (Moment, ProgressReport)>,
     /// The nodes that want to join, with the times of their first and latest request.
     newcomers: BTreeMap<NodeId, (Moment, Moment)>,
     /// Pending operator edits, with the time each was last requested.
@@ -88,8 +94,8 @@ pub struct ChangeLeader {
 
 impl ChangeLeader {
     /// Records a node's progress report.
-    pub fn on_progress(&mut self, now: Moment, from: NodeId, version: RingVersion, is_done: bool) {
-        self.answers.insert(from, (now, version, is_done));
+    pub fn on_progress(&mut self, now: Moment, from: NodeId, report: ProgressReport) {
+        self.answers.insert(from, (now, report));
     }
 
     /// Records a request to join.
@@ -170,13 +176,21 @@ impl ChangeLeader {
     /// Whether a node has finished its work for the current version; `None` without a recent report for that
     /// version.
     fn progress(&self, node: NodeId, env: &LeaderEnv<'_>) -> Option<bool> {
-        let (at, version, is_done) = self.answers.get(&node)?;
+        let (at, ProgressReport { version, is_done, .. }) = self.answers.get(&node)?;
         planted!(ProgressOfAnyVersion => let version = &env.ring.version());
         (*version == env.ring.version() && env.now.since(*at) < ANSWER_VALID).then_some(*is_done)
     }
 
     fn is_done(&self, node: NodeId, env: &LeaderEnv<'_>) -> bool {
         self.progress(node, env) == Some(true)
+    }
+
+    /// An unreachable new replica that blocks a slot, as seen by this node or by one of the slot's replicas.
+    fn blocked_by(&self, env: &LeaderEnv<'_>) -> Option<NodeId> {
+        let recent = self.answers.values().filter(|(at, _)| env.now.since(*at) < BLOCKED_VALID);
+        let mut current = recent.filter(|(_, report)| report.version == env.ring.version());
+        blocking_replica(env.view, None, |node| node == env.own || (env.is_reachable)(node))
+            .or_else(|| current.find_map(|(_, report)| report.blocked_by))
     }
 
     /// Whether a node has reported recently, for any version.
@@ -261,26 +275,28 @@ impl ChangeLeader {
 
     /// Advances to the joint stage once the new replicas have copied the slots that they gain. Copying can
     /// take a long time, but requests do not depend on it. Unreachable members are not waited for, as long as
-    /// the others form majorities.
+    /// the others form majorities and the joint stage would block no slot.
     fn prepare(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
-        self.waits_for = self.first_not_done(env);
+        let next: Vec<NodeId> = env.ring.next_members()?.ids().collect();
+        let is_copying = next.iter().any(|node| self.progress(*node, env) == Some(false));
+        let blocked_by = if is_copying { None } else { self.blocked_by(env) };
+        self.waits_for = self.first_not_done(env).or(blocked_by.map(RingWait::Unreachable));
         let has_answered = |node| self.progress(node, env).is_some();
         let is_needed = |node| !env.ring.members().contains(node) || (env.is_reachable)(node);
-        let next: Vec<NodeId> = env.ring.next_members()?.ids().collect();
         let has_all = next.iter().all(|node| has_answered(*node) || !is_needed(*node));
-        if !has_all || !has_majorities(env, has_answered) {
+        if !has_all || !has_majorities(env, has_answered) || blocked_by.is_some() {
             let since = *self.silent_since.get_or_insert(env.now);
             return if env.now.since(since) < SILENT_MAX { None } else { self.cancel(env) };
         }
         self.silent_since = None;
-        let is_copying = next.iter().any(|node| self.progress(*node, env) == Some(false));
         planted!(JointBeforeCopied => let is_copying = false);
         if is_copying { None } else { env.ring.enter_joint() }
     }
 
     /// Completes the change once enough new replicas have synchronised. Cancels it if it blocks requests.
     fn complete(&mut self, env: &LeaderEnv<'_>) -> Option<VersionedRing> {
-        if is_blocked(env) {
+        if let Some(node) = self.blocked_by(env) {
+            self.waits_for = Some(RingWait::Unreachable(node));
             let since = *self.blocked_since.get_or_insert(env.now);
             return if env.now.since(since) < BLOCKED_MAX { None } else { self.cancel(env) };
         }
@@ -330,26 +346,6 @@ fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
     Some(RingWait::MissingOwner { node, slots })
 }
 
-/// Whether any slot has a reachable majority of its old replicas, but no reachable majority of its new
-/// replicas.
-fn is_blocked(env: &LeaderEnv<'_>) -> bool {
-    let is_up = |node: NodeId| node == env.own || (env.is_reachable)(node);
-    let nodes: BTreeMap<NodeId, bool> = env.ring.all_members().map(|node| (node, is_up(node))).collect();
-    changed_sets(env.view)
-        .any(|(old, new)| has_majority(old, |node| nodes[&node]) && !has_majority(new, |node| nodes[&node]))
-}
-
-/// The distinct pairs of old and new replicas among the slots that the change affects.
-fn changed_sets(view: &RingView) -> impl Iterator<Item = (&[NodeId], &[NodeId])> {
-    let changed = view.changed_slots();
-    let slots = view.representative_slots().filter(move |slot| changed.contains(*slot));
-    slots.map(|slot| (view.ring().owners(slot), view.next_owners(slot)))
-}
-
-fn has_majority(owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
-    owners.iter().filter(|owner| is_counted(**owner)).count() > owners.len() / 2
-}
-
 #[cfg(test)]
 mod tests {
     use starling_core::id::ClusterId;
@@ -366,6 +362,8 @@ mod tests {
         ring: VersionedRing,
         now: Moment,
         away: Vec<u64>,
+        /// The nodes that node 2 cannot reach, although the leader can.
+        cut_from_2: Vec<u64>,
     }
 
     impl Join {
@@ -374,7 +372,13 @@ mod tests {
                 RingMembers::new((1..=count).map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
             };
             let ring = VersionedRing::founded(members(5)).prepare(members(6)).unwrap();
-            Join { leader: ChangeLeader::default(), ring, now: Moment(0), away: away.to_vec() }
+            Join {
+                leader: ChangeLeader::default(),
+                ring,
+                now: Moment(0),
+                away: away.to_vec(),
+                cut_from_2: Vec::new(),
+            }
         }
 
         /// Runs for `seconds`, with every reachable node reporting whether it has copied its slots. Returns
@@ -384,7 +388,9 @@ mod tests {
             for _ in 0..seconds {
                 self.now = self.now + Duration::from_secs(1);
                 for id in (1..=6).filter(|id| !self.away.contains(id)) {
-                    self.leader.on_progress(self.now, NodeId(id), self.ring.version(), has_copied(id));
+                    let reaches = |node: NodeId| id != 2 || !self.cut_from_2.contains(&node.0);
+                    let report = ProgressReport::new(NodeId(id), &view, has_copied(id), reaches);
+                    self.leader.on_progress(self.now, NodeId(id), report);
                 }
                 let is_there = |node: NodeId| !self.away.contains(&node.0);
                 let env = LeaderEnv {
@@ -427,5 +433,26 @@ mod tests {
         assert_eq!(join.run(3, |id| id != 6), None);
         let wait = join.leader.waits_for();
         assert!(matches!(wait, Some(RingWait::MissingOwner { node: NodeId(4 | 5), slots: 1.. })), "{wait:?}");
+    }
+
+    #[test]
+    fn joint_stage_does_not_start_while_it_would_block_another_member() {
+        let mut join = Join { cut_from_2: vec![3, 6], ..Join::new(&[]) };
+        assert_eq!(join.run(60, |id| id != 6), None, "copying continues");
+        assert_eq!(join.run(20, |_| true), None);
+        assert!(matches!(join.leader.waits_for(), Some(RingWait::Unreachable(NodeId(3 | 6)))));
+        join.cut_from_2 = vec![6];
+        assert!(matches!(join.run(1, |_| true), Some(RingStage::Joint { .. })));
+    }
+
+    #[test]
+    fn joint_stage_is_cancelled_only_if_another_member_stays_blocked() {
+        for (away, expected) in [(vec![], Some(RingStage::Stable)), (vec![2], None)] {
+            let mut join = Join { cut_from_2: vec![3, 6], ..Join::new(&[]) };
+            join.ring = join.ring.enter_joint().unwrap();
+            assert_eq!(join.run(1, |_| false), None);
+            join.away = away;
+            assert_eq!(join.run(10, |_| false), expected);
+        }
     }
 }

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::agreement::Agreement;
 use super::joiner::{Joiner, namesake};
 use super::leader::{ChangeLeader, LeaderEnv};
-use super::{Effect, PersistToken, SavedRing};
+use super::{Effect, PersistToken, ProgressReport, SavedRing};
 use crate::membership::Membership;
 
 /// The node state that ring changes read while handling one input.
@@ -143,9 +143,15 @@ impl RingManager {
         self.joiner.next_deadline(self.own, ring).min(self.leader.next_deadline(ring))
     }
 
-    /// Asks to join, or advances the ring change if this node is the leader. `is_done` says whether this node
-    /// has finished its own work for the version of `view`.
-    pub fn tick_change(&mut self, view: &RingView, is_done: bool, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+    /// Asks to join, or advances the ring change if this node is the leader. `report` is this node's own
+    /// progress.
+    pub fn tick_change(
+        &mut self,
+        view: &RingView,
+        report: ProgressReport,
+        env: &RingEnv<'_>,
+        out: &mut Vec<Effect>,
+    ) {
         let Some(agreement) = &self.agreement else { return };
         let (own, ring, now, membership) = (self.own, agreement.newest(), env.now, env.membership);
         if now >= self.joiner.next_deadline(own, ring)
@@ -157,7 +163,7 @@ impl RingManager {
         if view.version() != ring.version() || now < self.leader.next_deadline(ring) {
             return;
         }
-        self.leader.on_progress(now, own, view.version(), is_done);
+        self.leader.on_progress(now, own, report);
         let (next, questions) = self.leader.tick(&LeaderEnv {
             now,
             own,
@@ -179,8 +185,8 @@ impl RingManager {
             RingMessage::Wait { reason } => return self.joiner.on_wait(env.now, reason, env.membership, out),
             RingMessage::Request { .. } if !env.is_confirmed => return,
             RingMessage::Join { .. } => self.on_join(env.now, from, out),
-            RingMessage::Progress { version, is_done, .. } => {
-                self.leader.on_progress(env.now, from, *version, *is_done);
+            &RingMessage::Progress { version, is_done, blocked_by, .. } => {
+                self.leader.on_progress(env.now, from, ProgressReport { version, is_done, blocked_by });
             }
             _ => {}
         }

@@ -17,6 +17,7 @@ mod leader;
 mod manager;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod progress;
 mod synchronisation;
 #[cfg(test)]
 mod tests;
@@ -24,4 +25,5 @@ mod tests;
 pub use agreement::{Agreement, Effect, PersistToken, SavedRing};
 pub use leader::{ChangeLeader, LeaderEnv};
 pub use manager::{RingEnv, RingManager};
+pub use progress::ProgressReport;
 pub use synchronisation::Synchronisation;
