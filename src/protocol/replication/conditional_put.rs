@@ -14,7 +14,7 @@ use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::get::{self, REREADS_MAX};
 use super::put::{check, uncommitted};
-use super::quorum::QuorumStatus;
+use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::turns::ChosenState;
@@ -337,10 +337,9 @@ impl ConditionalPut {
 
     fn finish(&self, mut written: Written, env: &mut ReplicationEnv<'_>) -> Progress {
         if let Some(problem) = written.problem.as_mut().filter(|problem| problem.code == Code::Unavailable) {
-            let owners = env.node.slots.of_key(&self.write.key).read_set();
-            let needed = Level::Majority.of(owners.len());
-            if owners.iter().filter(|owner| env.node.can_reach(**owner)).count() < needed {
-                let reachable = env.describe_reachable(owners, needed);
+            let quorum = Quorum::of_writes(&env.node.slots.of_key(&self.write.key), Level::Majority);
+            if quorum.unreachable_set(|owner| env.node.can_reach(owner)).is_some() {
+                let reachable = env.describe_reachable(&quorum);
                 problem.message = format!(
                     "conditional writes need a majority: {reachable}; try again when the network heals, or \
                      through a node on the other side of the partition"

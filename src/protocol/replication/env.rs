@@ -10,6 +10,7 @@ use starling_core::wire::client::{Answer, Code, Problem};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::reap::ReapWait;
 
+use super::quorum::Quorum;
 use super::state::{ReadState, WriteState};
 use crate::hints::holders::HintHolders;
 use crate::local_node::LocalNode;
@@ -107,22 +108,26 @@ impl ReplicationEnv<'_> {
         self.node.send(owner, PeerMessage::Replicate { request, digest, epoch, actor, key, record });
     }
 
-    /// The error for a request that was not executed because fewer than `need` of the `owners` are reachable.
+    /// The error for a request that was not executed because too few replicas are reachable.
     #[must_use]
-    pub fn unavailable(&self, owners: &[NodeId], need: usize) -> Problem {
-        let has_owner = owners.iter().any(|owner| self.node.can_reach(*owner));
+    pub fn unavailable(&self, quorum: &Quorum) -> Problem {
+        let has_owner = quorum.members().any(|owner| self.node.can_reach(owner));
         let message = format!(
             "{}; try again when the network heals{} through a node on the other side of the partition{}",
-            self.describe_reachable(owners, need),
+            self.describe_reachable(quorum),
             if has_owner { "," } else { " or" },
             if has_owner { ", or at a lower consistency level" } else { "" },
         );
         Problem::new(Code::Unavailable, message)
     }
 
-    /// Lists the reachable and unreachable `owners`, for an error message.
+    /// Lists the reachable and unreachable replicas, for an error message. During a ring change, describes the
+    /// replica set that is short of a quorum.
     #[must_use]
-    pub fn describe_reachable(&self, owners: &[NodeId], need: usize) -> String {
+    pub fn describe_reachable(&self, quorum: &Quorum) -> String {
+        let set = quorum.unreachable_set(|owner| self.node.can_reach(owner)).unwrap_or(0);
+        let (owners, need) = quorum.set(set);
+        let replicas = if set == 0 { "replicas" } else { "new replicas during a ring change" };
         let name = |node: &NodeId| self.node.peers.name(*node);
         let (reachable, unreachable): (Vec<NodeId>, Vec<NodeId>) =
             owners.iter().partition(|node| self.node.can_reach(**node));
@@ -131,7 +136,7 @@ impl ReplicationEnv<'_> {
             nodes => nodes.iter().map(name).collect::<Vec<_>>().join(", "),
         };
         format!(
-            "need {need} of the key's {} replicas, and {} can be reached from {} (reachable: {}; \
+            "need {need} of the key's {} {replicas}, and {} can be reached from {} (reachable: {}; \
              unreachable: {})",
             owners.len(),
             reachable.len(),

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Outcome, Problem};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem};
 use starling_core::wire::peer::PeerMessage;
 
 use super::additions::Memory;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::key_request::KeyRequest;
+use super::quorum::Quorum;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
@@ -70,21 +71,19 @@ impl Forward {
             forward.send(owner, env);
             return Some(forward);
         }
-        let (owners, required) = forward.quorum(env);
-        let problem = env.unavailable(&owners, required);
+        let problem = env.unavailable(&forward.quorum(env));
         forward.finish(forward.operation.refusal(problem), env);
         None
     }
 
-    /// The key's replicas, and how many of them the consistency level requires.
-    fn quorum(&self, env: &ReplicationEnv<'_>) -> (Vec<NodeId>, usize) {
-        let owners = env.node.slots.of_key(self.operation.key()).read_set().to_vec();
-        let required = match &self.operation {
-            KeyRequest::Write(write) => write.w.of(owners.len()),
-            KeyRequest::Read(read) => read.r.of(owners.len()),
-            KeyRequest::Explain { .. } => 1,
-        };
-        (owners, required)
+    /// The quorum that the operation needs.
+    fn quorum(&self, env: &ReplicationEnv<'_>) -> Quorum {
+        let slot = env.node.slots.of_key(self.operation.key());
+        match &self.operation {
+            KeyRequest::Write(write) => Quorum::of_writes(&slot, write.w),
+            KeyRequest::Read(read) => Quorum::of_reads(&slot, read.r),
+            KeyRequest::Explain { .. } => Quorum::of_reads(&slot, Level::One),
+        }
     }
 
     /// Fails the operation. A replica may still execute it, so the outcome of a write is *unknown*.
@@ -171,8 +170,7 @@ impl Forward {
             let next = self.next_unasked(env).or_else(first_asked);
             self.pause *= 2;
             let Some(owner) = next else {
-                let (owners, required) = self.quorum(env);
-                let message = env.describe_reachable(&owners, required);
+                let message = env.describe_reachable(&self.quorum(env));
                 return self.give_up(Problem::new(Code::Unavailable, message), env);
             };
             self.send(owner, env);

@@ -321,8 +321,7 @@ impl Get {
                     *pause *= 2;
                     *resend_at = now + *pause;
                     if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
-                        let owners = env.node.slots.of_key(&self.read.key).read_set();
-                        let problem = env.unavailable(owners, quorum.required());
+                        let problem = env.unavailable(quorum);
                         return self.fail(problem, env);
                     }
                     self.write_back(env);

@@ -373,8 +373,7 @@ impl Put {
                 *pause *= 2;
                 *resend_at = now + *pause;
                 if !self.is_answered && !can_commit(quorum, &self.write, &env.node) {
-                    let owners = env.node.slots.of_key(&self.write.key).read_set();
-                    let message = env.describe_reachable(owners, quorum.required());
+                    let message = env.describe_reachable(quorum);
                     return self.give_up(Problem::new(Code::Unavailable, message), env);
                 }
                 let own = env.node.id;

@@ -120,6 +120,17 @@ impl Quorum {
         self.sets.iter().all(|set| set.count(could_agree) >= set.required)
     }
 
+    /// The index of the first set in which too few replicas are reachable, whatever they have replied.
+    pub fn unreachable_set(&self, is_reachable: impl Fn(NodeId) -> bool) -> Option<usize> {
+        self.sets.iter().position(|set| set.count(&is_reachable) < set.required)
+    }
+
+    /// The replicas in a set, and how many of them must agree.
+    #[must_use]
+    pub fn set(&self, index: usize) -> (&[NodeId], usize) {
+        (&self.sets[index].members, self.sets[index].required)
+    }
+
     /// The replicas that have agreed, in arrival order.
     #[must_use]
     pub fn accepted(&self) -> &[NodeId] {

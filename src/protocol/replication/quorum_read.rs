@@ -100,11 +100,10 @@ impl QuorumRead {
             quorum.decline(env.node.id);
         }
         if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
-            let reachable = slot.read_set().iter().filter(|owner| env.node.can_reach(**owner)).count();
-            return Err(if reachable >= quorum.required() {
+            return Err(if quorum.unreachable_set(|owner| env.node.can_reach(owner)).is_none() {
                 copies_lost(&quorum, env)
             } else {
-                env.unavailable(slot.read_set(), quorum.required())
+                env.unavailable(&quorum)
             });
         }
         let now = env.node.now.monotonic;
@@ -279,7 +278,7 @@ impl QuorumRead {
         if !self.quorum.declined().is_empty() {
             return copies_lost(&self.quorum, env);
         }
-        env.unavailable(env.node.slots.of_key(&self.key).read_set(), self.quorum.required())
+        env.unavailable(&self.quorum)
     }
 
     /// Merges the replies.

@@ -410,8 +410,7 @@ impl RegisterProposer {
             self.pause *= 2;
             self.resend_at = now + self.pause;
             if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
-                let owners = env.node.slots.of_key(&self.key).read_set();
-                return Step::Failed(env.unavailable(owners, self.quorum.required()));
+                return Step::Failed(env.unavailable(&self.quorum));
             }
             let own = env.node.id;
             self.quorum

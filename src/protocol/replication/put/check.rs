@@ -33,7 +33,7 @@ pub(in crate::replication) fn check(
     let slot = env.node.slots.of_key(&write.key);
     let quorum = Quorum::of_writes(&slot, write.w);
     if !can_commit(&quorum, write, &env.node) {
-        return Err(refused(env.unavailable(slot.read_set(), quorum.required())));
+        return Err(refused(env.unavailable(&quorum)));
     }
     Ok(context)
 }

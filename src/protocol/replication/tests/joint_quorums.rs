@@ -1,6 +1,6 @@
 //! Requests in the joint stage of a ring change.
 
-use starling_core::wire::client::{Answer, Level, Outcome, Read};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Read};
 
 use super::*;
 
@@ -58,4 +58,14 @@ fn single_replica_get_asks_an_old_replica() {
     harness.records.insert(key(), written(5, Some("v1")));
     assert_eq!(harness.send_request(Request::Read(Read { r: Level::One, ..get() })), []);
     assert_eq!(read_answer(&harness.run_disk()).values.len(), 1);
+}
+
+#[test]
+fn errors_name_the_replica_set_that_has_no_quorum() {
+    let (mut harness, [_, staying, new]) = changing();
+    harness.lose_connections_to(&[staying, new]);
+    let read = read_answer(&harness.send_request(Request::Read(get()))).problem.unwrap();
+    assert_eq!(read.code, Code::Unavailable);
+    let expected = "need 2 of the key's 3 new replicas during a ring change, and 1 can be reached";
+    assert!(read.message.starts_with(expected), "{}", read.message);
 }
