@@ -1,7 +1,10 @@
 //! Checks that the nodes named in a write response have the write on disk.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::Dot;
+use starling_core::causality::{Dot, VersionVector};
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::insert::{Insert, Inserted, Insertion};
@@ -12,8 +15,14 @@ use crate::invariants::honest_answers::{self, Named};
 
 impl Observer {
     /// The key of a write that some disk was asked to execute.
-    pub(in super::super) fn key_of_write(&self, dot: Dot) -> Option<&bytes::Bytes> {
+    pub(in super::super) fn key_of_write(&self, dot: Dot) -> Option<&Bytes> {
         self.key_names.get(*self.writes.get(&dot)?)
+    }
+
+    /// For each key, the writes that a host held as hints, and has since delivered and removed.
+    pub(in super::super) fn delivered_hints(&self, host: usize) -> BTreeMap<Bytes, VersionVector> {
+        let replicas = self.hosts[host].replicas.iter().filter(|(_, replica)| !replica.delivered.is_empty());
+        replicas.map(|(key, replica)| (self.key_names[*key].clone(), replica.delivered.clone())).collect()
     }
 
     pub(super) fn insert_requested(&mut self, host: usize, request: (SessionId, u64), insert: &Insert) {

@@ -15,7 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_check::invariants::Invariant;
+use starling_core::causality::VersionVector;
 use starling_core::id::{Incarnation, Lsn};
 use starling_core::wire::boot::BootRecord;
 use starling_protocol::membership::Recovered;
@@ -67,6 +69,9 @@ struct DiskCopy {
     /// The writes and votes that the node has acknowledged since the copy was made, each with the process
     /// that relies on it.
     dependencies: Vec<(Dependent, Dependency)>,
+    /// The hints that the node had delivered and removed before the copy was made. A slow write can still name
+    /// the node as a hint holder afterwards, but that does not make the copy stale.
+    delivered: BTreeMap<Bytes, VersionVector>,
 }
 
 /// A process that relies on data on another host's disk. When the process exits, it forgets any such
@@ -100,7 +105,8 @@ impl Backups {
         let disk = &cluster.hosts[index].disk;
         if let Some(at) = disk_progress(disk) {
             let disk = disk.copy(&mut cluster.rng);
-            self.copies.insert(index, DiskCopy { disk, at, dependencies: Vec::new() });
+            let delivered = cluster.checkers.observer.delivered_hints(index);
+            self.copies.insert(index, DiskCopy { disk, at, dependencies: Vec::new(), delivered });
             cluster.note(|| format!("the disk of {} is copied", host::name(index)));
         }
     }
@@ -171,6 +177,7 @@ impl Backups {
         let known = boot_records(&cluster.hosts, index).map(|boot_record| boot_record.directory);
         copy.at = (known.fold(own, Ord::max), Incarnation(u64::MAX), Lsn(u64::MAX));
         copy.dependencies.clear();
+        copy.delivered.clear();
         self.dependents.insert(index, dependents);
         cluster.hosts[index].needs_rebuild |= state != CopyState::Undetectable;
         cluster.hosts[index].copied = state;
@@ -229,7 +236,9 @@ impl Backups {
         let Ok(meta) = disk.open() else { return BTreeSet::new() };
         let ring = SavedRing::parse(&meta).unwrap_or_default();
         let dots = &cluster.checkers.dots;
-        live.filter(|(_, on)| on.is_missing(&mut disk, &ring, dots)).map(|(by, _)| *by).collect()
+        live.filter(|(_, on)| on.is_missing(&mut disk, &ring, &copy.delivered, dots))
+            .map(|(by, _)| *by)
+            .collect()
     }
 
     /// A node reports that it has started.

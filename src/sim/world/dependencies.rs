@@ -9,7 +9,10 @@
 //!
 //! Dependencies are derived from the responses alone, not from what the nodes remember about each other.
 
-use starling_core::causality::Dot;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_core::causality::{Dot, VersionVector};
 use starling_core::consensus::{Ballot, Response};
 use starling_core::id::NodeId;
 use starling_core::ring::version::RingVersion;
@@ -32,11 +35,19 @@ pub(super) enum Dependency {
 }
 
 impl Dependency {
-    /// Whether an open disk, whose saved ring is `ring`, is missing this data.
-    pub(super) fn is_missing(self, disk: &mut Disk, ring: &SavedRing, dots: &Dots) -> bool {
+    /// Whether an open disk, whose saved ring is `ring`, is missing this data. Hints that were `delivered` from
+    /// this disk do not count as missing.
+    pub(super) fn is_missing(
+        self,
+        disk: &mut Disk,
+        ring: &SavedRing,
+        delivered: &BTreeMap<Bytes, VersionVector>,
+        dots: &Dots,
+    ) -> bool {
         match self {
             Dependency::Write(dot) => dots.key_of(dot).is_some_and(|key| {
                 disk.holds_durably(key).is_none_or(|record| !record.context().covers(dot))
+                    && delivered.get(key).is_none_or(|hints| !hints.covers(dot))
             }),
             Dependency::Vote(version, ballot) => !ring.has_voted(version, ballot),
         }
