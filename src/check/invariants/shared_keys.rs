@@ -254,8 +254,7 @@ fn decode(read: &SharedOperation, operations: &[SharedOperation]) -> Result<BTre
         match put.map(action) {
             None if !increments.is_empty() => {}
             Some(Some(SharedAction::Put { expires, .. })) => {
-                // Incrementing a number that has a TTL produces a counter that does not expire.
-                if *is_expiring != expires.is_some() && (*is_expiring || increments.is_empty()) {
+                if *is_expiring != expires.is_some() {
                     return Err(format!("returned {value:?} with the wrong expiry"));
                 }
             }

@@ -308,6 +308,7 @@ impl Clients {
                     siblings: Some(found.len()),
                     values: Some(found),
                     latest: latest_of(&read.values),
+                    expiring: read.expires.is_some() || !read.others_expire.is_empty(),
                     deleted: read.deleted,
                     replies: names(target, &read.replies).into_iter().collect(),
                     ..StepResult::default()

@@ -30,6 +30,8 @@ pub enum Condition {
     Values(BTreeSet<String>),
     /// This value has the latest timestamp.
     Latest(String),
+    /// The read returned a value with an expiry time.
+    Expiring,
     /// There are this many siblings.
     Siblings(usize),
     /// The read found a tombstone.
@@ -75,6 +77,8 @@ pub struct StepResult {
     pub values: Option<BTreeSet<String>>,
     /// The value with the latest timestamp.
     pub latest: Option<String>,
+    /// Whether a read returned a value with an expiry time.
+    pub expiring: bool,
     pub siblings: Option<usize>,
     /// Whether a read reported the key as deleted.
     pub deleted: bool,
@@ -123,6 +127,7 @@ impl Condition {
             Condition::Keys(wanted) => found.keys.as_ref() == Some(wanted),
             Condition::Changes(wanted) => found.changes.as_ref() == Some(wanted),
             Condition::Latest(wanted) => found.latest.as_ref() == Some(wanted),
+            Condition::Expiring => found.expiring,
             Condition::Siblings(wanted) => found.siblings == Some(*wanted),
             Condition::Deleted => values.is_some_and(BTreeSet::is_empty) && found.deleted,
             Condition::Absent => values.is_some_and(BTreeSet::is_empty) && !found.deleted,
@@ -157,6 +162,7 @@ impl Condition {
             Condition::Unavailable => &["get", "explain", "members", "list", "watch"],
             Condition::Values(_)
             | Condition::Latest(_)
+            | Condition::Expiring
             | Condition::Deleted
             | Condition::Absent
             | Condition::Replies(_) => &["get"],

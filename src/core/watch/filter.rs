@@ -156,6 +156,8 @@ impl Summary {
         match new.values.cmp(&self.values) {
             Ordering::Less => Order::Newer,
             Ordering::Equal if new.values_hash == self.values_hash => Order::Same,
+            // When a number in a counter expires, the increments remain as a value without an expiry.
+            Ordering::Equal if new.has_expiry && !self.has_expiry => Order::Older,
             Ordering::Greater if new.has_expiry => Order::Older,
             _ => Order::Unknown,
         }

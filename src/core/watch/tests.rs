@@ -159,3 +159,12 @@ fn only_a_resumed_watch_reports_keys_that_expired_before_it_started() {
         assert!(reads(&watch) && watch.on_read(&"later".into(), &state(&[], &[11])));
     }
 }
+
+#[test]
+fn counter_does_not_return_to_its_total_from_before_an_expiry() {
+    let (watch, total) = (&mut watch(), || expiring(state(&[11], &[11, 22]), 100));
+    assert!(log(watch, total(), None));
+    watch.on_page(page(100));
+    assert!(reads(watch) && watch.on_read(&KEY, &state(&[22], &[11, 22])));
+    assert!(!read(watch, total()), "from a node whose clock is behind");
+}

@@ -464,7 +464,7 @@ pub(super) fn shown(
     let record = record.as_ref();
     let values = record.map(Record::distinct_values).unwrap_or_default();
     // `values` is sorted by timestamp, so the last one is the newest.
-    let expiry_of = |sibling: &Sibling| expiring?.expiry_of(sibling.value.as_ref()?);
+    let expiry_of = |sibling: &Sibling| expiring?.expiry_of(sibling.value.as_ref()?, record?);
     let expires = values.last().and_then(expiry_of);
     let others = || values.iter().take(values.len().saturating_sub(1)).map(expiry_of);
     let others_expire = if others().any(|at| at.is_some()) { others().collect() } else { Vec::new() };

@@ -10,8 +10,8 @@ use super::{Parsed, Word, Words, ordered_words_until_or, verb_start, without_com
 
 /// The valid conditions, for error messages.
 const KNOWN: &str = "committed, unknown, not applied, unavailable, values, latest, siblings, deleted, \
-                     absent, acks, hinted, replies, replicas equal, replicas differ, keys, changes, at most \
-                     11 actors, or a node's content or state (n1 holds apple, n2 down)";
+                     absent, expiring, acks, hinted, replies, replicas equal, replicas differ, keys, \
+                     changes, at most 11 actors, or a node's content or state (n1 holds apple, n2 down)";
 
 /// Parses the words after `expect`.
 pub(super) fn expectation(
@@ -82,6 +82,7 @@ fn condition(word: &Word, words: &mut Words, names: &[String]) -> Parsed<Conditi
             let count = word.text.parse().map_err(|_| words.wrong(&word, "is not a number"))?;
             Condition::Siblings(count)
         }
+        "expiring" => Condition::Expiring,
         "deleted" => Condition::Deleted,
         "absent" => Condition::Absent,
         "acks" => Condition::Acks(set(words, names)?),

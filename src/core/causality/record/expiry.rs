@@ -37,11 +37,14 @@ impl Record {
     }
 
     /// When `value` expires, in node time. Returns `None` if any sibling with this value never expires.
+    ///
+    /// `value` is one of the values in `shown`, this record [as a client sees it](Record::shown_at). It may
+    /// differ from the stored value, because it includes a counter's increments.
     #[must_use]
-    pub fn expiry_of(&self, value: &Bytes) -> Option<WallTime> {
-        let Parts { siblings, expiries, .. } = &*self.parts;
-        let of_dot = |dot| expiries.iter().find(|expiry| expiry.dot == dot).map(|expiry| expiry.at);
-        let writes = siblings.iter().filter(|sibling| sibling.value.as_ref() == Some(value));
+    pub fn expiry_of(&self, value: &Bytes, shown: &Record) -> Option<WallTime> {
+        let of_dot =
+            |dot| self.parts.expiries.iter().find(|expiry| expiry.dot == dot).map(|expiry| expiry.at);
+        let writes = shown.siblings().iter().filter(|sibling| sibling.value.as_ref() == Some(value));
         writes.map(|sibling| of_dot(sibling.dot)).collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 }

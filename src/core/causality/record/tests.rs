@@ -379,7 +379,7 @@ fn value_is_visible_until_it_expires() {
         after(&after(&Record::default(), expiring(&[], dot_a(1), "tea", 900)), put(&[], dot_b(1), "milk"));
     assert_eq!(record.gone_from(), None, "milk never expires");
     assert_eq!(
-        (record.expiry_of(&"tea".into()), record.expiry_of(&"milk".into())),
+        (record.expiry_of(&"tea".into(), &record), record.expiry_of(&"milk".into(), &record)),
         (Some(WallTime(900)), None)
     );
     assert_eq!(record.shown_at(WallTime(899)).values(), ["tea", "milk"]);
