@@ -89,7 +89,7 @@ pub(super) trait Operation {
 /// The effect of a response on its operation.
 pub(super) enum Interpretation<T> {
     Success(T),
-    /// The attempt failed. Holds its effect on the store and the reason.
+    /// The attempt failed. The fields say whether it took effect and why it failed.
     Failure(AttemptOutcome, Problem),
 }
 
@@ -133,7 +133,7 @@ pub(super) struct Failure {
     /// The error of the attempt that failed last, or a timeout if no attempt reported an error. As an
     /// exception, a connection error does not replace a node's report that too few replicas are available.
     pub(super) problem: Problem,
-    /// If some attempt has an unknown outcome, the reason.
+    /// Why an attempt's outcome is unknown. `None` if every attempt's outcome is known.
     pub(super) unknown_because: Option<Problem>,
     /// The number of attempts started.
     pub(super) attempts: u32,
@@ -256,8 +256,8 @@ pub(super) async fn run_admitted<O: Operation>(
                     next_at.map(|_| clock::now() + cluster.with_rng(|rng| retry::backoff(failures, rng)));
             }
         }
-        // Slow down only from the second failure on. A single overloaded node is no reason to, because the
-        // next attempt goes to another node.
+        // Slow down only from the second failure on. One overloaded node does not justify throttling, because
+        // the next attempt goes to another node.
         if problem.code == Code::Overloaded
             && failures > 1
             && let Some(throttle) = throttle

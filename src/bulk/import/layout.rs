@@ -161,7 +161,8 @@ fn ends_lines_with_returns(text: &[u8]) -> bool {
     }
     let mut lines = text.split(|byte| *byte == b'\r').filter(|line| !line.trim_ascii().is_empty());
     let (Some(first), Some(second)) = (lines.next(), lines.next()) else { return false };
-    // If only the first piece has a tab, this may be a single record with a carriage return in its value.
+    // If `first` has a tab and `second` does not, the text may be a single record with a carriage return in
+    // its value.
     memchr(b'\t', first).is_none() || memchr(b'\t', second).is_some()
 }
 

@@ -69,8 +69,8 @@ impl Soak {
             let text = format!("{} already contains a lab; choose a new directory", dir.display());
             return Err(LabError::Mismatch(text));
         }
-        // This flag is never set, because it would abort the lab's waits, and an interrupted soak must still
-        // heal the cluster and check the history.
+        // This flag is never set. Setting it would abort the lab's long-running operations, but an
+        // interrupted soak must still heal the cluster and check the history.
         let interrupted = Arc::new(AtomicBool::new(false));
         let mut lab = Lab::open(dir, Some(options.nodes), Some(REPLICAS), interrupted)?;
         let started =

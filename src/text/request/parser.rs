@@ -61,7 +61,7 @@ impl<'a> Parser<'a> {
         // In a scenario, and at a prompt after `--`, the key and value are taken as they are.
         let is_literal = !is_prompt || (self.rest.len() > self.verb.arguments && self.next_is("--"));
         let key = match self.rest.first() {
-            // The prefix of a list is optional.
+            // `list` takes an optional key prefix.
             next if self.verb.arguments == 0
                 && next.is_none_or(|word| !is_literal && self.is_option(word)) =>
             {
@@ -236,7 +236,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// The option name in a word, if the word is read as an option.
+/// Treats `word` as an option and returns its name: `--TTL=5s` gives `ttl`.
 fn option_name(word: &str) -> String {
     word.trim_start_matches("--").split('=').next().unwrap_or_default().to_lowercase()
 }

@@ -337,7 +337,7 @@ mod tests {
         ClusterHealth::of(&topology(), &answers(statuses)).unwrap().slots
     }
 
-    /// The number of slots for which the count of replicas among `nodes` is in the range `many`.
+    /// Counts the slots that have between `many.start()` and `many.end()` replicas on `nodes`, inclusive.
     fn owned(nodes: &[u64], many: std::ops::RangeInclusive<usize>) -> usize {
         let topology = topology();
         let entries = topology.members.iter().map(|member| &member.entry);

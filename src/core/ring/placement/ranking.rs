@@ -6,8 +6,8 @@ use super::score::{self, Candidate};
 use super::share::PlacementTargets;
 use crate::ring::slot::Slot;
 
-/// A bid: its cost and the member's index. Ties are rare, about one in 2⁴⁰, and the member with the lower
-/// place wins them.
+/// A bid: its cost and the member's index. Ties are rare, about one in 2⁴⁰, and go to the member with the
+/// lower `place` (its id for rendezvous hashing).
 pub(super) type Bid = (u64, usize);
 
 /// With up to this many members, every bid is ranked.
@@ -58,8 +58,8 @@ impl Ranking {
         Ranking { candidates, hash_minima }
     }
 
-    /// The cheapest bids for a slot, in order. Usually enough to fill it, barring bad luck or members at
-    /// their caps.
+    /// The cheapest bids for a slot, in order. They are usually enough to choose all of the slot's replicas,
+    /// but may fall short by chance or because members have reached their load caps.
     pub(super) fn cheapest(&self, slot: Slot, bids: &mut Vec<Bid>) {
         self.rank(slot, bids, |member| self.hash_minima[member]);
     }
