@@ -115,7 +115,7 @@ pub enum DiskPurpose {
     DropCorrupt(Slot),
     /// Adds a node to a slot's durable [hint-holder list](crate::hints::holders::HintHolders). The
     /// operation sends the hint once the entry is durable.
-    Register(Slot, NodeId, RequestId),
+    AddHintHolder(Slot, NodeId, RequestId),
     /// Any other update of the hint-holder list, such as removing holders or listing all members as possible
     /// holders after a disk loss. Also used for other metadata writes that nothing waits for.
     RemoveHintHolders,
@@ -260,8 +260,8 @@ pub enum SyncWaiter {
     CorruptDropped(Slot),
     /// Recovery waits for the slot table; see [`DiskPurpose::SlotTable`].
     SlotTable,
-    /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::Register`].
-    Register(Slot, NodeId, RequestId),
+    /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::AddHintHolder`].
+    AddHintHolder(Slot, NodeId, RequestId),
     /// A coordinator waits for a `Hinted`.
     Hinted {
         /// The coordinator.

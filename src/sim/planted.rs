@@ -405,7 +405,7 @@ impl BugInjector {
             PeerMessage::Gossip(Gossip { cluster, body: Body::BootClaim(claim) })
                 if self.is(Planted::AskersRemembered) =>
             {
-                let body = Body::BootClaim(BootClaim { votes: true, ..claim.clone() });
+                let body = Body::BootClaim(BootClaim { is_confirmed: true, ..claim.clone() });
                 Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
             }
             PeerMessage::Replicate { record, .. }

@@ -175,8 +175,8 @@ fn resumed_import_skips_only_loaded_records() {
 
     test.import("r.tsv", b"r1\tone\nr2 two\nr3\tthree\n", &resume).failed(1, "line 2: ");
     test.import("r.tsv", b"r1\tone\nr2 two\nr3\tthree\n", &resume).failed(1, "line 2: ");
-    let mended = test.import("r.tsv", b"r1\tone\nr2\ttwo\nr3\tthree\n", &resume).ok();
-    assert_eq!((records(&mended), test.get("r2")), (2, json!(["two"])), "{mended:#?}");
+    let fixed = test.import("r.tsv", b"r1\tone\nr2\ttwo\nr3\tthree\n", &resume).ok();
+    assert_eq!((records(&fixed), test.get("r2")), (2, json!(["two"])), "{fixed:#?}");
     let longer = test.import("r.tsv", b"r1\tone\nr2\ttwo\nr3\tthree\nr4\tfour\n", &resume).ok();
     assert_eq!((records(&longer), test.get("r4")), (1, json!(["four"])), "{longer:#?}");
 
@@ -215,9 +215,9 @@ fn resumed_import_skips_only_loaded_records() {
 
     std::fs::remove_file(&progress).unwrap();
     test.import("v.json", br#"[{"key":"v1"},{"key":"v2","value":"2"}]"#, &resume).failed(1, "missing field");
-    let mended =
+    let fixed =
         test.import("v.json", br#"[{"key":"v1","value":"1"},{"key":"v2","value":"2"}]"#, &resume).ok();
-    assert_eq!((records(&mended), test.get("v1")), (2, json!(["1"])), "{mended:#?}");
+    assert_eq!((records(&fixed), test.get("v1")), (2, json!(["1"])), "{fixed:#?}");
 
     // Progress of an import into another cluster is not used.
     let elsewhere = ImportTest::new();

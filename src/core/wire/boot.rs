@@ -14,10 +14,9 @@
 //! each keeps the latest [`BootRecord`] of every peer that has counted towards quorums, and updates it from
 //! [`LogProgress`]. On startup, a node sends them its [`BootClaim`] before it serves its slots.
 //!
-//! Members record a run only once it counts towards quorums (has a "vote"), because until then it has
-//! acknowledged nothing. This matters when a copy is started while the original is still running. The members
-//! that know a later boot record reject the copy, so it gets no vote, and the remaining members never record
-//! it.
+//! Members record a run only once it counts towards quorums, because until then it has acknowledged nothing.
+//! This matters when a copy is started while the original is still running. The members that know a later
+//! boot record reject the copy, so it is never confirmed, and the remaining members never record it.
 //!
 //! Within one data directory, log positions and incarnations only increase. A node that returns without its
 //! disk creates a new directory, numbered higher than all previous ones.
@@ -77,7 +76,7 @@ pub struct BootClaim {
     /// final log position.
     pub last: Option<BootRecord>,
     /// Whether the current run has durably recorded that it counts towards quorums.
-    pub votes: bool,
+    pub is_confirmed: bool,
 }
 
 impl BootClaim {
@@ -111,7 +110,7 @@ mod tests {
 
     /// The claim of a node's third run, which started where the second run's log ended.
     fn claim() -> BootClaim {
-        BootClaim { now: boot(3, 33, 310), began: Lsn(300), last: Some(boot(2, 22, 300)), votes: true }
+        BootClaim { now: boot(3, 33, 310), began: Lsn(300), last: Some(boot(2, 22, 300)), is_confirmed: true }
     }
 
     #[test]
@@ -145,7 +144,7 @@ mod tests {
     fn a_new_directory_comes_after_all_earlier_ones() {
         let directory = Incarnation(1_000);
         let reborn = BootRecord { directory, incarnation: directory, nonce: 5, position: Lsn(2) };
-        let claim = BootClaim { now: reborn, began: Lsn(0), last: None, votes: true };
+        let claim = BootClaim { now: reborn, began: Lsn(0), last: None, is_confirmed: true };
         assert!(claim.comes_after(&boot(7, 77, 5_000)));
         assert!(!self::claim().comes_after(&reborn), "a superseded boot does not come back");
         let another = BootRecord { nonce: 6, ..reborn };

@@ -106,7 +106,7 @@ impl FallbackNodes {
     }
 
     /// Sends the record to `fallback`, now that its entry in the hint-holder list is durable.
-    pub fn on_registered(&mut self, fallback: NodeId, write: &HintedWrite<'_>, node: &mut LocalNode<'_>) {
+    pub fn on_holder_added(&mut self, fallback: NodeId, write: &HintedWrite<'_>, node: &mut LocalNode<'_>) {
         for assignment in &mut self.assignments {
             if assignment.fallback == fallback && assignment.state == State::Registering {
                 assignment.state = State::Asked;
@@ -146,7 +146,7 @@ impl FallbackNodes {
         for assignment in self.assignments.iter_mut().filter(|assignment| assignment.is_open()) {
             if !node.can_reach(assignment.fallback) {
                 assignment.state = State::Failed;
-            } else if holders.register(slot, assignment.fallback, write.request, node) {
+            } else if holders.add(slot, assignment.fallback, write.request, node) {
                 assignment.state = State::Asked;
                 send(assignment, write, node);
             } else {
@@ -199,7 +199,7 @@ impl FallbackNodes {
         let next = node.slots.view.fallback_nodes(slot).find(|id| is_free(*id) && node.can_reach(*id));
         let Some(fallback) = next else { return false };
         let mut assignment = Assignment { owner, fallback, state: State::Registering };
-        if holders.register(slot, fallback, write.request, node) {
+        if holders.add(slot, fallback, write.request, node) {
             assignment.state = State::Asked;
             send(&assignment, write, node);
         }

@@ -63,23 +63,23 @@ struct Holder {
 impl HintHolders {
     /// Loads the list from the node's persisted metadata.
     pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<HintHolders, codec::DecodeError> {
-        let mut register = HintHolders::default();
+        let mut list = HintHolders::default();
         for (key, bytes) in meta {
             match key {
                 MetaKey::HintHolders(slot) => {
                     let nodes: Vec<NodeId> = codec::decode(bytes)?;
                     let holder =
                         Holder { is_durable: true, used_at: Moment::default(), last_poll: RequestId(0) };
-                    register.by_slot.insert(*slot, nodes.into_iter().map(|node| (node, holder)).collect());
+                    list.by_slot.insert(*slot, nodes.into_iter().map(|node| (node, holder)).collect());
                 }
                 MetaKey::HintSuspects => {
                     let suspects: Vec<(NodeId, SlotSet)> = codec::decode(bytes)?;
-                    register.suspects = suspects.into_iter().collect();
+                    list.suspects = suspects.into_iter().collect();
                 }
                 _ => {}
             }
         }
-        Ok(register)
+        Ok(list)
     }
 
     /// Sets the starting point for poll ids. The caller picks a random `number` each time the node starts, so
@@ -92,16 +92,16 @@ impl HintHolders {
 
     /// The nodes that may hold hints for a slot, including suspects.
     pub fn holders(&self, slot: Slot) -> impl Iterator<Item = NodeId> + '_ {
-        let registered = self.by_slot.get(&slot).into_iter().flat_map(|holders| holders.keys());
+        let listed = self.by_slot.get(&slot).into_iter().flat_map(|holders| holders.keys());
         let suspected = self.suspects.iter().filter(move |(_, slots)| slots.contains(slot));
-        registered.chain(suspected.map(|(node, _)| node)).copied()
+        listed.chain(suspected.map(|(node, _)| node)).copied()
     }
 
     /// The number of (slot, holder) pairs, including suspects.
     #[must_use]
     pub fn len(&self) -> usize {
-        let registered: usize = self.by_slot.values().map(BTreeMap::len).sum();
-        registered + self.suspects.values().map(SlotSet::len).sum::<usize>()
+        let listed: usize = self.by_slot.values().map(BTreeMap::len).sum();
+        listed + self.suspects.values().map(SlotSet::len).sum::<usize>()
     }
 
     /// Whether the list has no holders or suspects.
@@ -164,7 +164,7 @@ impl HintHolders {
     /// Adds `holder` to the slot's list on behalf of the operation `request`. Returns whether the entry is
     /// already durable. If it is not, the operation must wait with the hint until it is notified that the
     /// entry has become durable.
-    pub(super) fn register(
+    pub(super) fn add(
         &mut self,
         slot: Slot,
         holder: NodeId,
@@ -179,7 +179,7 @@ impl HintHolders {
             return true;
         }
         let entries = vec![self.slot_entry(slot)];
-        node.ask_disk(DiskPurpose::Register(slot, holder, request), DiskRequest::Meta { entries });
+        node.ask_disk(DiskPurpose::AddHintHolder(slot, holder, request), DiskRequest::Meta { entries });
         false
     }
 

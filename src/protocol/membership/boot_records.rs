@@ -4,7 +4,7 @@
 //! run's log had advanced. At startup a node sends a *boot claim* that describes its own log. If the claim is
 //! older than the boot record that a member remembers, the node is running from a stale copy.
 //!
-//! A run is *confirmed* once enough members have accepted its claim (identifiers say that it has a "vote").
+//! A run is *confirmed* once enough members have accepted its claim.
 //! Only confirmed runs may acknowledge requests, so members remember only confirmed runs.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ impl OwnBootRecord {
     pub fn first(incarnation: Incarnation, nonce: u64) -> OwnBootRecord {
         let position = Lsn::default();
         let now = BootRecord { directory: incarnation, incarnation, nonce, position };
-        OwnBootRecord(BootClaim { now, began: position, last: None, votes: true })
+        OwnBootRecord(BootClaim { now, began: position, last: None, is_confirmed: true })
     }
 
     /// The claim of a node that restarts with a log ending at `end`. `before` is the claim stored by the
@@ -42,16 +42,16 @@ impl OwnBootRecord {
         nonce: u64,
     ) -> OwnBootRecord {
         let (directory, last) = match before {
-            Some(OwnBootRecord(BootClaim { now, votes: true, .. })) => {
+            Some(OwnBootRecord(BootClaim { now, is_confirmed: true, .. })) => {
                 (now.directory, Some(BootRecord { position: end, ..*now }))
             }
             // No member relies on an unconfirmed run, so keep referring to the last confirmed run.
-            Some(OwnBootRecord(BootClaim { now, votes: false, last, .. })) => (now.directory, *last),
+            Some(OwnBootRecord(BootClaim { now, is_confirmed: false, last, .. })) => (now.directory, *last),
             // The directory predates boot records, so it ranks below every record that members remember.
             None => (Incarnation::default(), None),
         };
         let now = BootRecord { directory, incarnation, nonce, position: end };
-        OwnBootRecord(BootClaim { now, began: end, last, votes: false })
+        OwnBootRecord(BootClaim { now, began: end, last, is_confirmed: false })
     }
 
     /// The claim as of the start of this run.
@@ -107,13 +107,13 @@ impl BootRecords {
     }
 
     /// The metadata entry that marks this run as confirmed.
-    pub(super) fn entry_with_vote(&self) -> (MetaKey, Option<Bytes>) {
-        OwnBootRecord(BootClaim { votes: true, ..self.own.0.clone() }).entry()
+    pub(super) fn confirmed_entry(&self) -> (MetaKey, Option<Bytes>) {
+        OwnBootRecord(BootClaim { is_confirmed: true, ..self.own.0.clone() }).entry()
     }
 
-    /// Marks this run as confirmed. Call it once the entry from `entry_with_vote` is durable.
-    pub(super) fn grant_vote(&mut self) {
-        self.own.0.votes = true;
+    /// Marks this run as confirmed. Call it once the entry from `confirmed_entry` is durable.
+    pub(super) fn confirm_run(&mut self) {
+        self.own.0.is_confirmed = true;
     }
 
     pub(super) fn on_own_write(&mut self, position: Lsn) {
@@ -139,7 +139,7 @@ impl BootRecords {
                 self.rejected.insert(from);
                 Some(*known)
             }
-            _ if !claim.votes => None,
+            _ if !claim.is_confirmed => None,
             known => {
                 let before = known.filter(|known| known.nonce == claim.now.nonce);
                 let position = claim.now.position.max(before.map_or(Lsn::default(), |known| known.position));
@@ -234,8 +234,8 @@ mod tests {
     }
 
     /// The claim as stored once its run is confirmed.
-    fn with_vote(record: &OwnBootRecord) -> OwnBootRecord {
-        OwnBootRecord(BootClaim { votes: true, ..record.0.clone() })
+    fn confirmed(record: &OwnBootRecord) -> OwnBootRecord {
+        OwnBootRecord(BootClaim { is_confirmed: true, ..record.0.clone() })
     }
 
     #[test]
@@ -247,16 +247,16 @@ mod tests {
         let third = OwnBootRecord::next(Some(&second), Incarnation(3), Lsn(51), 33);
         assert_eq!(third.0.last, second.0.last);
         let mut records = BootRecords::new(third.clone(), BTreeMap::new());
-        assert_eq!(records.entry_with_vote(), with_vote(&third).entry());
-        assert!(!records.claim().votes, "the run is not confirmed until that is durable");
-        records.grant_vote();
+        assert_eq!(records.confirmed_entry(), confirmed(&third).entry());
+        assert!(!records.claim().is_confirmed, "the run is not confirmed until that is durable");
+        records.confirm_run();
         records.on_own_write(Lsn(80));
         records.on_log_durable(Lsn(90));
         assert_eq!(records.claim().now.position, Lsn(80));
-        let after = OwnBootRecord::next(Some(&with_vote(&third)), Incarnation(4), Lsn(90), 44);
+        let after = OwnBootRecord::next(Some(&confirmed(&third)), Incarnation(4), Lsn(90), 44);
         assert!(after.0.comes_after(&records.claim().now));
         // Older copies of the directory, taken before and after the run was confirmed.
-        for copied in [third.clone(), with_vote(&third)] {
+        for copied in [third.clone(), confirmed(&third)] {
             let copy = OwnBootRecord::next(Some(&copied), Incarnation(4), Lsn(60), 45);
             assert!(
                 !copy.0.comes_after(&records.claim().now),
@@ -280,14 +280,14 @@ mod tests {
         for copy in starts {
             assert!(!copy.0.comes_after(&heard), "{copy:?}");
         }
-        let after_a_crash = OwnBootRecord::next(Some(&with_vote(&original)), Incarnation(3), Lsn(55), 99);
+        let after_a_crash = OwnBootRecord::next(Some(&confirmed(&original)), Incarnation(3), Lsn(55), 99);
         assert!(after_a_crash.0.comes_after(&heard));
     }
 
     #[test]
     fn unconfirmed_claim_is_not_remembered() {
         let mut records = records();
-        let original = with_vote(&OwnBootRecord::next(
+        let original = confirmed(&OwnBootRecord::next(
             Some(&OwnBootRecord::first(Incarnation(1), 11)),
             Incarnation(2),
             Lsn(50),
@@ -302,13 +302,13 @@ mod tests {
         );
         assert_eq!(records.on_claim(MEMBER, &original.0), None);
         // By the time the copy is confirmed, this node has seen a later log position from the original.
-        assert!(records.on_claim(MEMBER, &with_vote(&copy).0).is_some());
+        assert!(records.on_claim(MEMBER, &confirmed(&copy).0).is_some());
     }
 
     #[test]
     fn a_directory_without_boot_records_ranks_below_all_remembered_records() {
         let old = OwnBootRecord::next(None, Incarnation(9), Lsn(500), 1);
-        let next = OwnBootRecord::next(Some(&with_vote(&old)), Incarnation(10), Lsn(600), 2);
+        let next = OwnBootRecord::next(Some(&confirmed(&old)), Incarnation(10), Lsn(600), 2);
         assert!(next.0.comes_after(&BootRecord { position: Lsn(600), ..old.0.now }));
         let again = OwnBootRecord::next(None, Incarnation(9), Lsn(500), 3);
         assert!(!again.0.comes_after(&old.0.now), "a backup of the same directory is stale");
@@ -329,7 +329,7 @@ mod tests {
         assert!(records.on_progress(MEMBER, progress(11, 5)) && records.on_progress(MEMBER, progress(11, 3)));
         assert_eq!(records.take_unsaved(9), [(MetaKey::BootRecord(MEMBER), Some(write(&at(5))))]);
         assert!(records.on_progress(MEMBER, progress(11, 5)) && !records.has_unsaved());
-        let second = with_vote(&OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(5), 22)).0;
+        let second = confirmed(&OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(5), 22)).0;
         assert!(!records.on_progress(MEMBER, progress(22, 6)));
         assert_eq!(records.on_claim(MEMBER, &second), None);
         assert!(!records.on_progress(MEMBER, progress(11, 5)), "progress from the previous boot");

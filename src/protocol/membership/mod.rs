@@ -136,8 +136,8 @@ pub enum Effect {
     /// A member has confirmed this node's boot claim: it knows of no later boot record.
     ClaimConfirmed(NodeId),
     /// This run is now durably marked as confirmed, so it may acknowledge requests; see
-    /// [`Membership::grant_vote`].
-    VoteDurable,
+    /// [`Membership::confirm_run`].
+    RunConfirmed,
     /// The cluster and the entries of all its initial members are durable: build the ring from
     /// [`Membership::founders`] and start serving. Emitted once per run.
     Founded,
@@ -356,13 +356,15 @@ impl Membership {
         }
     }
 
-    /// Marks this run as confirmed (gives it a "vote"), once enough members have confirmed its boot claim.
-    /// This takes effect when it is durable, which [`Effect::VoteDurable`] reports. From then on, other
+    /// Marks this run as confirmed, once enough members have confirmed its boot claim.
+    /// This takes effect when it is durable, which [`Effect::RunConfirmed`] reports. From then on, other
     /// members rely on this run and remember it.
-    pub fn grant_vote(&mut self, out: &mut Vec<Effect>) {
-        if !self.claim().votes && !self.writer.is_pending(|purpose| matches!(purpose, WritePurpose::Vote)) {
-            let entry = self.boot_records.entry_with_vote();
-            self.writer.persist(WritePurpose::Vote, vec![entry], out);
+    pub fn confirm_run(&mut self, out: &mut Vec<Effect>) {
+        if !self.claim().is_confirmed
+            && !self.writer.is_pending(|purpose| matches!(purpose, WritePurpose::ConfirmRun))
+        {
+            let entry = self.boot_records.confirmed_entry();
+            self.writer.persist(WritePurpose::ConfirmRun, vec![entry], out);
         }
     }
 
@@ -1124,13 +1126,13 @@ impl Membership {
                     out.push(Effect::Changed);
                 }
             }
-            Some(WritePurpose::Vote) => {
-                self.boot_records.grant_vote();
+            Some(WritePurpose::ConfirmRun) => {
+                self.boot_records.confirm_run();
                 self.send_boot_claim(
                     self.table.iter().map(|update| update.entry.id).filter(|id| *id != self.id),
                     out,
                 );
-                out.push(Effect::VoteDurable);
+                out.push(Effect::RunConfirmed);
             }
             Some(WritePurpose::MemberTable | WritePurpose::Seeds) | None => {}
         }

@@ -43,7 +43,7 @@ pub(super) enum WritePurpose {
     /// The configured seeds.
     Seeds,
     /// The confirmation of this run, which must be durable before it takes effect.
-    Vote,
+    ConfirmRun,
 }
 
 /// Encodes membership's writes, and tracks those that are not durable yet.

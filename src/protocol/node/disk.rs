@@ -242,7 +242,9 @@ impl Node {
         let waiter = match purpose {
             Some(DiskPurpose::Start(actor)) => SyncWaiter::Start(actor),
             Some(DiskPurpose::Membership(token)) => SyncWaiter::Membership(token),
-            Some(DiskPurpose::Register(slot, holder, request)) => SyncWaiter::Register(slot, holder, request),
+            Some(DiskPurpose::AddHintHolder(slot, holder, request)) => {
+                SyncWaiter::AddHintHolder(slot, holder, request)
+            }
             Some(DiskPurpose::Reap(token)) => SyncWaiter::Reap(token),
             Some(DiskPurpose::Ring(token)) => SyncWaiter::Ring(token),
             Some(DiskPurpose::Synchronised(number)) => SyncWaiter::Synchronised(number),
@@ -303,9 +305,9 @@ impl Node {
                 self.notify_recovery(now, recovery::Event::DropDurable(slot), out);
             }
             SyncWaiter::SlotTable => self.notify_recovery(now, recovery::Event::SlotsDurable, out),
-            SyncWaiter::Register(slot, holder, request) => {
+            SyncWaiter::AddHintHolder(slot, holder, request) => {
                 self.handoff.holders.confirm(slot, holder);
-                self.notify_operation(now, request, Event::Registered(holder), out);
+                self.notify_operation(now, request, Event::HintHolderAdded(holder), out);
             }
             SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {
                 if let Some(mut env) = self.hinted_handoff(now, out) {

@@ -25,7 +25,7 @@ impl Node {
     /// that its data directory is not a stale copy, such as a restored backup, because a stale copy would be
     /// missing hints.
     fn may_keep_hints(&self) -> bool {
-        self.membership.claim().votes && self.recovery.is_directory_confirmed()
+        self.membership.claim().is_confirmed && self.recovery.is_directory_confirmed()
     }
 
     pub(super) fn tick_hints(&mut self, now: Now, out: &mut Vec<Output>) {

@@ -54,7 +54,7 @@ impl Node {
             Effect::ClaimConfirmed(member) => {
                 self.notify_recovery(now, Event::DirectoryConfirmed(member), out)
             }
-            Effect::VoteDurable => self.notify_recovery(now, Event::VoteDurable, out),
+            Effect::RunConfirmed => self.notify_recovery(now, Event::RunConfirmed, out),
             // Until bootstrap completes, this node may not have heard of all members, and a ring built
             // without them would be wrong.
             Effect::Changed if self.view.is_none() => {}

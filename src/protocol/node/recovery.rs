@@ -91,8 +91,8 @@ impl Node {
                         membership.send_boot_claim(members, effects)
                     });
                 }
-                Effect::RecordVote => {
-                    self.with_membership(now, out, |membership, effects| membership.grant_vote(effects));
+                Effect::ConfirmRun => {
+                    self.with_membership(now, out, |membership, effects| membership.confirm_run(effects));
                 }
             }
         }

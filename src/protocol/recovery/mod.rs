@@ -103,8 +103,8 @@ pub enum Event {
     },
     /// A member has confirmed that this node's data directory is not stale.
     DirectoryConfirmed(NodeId),
-    /// The confirmation of this run is durable; see [`Effect::RecordVote`].
-    VoteDurable,
+    /// The confirmation of this run is durable; see [`Effect::ConfirmRun`].
+    RunConfirmed,
 }
 
 /// An action that the node executes on behalf of recovery.
@@ -133,10 +133,9 @@ pub enum Effect {
     },
     /// Ask these members whether the data directory is stale.
     AskMembers(Vec<NodeId>),
-    /// Durably mark this run of the node as *confirmed* (identifiers say that it has a "vote"), then report
-    /// [`Event::VoteDurable`]. A confirmed run may acknowledge requests, and the other members track its log
-    /// position.
-    RecordVote,
+    /// Durably mark this run of the node as *confirmed*, then report [`Event::RunConfirmed`]. A confirmed run
+    /// may acknowledge requests, and the other members track its log position.
+    ConfirmRun,
 }
 
 /// Counters since startup.
@@ -281,7 +280,7 @@ impl Recovery {
                     self.check_directory(now, env, out);
                 }
             }
-            Event::VoteDurable => self.check_directory(now, env, out),
+            Event::RunConfirmed => self.check_directory(now, env, out),
         }
     }
 
@@ -423,7 +422,7 @@ impl Recovery {
     fn check_directory(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         match self.restart_check.evaluate(now, &self.slots, env) {
             Verdict::Wait => {}
-            Verdict::Vote => out.push(Effect::RecordVote),
+            Verdict::ConfirmRun => out.push(Effect::ConfirmRun),
             Verdict::Open(slots) => {
                 self.slots.apply_all(slots, SlotEvent::Confirmed);
                 self.act_on_slots(now, env, out);

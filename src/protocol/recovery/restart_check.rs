@@ -23,10 +23,10 @@
 //! [`RING_SILENCE_MAX`] if at least one has. A forgotten Paxos promise could let two rings be chosen for one
 //! version, which cannot be repaired.
 //!
-//! Before the first slot opens, the node durably marks this run as *confirmed* (identifiers say that it has a
-//! "vote"). From then on it acknowledges requests, and the other members track its log position. The
-//! confirmation applies to the run (one start of the process) as a whole;
-//! [`slots::table`](crate::slots::table) tracks which individual slots can serve requests.
+//! Before the first slot opens, the node durably marks this run as *confirmed*. From then on it
+//! acknowledges requests, and the other members track its log position. The confirmation applies to the run
+//! (one start of the process) as a whole; [`slots::table`](crate::slots::table) tracks which individual slots
+//! can serve requests.
 //!
 //! If a member was unreachable during the check, it checks the node's claim when it next hears from the node.
 //! If any member remembers a later log position than the directory contains, the node exits; see
@@ -68,7 +68,7 @@ pub(super) enum Verdict {
     /// Nothing: more replies are needed, or the check is over.
     Wait,
     /// Mark this run as confirmed. That must be durable before any slot opens.
-    Vote,
+    ConfirmRun,
     /// Open these slots.
     Open(SlotSet),
 }
@@ -94,7 +94,7 @@ impl RestartCheck {
     /// Whether the directory's ring state can be trusted. A new directory cannot be stale.
     pub(super) fn is_ring_confirmed(&self, membership: &Membership) -> bool {
         let claim = membership.claim();
-        claim.votes && (self.is_ring_confirmed || claim.now.begins_directory())
+        claim.is_confirmed && (self.is_ring_confirmed || claim.now.begins_directory())
     }
 
     /// When to call [`evaluate`](RestartCheck::evaluate) and [`ask_if_due`](RestartCheck::ask_if_due) next.
@@ -127,7 +127,7 @@ impl RestartCheck {
         let waited = now.since(*self.started_at.get_or_insert(now));
         self.waits_for_all &= waited < env.config.membership.silence_max;
         let silent = self.silent_members(env);
-        self.is_ring_confirmed |= env.membership.claim().votes
+        self.is_ring_confirmed |= env.membership.claim().is_confirmed
             && (silent.is_empty() || (waited >= RING_SILENCE_MAX && !self.confirmed_by.is_empty()));
         // At first, this node's beliefs about who is down are as old as its directory. By the time the
         // request is repeated, it has fresh gossip and has heard from the members that are up.
@@ -150,12 +150,16 @@ impl RestartCheck {
         } else {
             SlotSet::new()
         };
-        if env.membership.claim().votes {
+        if env.membership.claim().is_confirmed {
             return if open.is_empty() { Verdict::Wait } else { Verdict::Open(open) };
         }
         // A node without slots needs a confirmed run too, because it may be asked to hold hints.
         let owns_nothing = has_all_answers && unconfirmed.is_empty();
-        if !open.is_empty() || self.has_waited() || owns_nothing { Verdict::Vote } else { Verdict::Wait }
+        if !open.is_empty() || self.has_waited() || owns_nothing {
+            Verdict::ConfirmRun
+        } else {
+            Verdict::Wait
+        }
     }
 
     /// Whether the check still needs replies: to open a slot, to confirm this run, or to let the node take

@@ -78,7 +78,7 @@ pub enum Event {
     /// The local write is durable.
     Logged,
     /// The given fallback node's entry in the hint-holder list is durable.
-    Registered(NodeId),
+    HintHolderAdded(NodeId),
     /// The given fallback node has stored its hint durably.
     Hinted(NodeId),
     /// A replica responded to a request that this node forwarded.

@@ -482,9 +482,9 @@ impl Operation for Put {
                 }
                 Progress::Pending
             }
-            (State::Replicating { .. }, Event::Registered(fallback)) => {
+            (State::Replicating { .. }, Event::HintHolderAdded(fallback)) => {
                 self.update_fallbacks(env, |fallbacks, write, _, node| {
-                    fallbacks.on_registered(fallback, write, node);
+                    fallbacks.on_holder_added(fallback, write, node);
                 });
                 Progress::Pending
             }

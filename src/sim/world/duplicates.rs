@@ -460,7 +460,7 @@ impl DuplicateProcess {
     /// Stops a clone that is about to become readable, which is a violation if any node could detect it.
     fn check_clone_unreadable(&mut self, cluster: &mut Cluster, backups: &Backups) {
         let Kind::Clone { state, dependents, started_at } = &self.kind else { return };
-        if !self.process.node.membership().claim().votes {
+        if !self.process.node.membership().claim().is_confirmed {
             return;
         }
         self.has_exited = true;

@@ -253,7 +253,7 @@ impl Network {
                 }
                 Effect::Changed => {}
                 // Only a restored disk causes these effects, and no test here covers that.
-                Effect::Denied { .. } | Effect::ClaimConfirmed(_) | Effect::VoteDurable => {}
+                Effect::Denied { .. } | Effect::ClaimConfirmed(_) | Effect::RunConfirmed => {}
                 Effect::NameTaken(member) => {
                     self.hosts.get_mut(&id).unwrap().name_taken_by = Some(member.id);
                     return self.crash(id);

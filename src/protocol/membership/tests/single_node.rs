@@ -473,7 +473,7 @@ fn a_claim_that_does_not_follow_the_remembered_boot_record_is_contradicted() {
         None,
         "the sender may be a copy that other members can detect"
     );
-    let second = BootClaim { votes: true, ..asks.claim().clone() };
+    let second = BootClaim { is_confirmed: true, ..asks.claim().clone() };
     assert_eq!(answer_to(&mut member, &second), None);
     let clone = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(45), 24);
     assert_eq!(answer_to(&mut member, clone.claim()), Some(second.now));

@@ -166,7 +166,7 @@ fn slots_open_when_all_members_have_confirmed_the_directory() {
     let (again, _) = Harness::start(harness.meta, 2);
     let claim = again.node.membership().claim();
     assert_eq!(claim.last.map(|last| last.nonce), Some(asked.nonce));
-    assert!(!claim.votes, "this boot is not confirmed yet");
+    assert!(!claim.is_confirmed, "this boot is not confirmed yet");
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn silent_member_blocks_ring_changes_longer_than_it_keeps_slots_closed() {
     harness.answer(PEER, None);
     harness.pass_time(Duration::from_secs(3));
     harness.run_disk();
-    assert!(harness.node.membership().claim().votes);
+    assert!(harness.node.membership().claim().is_confirmed);
     assert!(!harness.node.is_ring_confirmed());
     harness.pass_time(Duration::from_secs(8));
     assert!(harness.node.is_ring_confirmed());
@@ -345,7 +345,7 @@ fn start_without_any_reply_opens_no_slot_and_stays_unconfirmed() {
     let before = harness.node.membership().claim().clone();
     let (again, _) = Harness::start(harness.meta.clone(), 2);
     let claim = again.node.membership().claim();
-    assert_eq!((claim.last, before.votes), (before.last, false));
+    assert_eq!((claim.last, before.is_confirmed), (before.last, false));
     assert_ne!(claim.now.nonce, before.now.nonce);
 
     harness.answer(PEER, None);

@@ -206,8 +206,10 @@ impl Harness {
                 _ => Vec::new(),
             },
             DiskReply::MetaApplied { ticket, lsn } => {
-                if let DiskPurpose::Register(slot, holder, request) = self.take_purpose(ticket) {
-                    ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::Register(slot, holder, request)));
+                if let DiskPurpose::AddHintHolder(slot, holder, request) = self.take_purpose(ticket) {
+                    ready.extend(
+                        self.disk_tracker.wait(lsn, SyncWaiter::AddHintHolder(slot, holder, request)),
+                    );
                 }
                 Vec::new()
             }
@@ -248,10 +250,10 @@ impl Harness {
         };
         for waiter in ready {
             out.extend(match waiter {
-                SyncWaiter::Register(slot, holder, request) => {
+                SyncWaiter::AddHintHolder(slot, holder, request) => {
                     self.hint_holders.confirm(slot, holder);
                     self.with_env(|coordinator, env| {
-                        coordinator.handle(request, Event::Registered(holder), env);
+                        coordinator.handle(request, Event::HintHolderAdded(holder), env);
                     })
                 }
                 SyncWaiter::Hinted { .. } | SyncWaiter::RemoveHint(_) => {

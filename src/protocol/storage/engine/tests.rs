@@ -256,7 +256,7 @@ fn is_right(engine: &Engine<MemoryStore>) -> bool {
 }
 
 #[test]
-fn mend_drops_only_corrupt_records() {
+fn only_corrupt_records_are_dropped() {
     let mut engine = fresh();
     let (_, applied) = update(&mut engine, b"a", put(1, Some(b"v")));
     let Applied::Changed { record: whole, .. } = applied else { panic!("{applied:?}") };
