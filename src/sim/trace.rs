@@ -146,7 +146,16 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         Request::DirectRead(read) => Some(&read.key),
         Request::Explain { key } => Some(key),
         Request::Insert(insert) => insert.entries.first().map(|(key, _)| key),
-        _ => None,
+        Request::InvalidWrite(_)
+        | Request::Topology
+        | Request::Status
+        | Request::Admin(_)
+        | Request::Programs
+        | Request::Ring(_)
+        | Request::ListKeys(_)
+        | Request::ReadLocal(_)
+        | Request::PollChanges(_)
+        | Request::Settings => None,
     }
 }
 

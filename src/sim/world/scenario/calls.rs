@@ -202,11 +202,26 @@ impl Calls {
         let Some(call) = self.open.remove(&number) else { return };
         let silent = || Problem::new(Code::Timeout, "timed out waiting for a response");
         let problem = call.partial_answer.problem.clone().unwrap_or_else(silent);
-        let answer = match &call.request {
-            Request::Write(_) | Request::Insert(_) if call.in_doubt || !call.awaited.is_empty() => {
-                Answer::Written(WriteAnswer { problem: Some(problem), ..call.partial_answer })
-            }
-            _ => Answer::Refused(problem),
+        let is_write = match &call.request {
+            Request::Write(_) | Request::Insert(_) => true,
+            Request::Read(_)
+            | Request::DirectRead(_)
+            | Request::Explain { .. }
+            | Request::InvalidWrite(_)
+            | Request::Topology
+            | Request::Status
+            | Request::Admin(_)
+            | Request::Programs
+            | Request::Ring(_)
+            | Request::ListKeys(_)
+            | Request::ReadLocal(_)
+            | Request::PollChanges(_)
+            | Request::Settings => false,
+        };
+        let answer = if is_write && (call.in_doubt || !call.awaited.is_empty()) {
+            Answer::Written(WriteAnswer { problem: Some(problem), ..call.partial_answer })
+        } else {
+            Answer::Refused(problem)
         };
         self.done.push_back((number, answer, now, call.attempts));
     }
