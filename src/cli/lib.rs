@@ -241,6 +241,7 @@ mod tests {
             "starling delete k --context -_8B",
             "starling shell --json --lab d",
             "starling node --data d --seed 127.0.0.1:1 --seed 127.0.0.1:2 --found 3 --log-format json --log debug",
+            "starling node --data d --bootstrap 3",
             "starling lab --dir d kill n2",
             "starling lab --nodes 3 --dir d --detach",
             "starling ring k --json --lab d",

@@ -137,6 +137,7 @@ pub struct Settings {
     /// The `HOST:PORT` addresses of other nodes to join through.
     pub seeds: Option<Vec<String>>,
     /// The number of initial members to bootstrap a new cluster with.
+    #[serde(alias = "bootstrap")]
     pub found: Option<u16>,
     /// Whether a new node automatically acquires its share of the data.
     pub join: Option<JoinMode>,

@@ -184,3 +184,8 @@ fn missing_file_error_names_the_file() {
     let error = Settings::load(Path::new("/nonexistent/node.toml")).unwrap_err().to_string();
     assert!(error.contains("/nonexistent/node.toml"), "{error}");
 }
+
+#[test]
+fn bootstrap_is_an_alias_of_found() {
+    assert_eq!(settings("bootstrap = 3").unwrap().found, Some(3));
+}

@@ -23,14 +23,16 @@ pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Par
         }
         "disk" => {
             let nodes = words.node_list(names)?.0;
-            let word = words.word("slow, lagging, well or damaged")?.lowercase();
+            let word = words.word("slow, lagging, healthy or corrupt")?.lowercase();
             let state = match word.text.as_str() {
                 "slow" => DiskState::Slow,
                 "lagging" => DiskState::Lagging,
-                "well" => DiskState::Well,
-                "damaged" => DiskState::Damaged,
+                "healthy" | "well" => DiskState::Well,
+                "corrupt" | "damaged" => DiskState::Damaged,
                 _ => {
-                    return Err(words.wrong(&word, "is not a disk state: use slow, lagging, well or damaged"));
+                    return Err(
+                        words.wrong(&word, "is not a disk state: use slow, lagging, healthy or corrupt")
+                    );
                 }
             };
             Ok(SimFault::Disk(nodes, state))

@@ -249,3 +249,11 @@ fn bulk_put_rejects_unsupported_options() {
         assert!(error.message.contains("a bulk put has no"), "{error}");
     }
 }
+
+#[test]
+fn disk_states_keep_their_old_names() {
+    let action = |state| {
+        Scenario::parse(&format!("only in sim\nat 1s disk n1 {state}")).unwrap().steps.remove(0).action
+    };
+    assert_eq!([action("well"), action("damaged")], [action("healthy"), action("corrupt")]);
+}

@@ -64,7 +64,7 @@ pub(crate) struct NodeArgs {
     #[arg(long = "seed", value_name = "HOST:PORT", value_delimiter = ',')]
     seeds: Vec<String>,
     /// Bootstrap a new cluster with this many initial members, unless the cluster already exists
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, visible_alias = "bootstrap", value_name = "SIZE")]
     found: Option<u16>,
     /// How a new node joins: with auto, it takes over its share of the data; with manual, it owns no data
     /// until `starling members add` or `replace` admits it [default: auto]
