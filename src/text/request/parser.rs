@@ -136,7 +136,7 @@ impl<'a> Parser<'a> {
         match (name, value) {
             ("with", None) => options.scenario.context = self.other_context()?,
             ("with", Some(_)) => {
-                return Err("with needs a space instead of =, as in: with alice's context".to_owned());
+                return Err("`with` needs a space instead of =, as in: with alice's context".to_owned());
             }
             ("from", _) if is_scenario => options.scenario.from = self.nodes(value)?,
             _ => {

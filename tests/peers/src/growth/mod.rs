@@ -48,7 +48,7 @@ enum Experiment {
     Nodes,
     /// A growing number of imported keys with 100-byte values, with restarts at each size
     Keys,
-    /// With a node down, and while one joins
+    /// With a node down, and while one joining
     Faults,
     /// Puts at fixed rates, up to three times the capacity
     Overload,
@@ -89,7 +89,7 @@ impl Arguments {
     }
 
     fn concurrency(&self, program: &Path) -> Result<Curve, Error> {
-        let mut curve = Curve::begin("under way", PUTS_AND_GETS);
+        let mut curve = Curve::begin("requests in flight", PUTS_AND_GETS);
         for in_flight in [1, 8, 64, 256, 1_024] {
             let lab = Lab::start(program, 3)?;
             curve.add(in_flight, self.puts_and_gets(&lab, KEYS, &format!("--in-flight {in_flight}"))?, "");
@@ -152,7 +152,7 @@ impl Arguments {
 
     fn faults(&self, program: &Path) -> Result<Curve, Error> {
         let mut curve = Curve::begin("five nodes", &["updates"]);
-        for (name, command) in [("all run", "status"), ("one is killed", "kill n5"), ("one joins", "add")] {
+        for (name, command) in [("all up", "status"), ("one killed", "kill n5"), ("one joining", "add")] {
             let lab = Lab::start(program, 5)?;
             lab.bench("get", &format!("--seconds 1 --keys {KEYS}"))?;
             lab.command(command)?;
@@ -163,7 +163,7 @@ impl Arguments {
 
     fn overload(&self, program: &Path) -> Result<Curve, Error> {
         let capacity = self.bench(&Lab::start(program, 3)?, "put", KEYS, "--in-flight 512")?.per_second;
-        let mut curve = Curve::begin("offered, of the capacity", &["puts"]);
+        let mut curve = Curve::begin("offered load (share of capacity)", &["puts"]);
         for percent in [50, 100, 200, 300] {
             let (lab, rate) = (Lab::start(program, 3)?, capacity * f64::from(percent) / 100.0);
             let figures =
@@ -180,7 +180,7 @@ impl Arguments {
 }
 
 fn memory(lab: &Lab) -> Result<String, Error> {
-    Ok(format!("{} MiB a node", lab.count("memory_bytes")? >> 20))
+    Ok(format!("{} MiB per node", lab.count("memory_bytes")? >> 20))
 }
 
 /// Imports the keys of `starling bench`, with values of 100 bytes. Returns how long it took.
