@@ -19,7 +19,8 @@ use crate::requests::session::Session;
 #[command(after_help = "\
 Reads each key from a majority of its replicas and saves all of its concurrent values, so the backup \
 contains every write that reached a majority before the backup began. It is not a point-in-time snapshot: \
-keys are read at different times. Leases are skipped.
+keys are read at different times. Leases are skipped. Increments use a sloppy quorum by default, so a \
+backup can miss those that were made while replicas were unreachable, until their hints are delivered.
 
 The first backup in a directory is full, the next 29 are incremental, and then the cycle repeats. An \
 incremental backup still reads every key, but stores only the changes. A backup that fails or is killed \
