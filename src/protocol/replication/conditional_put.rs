@@ -12,11 +12,12 @@ use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, 
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
-use super::get::{self, REREADS_MAX};
+use super::get;
 use super::put::{check, uncommitted};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
+use super::rereads::{REREADS_MAX, Rereads};
 use super::turns::ChosenState;
 use crate::local_node::RecordAtEpoch;
 
@@ -45,8 +46,9 @@ pub(super) struct ConditionalPut {
     change: ConditionalWrite,
     deadline: Moment,
     state: State,
-    /// How many times the key has been reread.
-    rereads: u32,
+    rereads: Rereads,
+    /// How many times a plain value has been sent to stale replicas.
+    repairs: u32,
     /// When the request arrived at this node.
     arrived: Moment,
     /// When the replicas were asked for the state that the decision is based on.
@@ -98,7 +100,8 @@ impl ConditionalPut {
             change,
             deadline,
             state,
-            rereads: 0,
+            rereads: Rereads::new(now, deadline),
+            repairs: 0,
             arrived: now,
             asked: now,
             left: None,
@@ -225,25 +228,32 @@ impl ConditionalPut {
             // A refusal reports the current value, so that value must be on a majority first. If it were not,
             // a later read could miss a value that the client has already seen. If another proposal is in
             // progress, wait for it to finish, because our ballot would pre-empt it.
-            if !record.is_register() && self.rereads == REPAIRS_MAX {
+            if !record.is_register() && self.repairs == REPAIRS_MAX {
                 let message = "could not repair a replica that is missing the key's current value; try \
                                again through another node";
                 let problem = Problem::new(Code::NotReady, message);
                 return self.finish(uncommitted(Outcome::NotApplied, problem), env);
             }
-            if !record.is_register() || (self.rereads < REREADS_MAX && !self.change.is_retry) {
-                self.rereads += 1;
+            if let Some(at) = self.next_read_at(&record, env) {
                 if !record.is_register() || record.is_settled() {
                     let record = RecordAtEpoch { record, epoch: replies.epoch };
                     let bring = |owner: &NodeId| get::bring_up_to_date(*owner, &self.write.key, &record, env);
                     replies.stale.iter().for_each(bring);
                 }
-                let pause = env.reads.latency.p95() * self.rereads.min(REREADS_MAX);
-                self.state = State::Waiting(env.node.now.monotonic + pause);
+                self.state = State::Waiting(at);
                 return Progress::Pending;
             }
         }
         self.propose(&record, env)
+    }
+
+    /// When to read the key again, or `None` if Paxos has to decide.
+    fn next_read_at(&mut self, record: &Record, env: &ReplicationEnv<'_>) -> Option<Moment> {
+        if record.is_register() {
+            return self.rereads.next(env).filter(|_| !self.change.is_retry);
+        }
+        self.repairs += 1;
+        Some(env.node.now.monotonic + env.reads.latency.p95() * self.repairs.min(REREADS_MAX))
     }
 
     fn on_step(&mut self, step: Step, env: &mut ReplicationEnv<'_>) -> Progress {

@@ -14,6 +14,7 @@ use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
+use super::rereads::Rereads;
 use super::staleness::StalenessCheck;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::RecordAtEpoch;
@@ -34,17 +35,12 @@ pub(super) struct Get {
     read: Read,
     deadline: Moment,
     state: State,
-    /// How many times the key has been reread because a proposal was in progress.
-    rereads: u32,
+    rereads: Rereads,
     /// When the read started, in node time.
     started: WallTime,
     /// The staleness check that continues after the response, if this read was sampled.
     check: Option<Box<StalenessCheck>>,
 }
-
-/// How many times to reread a register while a proposal is in progress, before pre-empting it with a higher
-/// ballot.
-pub(super) const REREADS_MAX: u32 = 4;
 
 #[derive(Debug)]
 enum State {
@@ -83,7 +79,8 @@ impl Get {
             Ok(reading) => {
                 let state = State::Reading(reading);
                 let started = env.node.node_time();
-                Some(Get { request, origin, read, deadline, state, rereads: 0, started, check: None })
+                let rereads = Rereads::new(env.node.now.monotonic, deadline);
+                Some(Get { request, origin, read, deadline, state, rereads, started, check: None })
             }
             Err(problem) => {
                 env.answer(origin, Answer::Read(unavailable(problem)));
@@ -139,9 +136,8 @@ impl Get {
         let (request, key) = (self.request, &self.read.key);
         self.state = if record.is_settled() {
             State::Confirming(Box::new(RegisterProposer::confirm(request, key, (record, epoch), env)), from)
-        } else if self.rereads < REREADS_MAX {
-            self.rereads += 1;
-            State::Waiting(env.node.now.monotonic + env.reads.latency.p95() * self.rereads)
+        } else if let Some(at) = self.rereads.next(env) {
+            State::Waiting(at)
         } else {
             let proposer = RegisterProposer::start(request, key, None, record.promised(), env);
             State::Confirming(Box::new(proposer), from)

@@ -45,6 +45,7 @@ pub mod read_affinity;
 mod receiver;
 mod register;
 pub mod replica;
+mod rereads;
 pub mod staleness;
 pub mod state;
 #[cfg(test)]
