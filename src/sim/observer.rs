@@ -7,8 +7,8 @@
 //! start ───▶ └──────────┘ ───▶ violations    replies and responses ─▶ read_replies, honest_answers
 //! ```
 //!
-//! The observer does not influence the run. It looks only at inputs, outputs and disk replies, never at a
-//! node's state, which may be wrong.
+//! The observer does not influence the run. It looks only at inputs, outputs and disks, never at a node's
+//! state, which may be wrong.
 
 mod acks;
 mod duplicates;
@@ -88,6 +88,8 @@ struct ObservedReplica {
     /// Whether the disk has returned the record since the node started. Until it has, the observer's copy may
     /// be out of date, because a newer record may have survived the crash.
     is_current: bool,
+    /// The record that the latest compaction was requested for.
+    to_compact: Option<Rc<RecordSummary>>,
     /// Whether a removal or compaction may have survived a crash without being reported as durable.
     may_be_gone: bool,
     /// The writes that this node held as hints, and has since delivered and removed.
@@ -278,6 +280,14 @@ impl Observer {
         self.hosts[host].hint_removals.insert(ticket, owners);
     }
 
+    /// A node asks its disk to compact `stored`. The reply has only the result, and after a crash the observer
+    /// may not have seen the stored record yet.
+    pub(super) fn compaction_requested(&mut self, host: usize, key: &Bytes, stored: &Record) {
+        let key = self.number(key);
+        self.hosts[host].replicas.entry(key).or_default().to_compact =
+            Some(Rc::new(RecordSummary::of(stored)));
+    }
+
     /// A node issues a dot.
     pub(super) fn issued(&mut self, host: usize, dot: Dot) {
         if let Some(evidence) = self.hosts[host].expected_writes.issued(dot) {
@@ -403,6 +413,7 @@ impl Observer {
                 if let Applied::Changed { record, .. } = applied {
                     let after = Rc::new(RecordSummary::of(record));
                     let before = std::mem::replace(&mut replica.applied, after.clone());
+                    let before = replica.to_compact.take().filter(|_| !replica.is_current).unwrap_or(before);
                     replica.is_current = true;
                     replica.since = now;
                     observed.unsynced.push_back((lsn, key, after));

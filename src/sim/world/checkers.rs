@@ -194,6 +194,11 @@ impl Checkers {
         if let DiskRequest::Update { key, change: Change::Merge { record, .. }, .. } = request {
             self.violations.extend(self.dots.passed(key, record));
         }
+        if let DiskRequest::Update { key, change: Change::Compact(_), .. } = request
+            && let Some(Ok(stored)) = hosts[index].disk.peek(key).flatten().map(|value| value.open(key))
+        {
+            self.observer.compaction_requested(index, key, &stored);
+        }
         let removal = match (request, hosts[index].node()) {
             (DiskRequest::Remove { slot, .. }, Some(node)) => {
                 node.ring_view().map(|view| (*slot, view.slot(*slot), node.id()))
