@@ -108,9 +108,14 @@ impl ReplicationEnv<'_> {
         self.node.send(owner, PeerMessage::Replicate { request, digest, epoch, actor, key, record });
     }
 
-    /// The error for a request that was not executed because too few replicas are reachable.
+    /// The error for a request that was not executed because too few replicas can take part.
     #[must_use]
     pub fn unavailable(&self, quorum: &Quorum) -> Problem {
+        if quorum.unreachable_set(|owner| self.node.can_reach(owner)).is_none() {
+            let message = "too few of the key's reachable replicas can serve it, because they are starting, \
+                           recovering or out of disk space; try again, and check `starling status`";
+            return Problem::new(Code::Unavailable, message);
+        }
         let has_owner = quorum.members().any(|owner| self.node.can_reach(owner));
         let message = format!(
             "{}; try again when the network heals{} through a node on the other side of the partition{}",

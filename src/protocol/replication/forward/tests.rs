@@ -289,3 +289,12 @@ fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica(
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
 }
+
+#[test]
+fn closed_slot_on_the_only_replica_is_not_blamed_on_the_network() {
+    let mut harness = Harness::with_members(&[OWN]);
+    harness.make_unreadable(true);
+    let problem = read_answer(&harness.send_request(Request::Read(get()))).problem.unwrap();
+    assert_eq!(problem.code, Code::Unavailable);
+    assert!(problem.message.contains("they are starting"), "{problem}");
+}
