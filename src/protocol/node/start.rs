@@ -33,8 +33,12 @@ use crate::storage::op::{DiskRequest, MetaKey};
 /// other members have seen from it. No node is expected to restart this often without any member noticing.
 const UNHEARD_STARTS_MAX: u64 = 1_000;
 
-/// Recovery from a lost disk raises the amnesia generation by a random step from 1 up to this.
-const GENERATION_STEP_MAX: u64 = 256;
+/// The range of the random offset in a recovered node's incarnation: one second, in microseconds.
+const INCARNATION_OFFSETS: u64 = 1_000_000;
+
+/// Recovery from a lost disk raises the amnesia generation by a random step from 1 up to this. Generations have
+/// 32 bits, which leaves room for at least 65,535 recoveries of one node.
+const GENERATION_STEP_MAX: u64 = 1 << 16;
 
 /// A node's permanent identity, chosen when it first starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,11 +185,12 @@ impl Node {
         config.found = None;
         let identity = Identity { node: known.id, name: known.name.clone() };
         // This node may have restarted, or even recovered, without any member hearing of it. Using the wall
-        // clock in milliseconds as a lower bound puts the new incarnation above the incarnations of those
-        // runs too.
-        let least = known.incarnation.0.saturating_add(UNHEARD_STARTS_MAX).max(now.wall.0);
-        // The random offset distinguishes two recoveries if the clock was set back between them.
-        let incarnation = Incarnation(least.saturating_add(rng.below(UNHEARD_STARTS_MAX)));
+        // clock in microseconds as a lower bound puts the new incarnation above the incarnations of those
+        // runs too. It stays below 2⁵³, so it is exact in JSON.
+        let least =
+            known.incarnation.0.saturating_add(UNHEARD_STARTS_MAX).max(now.wall.0.saturating_mul(1_000));
+        // The random offset distinguishes two recoveries that read the same time.
+        let incarnation = Incarnation(least.saturating_add(rng.below(INCARNATION_OFFSETS)));
         let start = Start { incarnation, actor: Actor(rng.bits()) };
         let mut own = own_entry(&config, &identity, start.incarnation, Some(known), out);
         // Two recoveries may start from the same `known` entry. If they chose the same generation,

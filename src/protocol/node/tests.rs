@@ -2,7 +2,7 @@
 
 mod restart_check;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -535,4 +535,17 @@ fn recovered_node_keeps_its_id_and_has_no_readable_slots() {
     assert!(again.node.incarnation() > node.incarnation());
     assert_eq!(again.node.membership().own().amnesia, node.membership().own().amnesia);
     assert_eq!(again.node.slots().status(Slot::of_key(b"k")), SlotStatus::Closed);
+}
+
+#[test]
+fn recoveries_that_know_nothing_of_each_other_can_be_told_apart() {
+    let known = Harness::serving().node.membership().own().clone();
+    let now = Now { monotonic: Moment(5_000_000), wall: WALL };
+    let recover = |seed| {
+        let config = NodeConfig::new(known.name.clone(), ([127, 0, 0, 1], 1).into());
+        let node = Node::recover(config, &known, now, Rng::from_number(seed), &mut Vec::new()).unwrap();
+        (node.incarnation(), node.membership().own().amnesia)
+    };
+    let (incarnations, generations): (BTreeSet<_>, BTreeSet<_>) = (0..80).map(recover).unzip();
+    assert_eq!((incarnations.len(), generations.len()), (80, 80));
 }
