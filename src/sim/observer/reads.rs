@@ -213,6 +213,10 @@ impl Reads {
         opened: ContextSecret<'_>,
     ) -> Option<(Bytes, Moment, String)> {
         let Answer::Read(read) = answer else { return None };
+        // An immediate refusal answers the current input, not an earlier copy of the same message.
+        if self.beginning.take_if(|new_read| new_read.origin == origin && !read.available).is_some() {
+            return None;
+        }
         // A duplicated message starts two reads with the same origin, and this response may belong to either.
         // The first response must match one of them. The other read cannot be checked, because we do not know
         // which replies belong to it.

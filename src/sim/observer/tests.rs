@@ -323,3 +323,33 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &Answer::Read(answer), None);
     assert_eq!(scene.reported(), [], "the sixth request is the hedge of the read");
 }
+
+#[test]
+fn read_is_still_checked_after_its_duplicate_was_refused() {
+    let (mut scene, digest) = (Scene::new(), starling_core::ring::view::SlotDigest(0));
+    let (from, request) = (NodeId(2), RequestId(9));
+    let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
+    let message = PeerMessage::Forward { request, deadline_ms: 1, ask };
+    let answer = |available| {
+        let (values, context, problem, expires, others_expire) = Default::default();
+        let replies = vec![from];
+        Answer::Read(ReadAnswer {
+            available,
+            values,
+            deleted: false,
+            context,
+            replies,
+            problem,
+            expires,
+            others_expire,
+        })
+    };
+    scene.happens(0, Input::Peer { from, message: message.clone() });
+    let fetch = PeerMessage::Fetch { request: RequestId(5), digest, key: KEY, known: None };
+    scene.observer.sent(0, from, Moment(1), &fetch, None);
+    scene.happens(0, Input::Peer { from, message });
+    scene.observer.answered(0, Origin::Node(from, request), Moment(1), &answer(false), None);
+    scene.happens(0, Input::Deadline);
+    scene.observer.answered(0, Origin::Node(from, request), Moment(2), &answer(true), None);
+    assert_eq!(scene.reported(), [Invariant::ExactSiblings], "no reply has arrived");
+}
