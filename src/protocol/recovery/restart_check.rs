@@ -153,8 +153,10 @@ impl RestartCheck {
         if env.membership.claim().is_confirmed {
             return if open.is_empty() { Verdict::Wait } else { Verdict::Open(open) };
         }
-        // A node without slots needs a confirmed run too, because it may be asked to hold hints.
-        let owns_nothing = has_all_answers && unconfirmed.is_empty();
+        // A node without slots needs a confirmed run too, because it may be asked to hold hints. It has no
+        // replicas to ask, and must not confirm itself just because all members seem to be down.
+        let has_confirmation = silent.is_empty() || !self.confirmed_by.is_empty();
+        let owns_nothing = has_all_answers && has_confirmation && unconfirmed.is_empty();
         if !open.is_empty() || self.has_waited() || owns_nothing {
             Verdict::ConfirmRun
         } else {

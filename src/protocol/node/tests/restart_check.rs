@@ -365,3 +365,14 @@ fn node_stops_when_a_member_reports_its_directory_as_stale() {
     assert_eq!(harness.node.hello(), None);
     assert_eq!(harness.answer(THIRD, None), [], "it does nothing from now on");
 }
+
+#[test]
+fn node_without_slots_does_not_confirm_itself_when_all_members_are_down() {
+    let mut harness = Harness::checking_from(member_of(&[entry(PEER, "n2"), entry(THIRD, "n3")]));
+    harness.pass_time(Duration::from_secs(30));
+    assert!([PEER, THIRD].iter().all(|member| harness.node.membership().is_gone(*member)));
+    assert!(!harness.node.membership().claim().is_confirmed);
+    assert_eq!(harness.refusal_of_hint(), Some(PeerRefusal::NotReady));
+    harness.answer(PEER, None);
+    assert!(harness.node.membership().claim().is_confirmed);
+}
