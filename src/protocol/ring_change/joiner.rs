@@ -21,6 +21,10 @@ const WAIT_NOTICE_EVERY: Duration = Duration::from_secs(60);
 /// node is wrong about which members are down.
 const ASKED_TO_JOIN: usize = 3;
 
+/// How long another member must appear to have this node's name before the node gives up. That member may have
+/// left already. If the node exited at once, it would never hear of that, however often it was restarted.
+const NAME_CONFLICT_MAX: Duration = Duration::from_secs(5);
+
 /// The timers of a node that is not part of the ring.
 #[derive(Debug)]
 pub(super) struct Joiner {
@@ -28,11 +32,17 @@ pub(super) struct Joiner {
     wants_to_join: bool,
     next_request_at: Moment,
     next_notice_at: Moment,
+    name_conflict_since: Option<Moment>,
 }
 
 impl Joiner {
     pub(super) fn new(wants_to_join: bool) -> Joiner {
-        Joiner { wants_to_join, next_request_at: Moment::default(), next_notice_at: Moment::default() }
+        Joiner {
+            wants_to_join,
+            next_request_at: Moment::default(),
+            next_notice_at: Moment::default(),
+            name_conflict_since: None,
+        }
     }
 
     pub(super) fn next_deadline(&self, own: NodeId, ring: &VersionedRing) -> Moment {
@@ -52,10 +62,13 @@ impl Joiner {
         let own = membership.own();
         self.next_request_at = now + JOIN_EVERY;
         let may_join = !ring.is_retired(own.id);
-        let asks_to_join = self.wants_to_join && may_join;
-        if asks_to_join && let Some(member) = namesake(membership, ring, &own.name) {
-            return Some(member);
+        let is_candidate = self.wants_to_join && may_join;
+        let namesake = namesake(membership, ring, &own.name).filter(|_| is_candidate);
+        self.name_conflict_since = namesake.map(|_| self.name_conflict_since.unwrap_or(now));
+        if self.name_conflict_since.is_some_and(|since| now.since(since) >= NAME_CONFLICT_MAX) {
+            return namesake;
         }
+        let asks_to_join = is_candidate && namesake.is_none();
         if !self.wants_to_join && may_join && !has_forgotten_votes {
             self.on_wait(now, &RingWait::Command, membership, out);
         }
