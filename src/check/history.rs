@@ -461,6 +461,18 @@ impl History {
         of_key.is_none_or(|reaped| reaped.is_some_and(|dots| dots.contains(&dot)))
     }
 
+    /// Whether another write that has started may have replaced this one. The response to a retry then counts
+    /// that write's value as the only sibling, and just echoes the request's context.
+    #[must_use]
+    pub fn may_be_replaced(&self, key: &Bytes, write: WriteId) -> bool {
+        self.operations.iter().filter(|operation| operation.key == key).any(|operation| {
+            match &operation.action {
+                Action::Write { basis: Basis::Shown(shown), .. } => shown.contains(&write),
+                action => matches!(action, Action::Write { basis: Basis::CurrentValues, .. }),
+            }
+        })
+    }
+
     /// The number of machines that lost their disk at or after `since`.
     fn disks_lost_since(&self, since: Moment) -> usize {
         let lost = self.lost_disks.iter().filter(|(at, _)| *at >= since);

@@ -18,7 +18,8 @@ pub struct Receipt {
     pub dot: Option<Dot>,
     /// The number of values that the key had after the write, as seen by the coordinator, or 0 if unknown.
     /// Includes the written value, and counts equal values once. If there is more than one, read the key and
-    /// merge them.
+    /// merge them. If a retry finds that another client has already replaced the written value, neither this
+    /// count nor `context` includes that value.
     pub siblings: u32,
     /// The replicas that have the write on disk.
     pub acks: Vec<NodeId>,

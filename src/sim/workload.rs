@@ -450,7 +450,9 @@ impl Workload {
             // If the written value is the only sibling, the client has seen everything that the new context
             // covers. Otherwise it has seen only the values that came with the context that it sent.
             let mut shown = active.sent.as_ref().map(|held| held.shown.clone()).unwrap_or_default();
-            if written.siblings == 1 && !deletes {
+            let is_echo = active.sent.as_ref().is_some_and(|held| held.token == token);
+            let is_replaced = || is_echo && self.history.may_be_replaced(&operation.key, *id);
+            if written.siblings == 1 && !deletes && !is_replaced() {
                 shown.insert(*id);
             }
             actor.held.insert(operation.key.clone(), HeldContext { token, shown });

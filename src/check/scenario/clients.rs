@@ -486,10 +486,12 @@ impl Clients {
         let (Outcome::Committed, Some(token)) = (written.outcome, written.context.clone()) else { return };
         // If the written value is the only sibling, the client has seen everything that the new context
         // covers. Otherwise the response just echoes the context that was sent.
+        let is_echo = sent.as_ref().is_some_and(|held| held.token == token);
         let mut shown = sent.map(|held| held.shown).unwrap_or_default();
-        let action = index.and_then(|index| self.history.operations.get(index)).map(|known| &known.action);
-        if let Some(Action::Write { id, deletes: false, .. }) = action
+        if let Some(operation) = index.and_then(|index| self.history.operations.get(index))
+            && let Action::Write { id, deletes: false, .. } = &operation.action
             && written.siblings == 1
+            && !(is_echo && self.history.may_be_replaced(&operation.key, *id))
         {
             shown.insert(*id);
         }

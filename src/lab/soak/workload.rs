@@ -309,9 +309,11 @@ impl Worker {
             return;
         }
         // If the written value is now the only one, the client has seen everything that the new context
-        // covers. Otherwise the new context covers only what the client had seen before the write.
+        // covers. Otherwise the new context covers only what the client had seen before the write. The only
+        // value can also be one that replaced this write before a retry. The context is then unchanged.
+        let is_echo = held.as_ref().is_some_and(|held| held.context == receipt.context);
         let mut shown = held.map(|held| held.shown).unwrap_or_default();
-        if receipt.siblings == 1 && value_size.is_some() {
+        if receipt.siblings == 1 && value_size.is_some() && !is_echo {
             shown.insert(id);
         }
         self.keep(&key, HeldContext { context: receipt.context, shown });
