@@ -540,6 +540,20 @@ impl History {
         keys
     }
 
+    /// Whether every read at level `r` includes a replica that still has the write.
+    ///
+    /// Hints do not count, because reads never consult them. A rebuild restores majority writes, but it
+    /// does not wait for every replica, so each lost disk may cost any other write one of its copies.
+    #[must_use]
+    pub fn must_be_seen(&self, r: Level, write: &IndexedWrite<'_>) -> bool {
+        let lost =
+            if self.is_at_majority(write) { 0 } else { self.disks_lost_since(write.operation.invoked) };
+        write.is_committed()
+            && !write.sloppy
+            && self.quorums_overlap(r, write.w)
+            && r.of(self.owners) + write.w.of(self.owners) > self.owners + lost
+    }
+
     /// Whether every read at level `r` and every write at level `w` have a replica in common.
     #[must_use]
     pub fn quorums_overlap(&self, r: Level, w: Level) -> bool {

@@ -5,8 +5,8 @@
 //! 1. The past contains only writes that may have taken effect and had started when the read finished.
 //! 2. It contains every committed write that had finished when the read started and whose quorum overlaps the
 //!    read's. This is Lamport's regularity: concurrent writes, and writes with an unknown outcome, may or may
-//!    not be included. So may a write that only a minority acknowledged, if as many machines lost their disks
-//!    after it started.
+//!    not be included. If fewer than a majority acknowledged a write, its quorum shrinks by one for each
+//!    machine that lost its disk after the write started.
 //! 3. If the read's quorum overlaps every majority, its past contains the whole past of every atomic read
 //!    that had finished when it started.
 //! 4. The read returned the visible values of its past: those that no other write in the past had in its
@@ -91,8 +91,8 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             let copies = w.of(history.owners);
             let lost = history.lost_disks.iter().filter(|(at, _)| *at >= write.invoked);
             let wiped: BTreeSet<usize> = lost.map(|(_, machine)| *machine).collect();
-            let survives = copies >= majority || copies > wiped.len();
-            if is_committed && survives && write.ended < operation.invoked && meets(*r, copies) {
+            let left = if copies >= majority { copies } else { copies.saturating_sub(wiped.len()) };
+            if is_committed && write.ended < operation.invoked && meets(*r, left) {
                 must |= bit;
             }
         }

@@ -120,9 +120,7 @@ impl<'a> Sweep<'a> {
         atomic.sort_by_key(|(read, _)| read.ended);
         let mut pending_writes: Vec<_> = writes
             .iter()
-            .filter(|write| {
-                write.is_committed() && !write.sloppy && history.quorums_overlap(Level::Majority, write.w)
-            })
+            .filter(|write| history.must_be_seen(Level::Majority, write))
             .map(|write| (write.operation.ended, write.id))
             .collect();
         pending_writes.sort_by_key(|&write| std::cmp::Reverse(write));

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::wire::client::Level;
 
-use super::super::history::{Basis, Ending, History, IndexedWrite, WriteId};
+use super::super::history::{Basis, Ending, History, WriteId};
 use super::supersession::{Superseded, Writes};
 use super::{Invariant, Violation, seconds};
 
@@ -81,7 +81,7 @@ fn first_wrong_read(
 ) -> Option<(usize, usize, Fault)> {
     let r_level = Level::Count(u8::try_from(r).unwrap_or(u8::MAX));
     let mut pending_writes: Vec<_> =
-        writes.iter().filter(|write| write.is_committed() && must_meet(history, r_level, write)).collect();
+        writes.iter().filter(|write| history.must_be_seen(r_level, write)).collect();
     pending_writes.sort_by_key(|write| write.operation.ended);
     let mut pending_writes = pending_writes.into_iter().peekable();
     let mut required: BTreeSet<WriteId> = BTreeSet::new();
@@ -126,12 +126,6 @@ fn first_wrong_read(
         }
     }
     None
-}
-
-/// Whether every read at level `r` overlaps the write's quorum. A sloppy quorum may consist mostly of hints,
-/// which reads never consult.
-fn must_meet(history: &History, r: Level, write: &IndexedWrite<'_>) -> bool {
-    !write.sloppy && history.quorums_overlap(r, write.w)
 }
 
 #[cfg(test)]
@@ -258,5 +252,19 @@ mod tests {
         let mut builder = HistoryBuilder::new(3);
         builder.put_of(Level::All, 1, &[], 0..10).read_of(Level::One, &[], 20..30);
         assert_eq!(check(&builder.history).len(), 1);
+    }
+
+    #[test]
+    fn lost_disk_costs_a_minority_write_one_copy() {
+        let violations = |w, r, lost_at| {
+            let mut builder = HistoryBuilder::new(5);
+            builder.put_of(Level::Count(w), 1, &[], 5..10).read_of(Level::Count(r), &[], 20..30);
+            builder.history.lost_disks.push((Moment(lost_at), 0));
+            check(&builder.history.after_lost_disks()).len()
+        };
+        assert_eq!(violations(2, 4, 15), 0, "the fifth replica may have the only copy");
+        assert_eq!(violations(2, 5, 15), 1, "one copy is left");
+        assert_eq!(violations(2, 4, 1), 1, "the disk was lost before the write");
+        assert_eq!(violations(3, 3, 15), 1, "the rebuild restores a majority write");
     }
 }
