@@ -13,12 +13,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
+use starling_core::causality::{OperationId, Session};
 use starling_core::id::NodeId;
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Code, Problem};
 use starling_transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_transport::{BindError, Endpoint, EndpointOptions, Identity, Link, Protocol};
 
+use super::atomic::Queues;
 use super::bootstrap::{self, ContactedNode};
 use super::clock;
 use super::cluster_view::ClusterView;
@@ -49,6 +51,9 @@ pub(super) struct Cluster {
     pub(super) read_throttle: Throttle,
     /// Separate from the read throttle, because reads keep working while disks reject writes.
     pub(super) write_throttle: Throttle,
+    pub(super) atomic_queues: Queues,
+    /// Issues the operation ids of atomic updates.
+    session: Mutex<Session>,
     endpoint: Endpoint,
     /// `HOST:PORT` names to resolve when no known node responds.
     host_names: Mutex<Vec<String>>,
@@ -120,6 +125,8 @@ impl Cluster {
             options,
             read_throttle: Throttle::new(),
             write_throttle: Throttle::new(),
+            atomic_queues: Queues::default(),
+            session: Mutex::default(),
             endpoint,
             host_names: Mutex::default(),
             state: Mutex::new(State {
@@ -154,6 +161,15 @@ impl Cluster {
 
     pub(super) fn with_rng<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut lock(&self.rng))
+    }
+
+    /// The id of a write that starts at `now`.
+    pub(super) fn next_operation(&self, in_session: bool, now: Instant) -> OperationId {
+        let started = self.view().time_at(now);
+        self.with_rng(|rng| match in_session {
+            true => self.session.lock().unwrap_or_else(PoisonError::into_inner).next_operation(started, rng),
+            false => OperationId { started, nonce: rng.bits() },
+        })
     }
 
     pub(super) fn with_read_latencies<T>(&self, access: impl FnOnce(&mut ReadLatencies) -> T) -> T {

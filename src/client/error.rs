@@ -187,10 +187,14 @@ impl ReadError {
     }
 
     pub(super) fn new(failure: Failure) -> ReadError {
-        if super::retry::is_retryable(failure.problem.code) {
-            ReadError::Unavailable(failure.problem)
+        ReadError::of(failure.problem)
+    }
+
+    pub(super) fn of(problem: Problem) -> ReadError {
+        if super::retry::is_retryable(problem.code) {
+            ReadError::Unavailable(problem)
         } else {
-            ReadError::Refused(failure.problem)
+            ReadError::Refused(problem)
         }
     }
 }

@@ -18,6 +18,7 @@
 //! | writing | [`Set`], [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
 //! | deleting a prefix | [`DeletePrefix`], [`PrefixDeletion`], [`DeletePrefixError`] |
 //! | conditional writes (CAS) | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
+//! | atomic read-modify-write | [`AtomicKey`], [`AtomicEntry`], [`Revision`] |
 //! | leases | [`Acquired`], [`Lease`] |
 //! | errors | [`ConnectError`], [`ReadError`], [`WriteError`], [`UpdateError`], [`Problem`] |
 //! | inspecting the cluster | [`Topology`], [`MemberView`], [`Status`], [`Explanation`], [`AdminRequest`] |
@@ -34,6 +35,7 @@
 #![warn(missing_docs)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
+mod atomic;
 mod batch;
 mod bootstrap;
 #[doc(hidden)]
@@ -77,6 +79,7 @@ use std::sync::Arc;
 use starling_core::rng::Rng;
 use starling_core::wire::client::Mutation;
 
+pub use atomic::{AtomicEntry, AtomicKey};
 pub use conditional_put::{ConditionalPut, Decided, Found};
 pub use context::{BadContext, Context};
 pub use delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
@@ -102,8 +105,8 @@ pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 // Keys, values and versions.
 pub use bytes::Bytes;
 pub use starling_core::causality::{
-    Condition, ContextToken, Dot, OperationId, OperationMark, Operations, Record, RecordHash, Sibling,
-    VersionVector,
+    Condition, ContextToken, Dot, OperationId, OperationMark, Operations, Record, RecordHash, Revision,
+    Sibling, VersionVector,
 };
 pub use starling_core::time::{Timestamp, WallTime};
 pub use starling_core::wire::client::{Code, Level, Outcome, Problem, Written};

@@ -216,6 +216,15 @@ impl Put {
         }
     }
 
+    /// Runs a conditional write. Returns the response that committed it, or that refused it for good.
+    pub(super) async fn final_response(self) -> Result<Written, WriteError> {
+        match self.run_attempts().await {
+            Ok((_, success)) => Ok(success.value),
+            Err(FailedWrite { found: Some(refusal), .. }) => Ok(refusal),
+            Err(failed) => Err(failed.into_error()),
+        }
+    }
+
     /// Runs the write and returns the key with the successful response.
     ///
     /// If a register (a CAS key) changes very often, its replicas may be unable to tell a new write from a
@@ -254,8 +263,8 @@ impl Put {
             return Err(FailedWrite { failure, reported, found: None });
         }
         let started = clock::now();
-        let nonce = cluster.with_rng(|rng| rng.bits());
-        let operation = repeats.unwrap_or(OperationId { started: cluster.view().time_at(started), nonce });
+        let in_session = mutation.as_replace().is_some();
+        let operation = repeats.unwrap_or_else(|| cluster.next_operation(in_session, started));
         let mutation = mutation.with_ttl(expiry.map(|expiry| expiry.ttl(operation.started)));
         let WriteOptions { w, sloppy, .. } = options;
         // Increments commute, so by default they stay available on both sides of a partition.
@@ -350,9 +359,8 @@ struct WriteOperation<'a> {
 impl Operation for WriteOperation<'_> {
     type Output = Written;
 
-    /// Conditional writes are not throttled: a lease renewal must not queue behind other writes.
     fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
-        (!self.write.mutation.is_conditional()).then_some(&cluster.write_throttle)
+        (!self.write.mutation.is_urgent()).then_some(&cluster.write_throttle)
     }
 
     fn request(&self, attempt: u32) -> Request {

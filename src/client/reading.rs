@@ -181,6 +181,7 @@ impl From<Reading> for client::ReadAnswer {
             problem: None,
             expires: reading.expires,
             others_expire: reading.others_expire,
+            revision: None,
         }
     }
 }
@@ -214,6 +215,7 @@ mod tests {
             problem: None,
             expires: None,
             others_expire: Vec::new(),
+            revision: None,
         };
         Reading::new(Bytes::from("k"), answer, NodeId(1))
     }
@@ -240,6 +242,7 @@ mod tests {
             problem: None,
             expires: Some(WallTime(61_000)),
             others_expire: Vec::new(),
+            revision: None,
         };
         let reading = Reading::new(Bytes::from("k"), answer.clone(), NodeId(1));
         assert_eq!(reading.expires(), Some(SystemTime::UNIX_EPOCH + Duration::from_secs(61)));

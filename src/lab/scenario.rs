@@ -205,6 +205,9 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                 Mutation::PutIf { condition, value, .. } => {
                     return decide(client.put_if(key, condition, value), ttl, deadline).await;
                 }
+                Mutation::Replace(_) => {
+                    unreachable!("scenarios leave the steps of atomic updates to the client")
+                }
                 Mutation::DeleteIf { condition } => {
                     return decide(client.delete_if(key, condition), ttl, deadline).await;
                 }

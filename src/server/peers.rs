@@ -11,7 +11,7 @@ use futures_lite::future;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::time::Moment;
 use starling_core::wire::envelope::{self, ProtocolVersion};
-use starling_core::wire::feature::{Feature, FeatureLevel};
+use starling_core::wire::feature::{Feature, FeatureLevel, Release};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::program::Program;
 use starling_protocol::output::Destination;
@@ -159,15 +159,15 @@ impl Peers {
         self.lock().programs.insert(peer, program);
     }
 
-    /// Which protocol features the cluster can use, judging by the protocol versions of the open links.
+    /// Which protocol features the cluster can use, judging by the peers with open links.
     pub(super) fn feature_level(&self) -> FeatureLevel {
         let table = self.lock();
-        let versions = table.links.iter().map(|(node, link)| (link.sender.version(), *node, &link.sender));
-        // Only older peers can lower the level, and asking a link whether it is open takes a lock.
-        let older = versions.filter(|(version, _, sender)| {
-            *version < ProtocolVersion::NEWEST && sender.close_reason().is_none()
+        let older = table.links.iter().filter_map(|(node, link)| {
+            let release = Release::of_peer(link.sender.version(), table.programs.get(node));
+            // Only older peers can lower the level, and asking a link whether it is open takes a lock.
+            (release < Release::NEWEST && link.sender.close_reason().is_none()).then_some((release, *node))
         });
-        FeatureLevel::of(older.map(|(version, node, _)| (version, node)))
+        FeatureLevel::of(older)
     }
 
     /// The links to all nodes.
@@ -535,7 +535,9 @@ async fn serve(
 ) {
     if let Some(driver) = driver.upgrade() {
         let sender = &peer_link.sender;
-        if sender.version() < Feature::RingChanges.since() && driver.has_ring_changed() {
+        if Release::of_peer(sender.version(), None) < Feature::RingChanges.since()
+            && driver.has_ring_changed()
+        {
             driver.peers().log_refusal(sender.remote_address(), OUTDATED_PROGRAM);
             sender.close(CloseCode::FORBIDDEN, OUTDATED_PROGRAM);
             early_frames.clear();

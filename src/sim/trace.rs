@@ -317,6 +317,12 @@ pub(super) fn show_request(request: &Request) -> String {
                 Mutation::Put { .. } | Mutation::PutIf { .. } => "put",
                 Mutation::Delete { .. } | Mutation::DeleteIf { .. } => "delete",
                 Mutation::Increment { .. } => "increment",
+                Mutation::Replace(ref replace) =>
+                    if replace.is_fetch() {
+                        "fetch"
+                    } else {
+                        "replace"
+                    },
             },
             show_key(&write.key),
             match &write.mutation {
@@ -324,6 +330,8 @@ pub(super) fn show_request(request: &Request) -> String {
                     format!(" {}", show_key(value)),
                 Mutation::Delete { .. } | Mutation::DeleteIf { .. } => String::new(),
                 Mutation::Increment { by } => format!(" {by}"),
+                Mutation::Replace(replace) =>
+                    replace.value.iter().map(|value| format!(" {}", show_key(value))).collect(),
             },
             if write.mutation.context().is_some() { "with its context" } else { "blind" },
             show_level(write.w),

@@ -357,6 +357,7 @@ pub(crate) fn found(siblings: &[Sibling]) -> Answer {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        revision: None,
     })
 }
 

@@ -37,6 +37,7 @@ mod key_state;
 mod laws;
 mod operation;
 mod record;
+mod session;
 mod short_list;
 mod version_vector;
 
@@ -46,7 +47,8 @@ pub use dot::Dot;
 pub use key_state::KeyState;
 pub use operation::{OPERATION_LIFETIME, OPERATIONS_MAX, OperationId, OperationMark, Operations};
 pub use record::{
-    Applied, Change, Compact, Condition, ConditionalWrite, Decision, Guard, Put, Record, RecordHash, Refusal,
-    Sibling,
+    Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, Guard, Put, Record,
+    RecordHash, Refusal, Revision, Sibling, number_in,
 };
+pub use session::{Session, is_same_session};
 pub use version_vector::VersionVector;

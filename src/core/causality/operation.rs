@@ -115,6 +115,17 @@ impl Operations {
         self.0.retain(|mark| mark.operation.started >= moment);
     }
 
+    /// Returns the remembered operation from the same [session](super::Session) as `operation`.
+    pub(super) fn of_session(&self, operation: OperationId) -> Option<OperationId> {
+        self.0.iter().map(|mark| mark.operation).find(|known| super::is_same_session(*known, operation))
+    }
+
+    /// Drops an operation. The caller must insert a later one in its place: a full window has to stay full,
+    /// or [`may_have_forgotten`](Operations::may_have_forgotten) would overlook the evicted operations.
+    pub(super) fn remove(&mut self, operation: OperationId) {
+        self.0.retain(|mark| mark.operation != operation);
+    }
+
     /// When the newest operation started.
     #[must_use]
     pub fn newest(&self) -> Option<WallTime> {

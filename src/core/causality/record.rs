@@ -21,16 +21,19 @@ mod hash;
 mod planted;
 mod refusal;
 mod register;
+mod revision;
 mod shown;
 mod size;
 
 pub use compaction::Compact;
+pub use counter::number_in;
 use encoding::DecodedParts;
 use expiry::Expiry;
 pub use hash::RecordHash;
 pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
+pub use revision::{Expected, Revision};
 use size::Size;
 
 /// One of a key's concurrent values: a Versioned Value (*Patterns of Distributed Systems*). A deletion is a

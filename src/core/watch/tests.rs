@@ -34,6 +34,7 @@ fn state(values: &[u64], context: &[u64]) -> ReadAnswer {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        revision: None,
     }
 }
 

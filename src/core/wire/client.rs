@@ -26,8 +26,8 @@ pub use super::program::{NodeProgram, Program, Programs};
 pub use super::reap::{Obstacle, ReapCause, ReapWait};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
-pub use super::write::{Mutation, Write};
-use crate::causality::{ContextToken, Dot, Sibling};
+pub use super::write::{Mutation, Replace, Write};
+use crate::causality::{ContextToken, Dot, Revision, Sibling};
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::replicas::Replicas;
@@ -309,6 +309,9 @@ pub struct ReadAnswer {
     /// When each of the other values expires; empty if none has a TTL. Requires protocol version 2.
     #[serde(skip)]
     pub others_expire: Vec<Option<WallTime>>,
+    /// The key's revision. Set only in the refusal of a [`Replace`].
+    #[serde(skip)]
+    pub revision: Option<Revision>,
 }
 
 /// A member's health according to gossip.

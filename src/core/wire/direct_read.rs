@@ -77,6 +77,7 @@ pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
         problem: None,
         expires,
         others_expire,
+        revision: None,
     })
 }
 

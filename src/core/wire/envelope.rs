@@ -40,15 +40,6 @@ impl ProtocolVersion {
 
     /// All versions, newest first.
     pub const ALL: [ProtocolVersion; 2] = [ProtocolVersion::V2, ProtocolVersion::V1];
-
-    /// The release that introduced this version.
-    #[must_use]
-    pub fn first_release(self) -> &'static str {
-        match self {
-            ProtocolVersion::V1 => "0.1.0",
-            ProtocolVersion::V2 => "0.2.0",
-        }
-    }
 }
 
 /// The message type in a version 2 envelope.
@@ -100,6 +91,8 @@ impl Kind {
     /// [`DirectRead`](super::direct_read::DirectRead) and its response, an optional
     /// [`DirectReply`](super::direct_read::DirectReply). Both have fixed bodies.
     pub const DIRECT_READ: Kind = Kind(16);
+    /// A version 1 write whose extension holds the other fields of a [`Replace`](super::write::Replace).
+    pub const REPLACING: Kind = Kind(17);
 }
 
 /// A frame with its envelope parsed.

@@ -2,7 +2,41 @@
 
 use super::client::{Code, Problem};
 use super::envelope::ProtocolVersion;
+use super::program::Program;
 use crate::id::NodeId;
+
+/// The releases that differ in their features.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Release {
+    V0_1,
+    V0_2,
+    /// This release, or a later one.
+    V0_3,
+}
+
+impl Release {
+    pub const NEWEST: Release = Release::V0_3;
+
+    /// The release of a peer, judging by its protocol version and the version number that it has reported.
+    #[must_use]
+    pub fn of_peer(protocol: ProtocolVersion, program: Option<&Program>) -> Release {
+        let reports = |prefix| program.is_some_and(|program| program.version.starts_with(prefix));
+        match protocol {
+            ProtocolVersion::V1 => Release::V0_1,
+            // Release 0.2.0 reports itself as 0.1.0.
+            ProtocolVersion::V2 if reports("0.1.") || reports("0.2.") => Release::V0_2,
+            ProtocolVersion::V2 => Release::V0_3,
+        }
+    }
+
+    fn number(self) -> &'static str {
+        match self {
+            Release::V0_1 => "0.1.0",
+            Release::V0_2 => "0.2.0",
+            Release::V0_3 => "0.3.0",
+        }
+    }
+}
 
 /// A feature that works only if every node supports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,18 +46,20 @@ pub enum Feature {
     ConditionalWrites,
     BulkInserts,
     RingChanges,
+    AtomicUpdates,
 }
 
 impl Feature {
-    /// The lowest protocol version whose nodes support the feature.
+    /// The first release that supports the feature.
     #[must_use]
-    pub fn since(self) -> ProtocolVersion {
+    pub fn since(self) -> Release {
         match self {
             Feature::Ttl
             | Feature::Counters
             | Feature::ConditionalWrites
             | Feature::BulkInserts
-            | Feature::RingChanges => ProtocolVersion::V2,
+            | Feature::RingChanges => Release::V0_2,
+            Feature::AtomicUpdates => Release::V0_3,
         }
     }
 
@@ -35,27 +71,28 @@ impl Feature {
             Feature::ConditionalWrites => "cannot store keys that use conditional writes",
             Feature::BulkInserts => "does not support bulk inserts",
             Feature::RingChanges => "does not support ring changes",
+            Feature::AtomicUpdates => "does not support atomic updates",
         }
     }
 }
 
-/// The lowest protocol version among a node's connected peers.
+/// The oldest release among a node's connected peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeatureLevel {
-    oldest_peer: Option<(ProtocolVersion, NodeId)>,
+    oldest_peer: Option<(Release, NodeId)>,
 }
 
 impl FeatureLevel {
-    pub fn of(peers: impl IntoIterator<Item = (ProtocolVersion, NodeId)>) -> FeatureLevel {
+    pub fn of(peers: impl IntoIterator<Item = (Release, NodeId)>) -> FeatureLevel {
         FeatureLevel { oldest_peer: peers.into_iter().min() }
     }
 
     /// Refuses a feature that some peer does not support.
     pub fn check(self, feature: Feature) -> Result<(), Problem> {
-        let Some((version, node)) = self.oldest_peer.filter(|(version, _)| *version < feature.since()) else {
+        let Some((release, node)) = self.oldest_peer.filter(|(release, _)| *release < feature.since()) else {
             return Ok(());
         };
-        let (release, limitation) = (version.first_release(), feature.limitation());
+        let (release, limitation) = (release.number(), feature.limitation());
         let message = format!("node {node} runs {release}, which {limitation}: upgrade all nodes first");
         Err(Problem::new(Code::BadRequest, message))
     }
@@ -67,11 +104,20 @@ mod tests {
 
     #[test]
     fn oldest_peer_sets_the_level() {
-        let (new, old) = ((ProtocolVersion::V2, NodeId(1)), (ProtocolVersion::V1, NodeId(2)));
+        let (new, old) = ((Release::V0_2, NodeId(1)), (Release::V0_1, NodeId(2)));
         assert_eq!(FeatureLevel::of([]).check(Feature::Counters), Ok(()));
         assert_eq!(FeatureLevel::of([new]).check(Feature::Counters), Ok(()));
         let problem = FeatureLevel::of([new, old]).check(Feature::Counters).unwrap_err();
         assert_eq!(problem.code, Code::BadRequest);
         assert!(problem.message.starts_with(&format!("node {} runs 0.1.0", NodeId(2))), "{problem}");
+    }
+
+    #[test]
+    fn atomic_updates_need_release_0_3() {
+        let allows = |version: &str| {
+            let release = Release::of_peer(ProtocolVersion::V2, Some(&Program { version: version.into() }));
+            FeatureLevel::of([(release, NodeId(1))]).check(Feature::AtomicUpdates).is_ok()
+        };
+        assert_eq!(["0.1.0 (7d55f99)", "0.3.0", "0.10.0"].map(allows), [false, true, true]);
     }
 }

@@ -24,7 +24,9 @@ use super::keys::{KeyRange, KeysMessage};
 use super::peer::{Hello, PeerMessage, PeerRefusal, ReceivedMessage};
 use super::reap::Reap;
 use super::ring::RingMessage;
-use crate::causality::{Condition, ContextToken, Dot, OperationId, Record, RecordHash, Sibling};
+use crate::causality::{
+    Condition, ContextToken, Dot, Expected, OperationId, Record, RecordHash, Revision, Sibling,
+};
 use crate::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, ReapEpoch, RequestId};
 use crate::ring::edit::RingEdit;
 use crate::ring::entry::{Entry, Name, Phase};
@@ -78,6 +80,8 @@ fn writes() -> Vec<(&'static str, Request)> {
     let put = |context| Mutation::Put { value: "value".into(), context, ttl: None };
     let put_if = |condition, ttl| Mutation::PutIf { condition, value: "value".into(), ttl };
     let delete = |context| Mutation::Delete { context };
+    let overwrite = Replace::overwrite(Some("value".into()), Some(WallTime(9)));
+    let (expected, reserve) = (Expected::Revision(revision()), Duration::from_millis(16));
     let as_increment = |mutation| extended(Kind::ADDING, mutation, |message| (message, -7));
     let as_conditional = |mutation, ttl_ms: Option<u64>| {
         extended(Kind::CONDITIONAL, mutation, |message| (message, Some(Condition::Absent), ttl_ms))
@@ -92,6 +96,9 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("put-if-absent", write(put_if(Condition::Absent, None))),
         ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),
         ("delete-if-version", write(Mutation::DeleteIf { condition: Condition::Version(9) })),
+        ("fetch-state", write(Mutation::Replace(Replace::FETCH))),
+        ("overwrite", write(Mutation::Replace(overwrite.clone()))),
+        ("replace-revision", write(Mutation::Replace(Replace { expected, reserve, ..overwrite }))),
         ("invalid-increment-with-value", as_increment(put(None))),
         ("invalid-increment-with-context", as_increment(delete(context()))),
         ("invalid-put-if-with-context", as_conditional(put(context()), Some(60_000))),
@@ -144,6 +151,10 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         .collect()
 }
 
+fn revision() -> Revision {
+    Revision::of_writes(&[(DOT, true)])
+}
+
 fn read(expires: Option<WallTime>, others_expire: &[Option<WallTime>]) -> ReadAnswer {
     ReadAnswer {
         available: true,
@@ -154,6 +165,7 @@ fn read(expires: Option<WallTime>, others_expire: &[Option<WallTime>]) -> ReadAn
         problem: None,
         expires,
         others_expire: others_expire.to_vec(),
+        revision: None,
     }
 }
 
@@ -178,6 +190,7 @@ fn forwarded_answers() -> Vec<(&'static str, Answer)> {
         ("condition-failed", written(Some(read(None, &[])))),
         ("condition-failed-expiring", written(Some(read(soon, &[])))),
         ("condition-failed-several-expiring", written(Some(read(soon, &[later, None])))),
+        ("replace-refused", written(Some(ReadAnswer { revision: Some(revision()), ..read(soon, &[]) }))),
         ("read", Answer::Read(read(None, &[]))),
         ("read-expiring", Answer::Read(read(soon, &[]))),
         ("read-several-expiring", Answer::Read(read(soon, &[later, None]))),

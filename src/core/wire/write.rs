@@ -1,4 +1,4 @@
-//! Writes to a single key: puts, deletes, increments and conditional writes.
+//! Writes to a single key: puts, deletes, increments, conditional writes and atomic updates.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::Level;
 use super::feature::Feature;
-use crate::causality::{Condition, ContextToken, OperationId};
+use crate::causality::{Condition, ContextToken, Expected, Guard, OperationId};
 use crate::time::WallTime;
 
 /// One attempt to change a key.
@@ -31,7 +31,10 @@ impl Write {
     /// get the same expiry time.
     #[must_use]
     pub fn expires(&self) -> Option<WallTime> {
-        self.mutation.ttl().map(|ttl| self.operation.started.plus(ttl))
+        match &self.mutation {
+            Mutation::Replace(replace) => replace.expires.filter(|_| replace.value.is_some()),
+            mutation => mutation.ttl().map(|ttl| self.operation.started.plus(ttl)),
+        }
     }
 }
 
@@ -49,6 +52,39 @@ pub enum Mutation {
     PutIf { condition: Condition, value: Bytes, ttl: Option<Duration> },
     /// Compare-and-delete.
     DeleteIf { condition: Condition },
+    /// One step of an [atomic update](crate::atomic).
+    Replace(Replace),
+}
+
+/// Replaces all of a key's values. The write's operation id must come from a
+/// [`Session`](crate::causality::Session).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replace {
+    pub expected: Expected,
+    /// The new value, or `None` to delete.
+    pub value: Option<Bytes>,
+    /// When the value expires, in node time.
+    pub expires: Option<WallTime>,
+    /// If the precondition fails, how long the coordinator makes other writes to the key wait for this
+    /// session's next one.
+    pub reserve: Duration,
+}
+
+impl Replace {
+    /// Only fetches the key's state. Unlike a read, it queues with the writes instead of competing with them.
+    pub const FETCH: Replace =
+        Replace { expected: Expected::Nothing, value: None, expires: None, reserve: Duration::ZERO };
+
+    /// Replaces the key's state unconditionally.
+    #[must_use]
+    pub fn overwrite(value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
+        Replace { expected: Expected::Anything, value, expires, reserve: Duration::ZERO }
+    }
+
+    #[must_use]
+    pub fn is_fetch(&self) -> bool {
+        self.expected == Expected::Nothing
+    }
 }
 
 impl Mutation {
@@ -70,12 +106,15 @@ impl Mutation {
         }
     }
 
-    /// Sets the value's time to live. Has no effect on deletes and increments.
+    /// Sets the value's time to live. Affects only puts.
     #[must_use]
     pub fn with_ttl(mut self, new_ttl: Option<Duration>) -> Mutation {
         match &mut self {
             Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl = new_ttl,
-            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => {}
+            Mutation::Delete { .. }
+            | Mutation::Increment { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Replace(_) => {}
         }
         self
     }
@@ -84,6 +123,7 @@ impl Mutation {
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
+            Mutation::Replace(replace) => replace.value.as_ref(),
             Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
         }
     }
@@ -92,7 +132,10 @@ impl Mutation {
     pub fn context(&self) -> Option<&ContextToken> {
         match self {
             Mutation::Put { context, .. } | Mutation::Delete { context } => context.as_ref(),
-            Mutation::Increment { .. } | Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => None,
+            Mutation::Increment { .. }
+            | Mutation::PutIf { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Replace(_) => None,
         }
     }
 
@@ -100,14 +143,17 @@ impl Mutation {
     pub fn ttl(&self) -> Option<Duration> {
         match self {
             Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl,
-            Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
+            Mutation::Delete { .. }
+            | Mutation::Increment { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Replace(_) => None,
         }
     }
 
     #[must_use]
     pub fn is_conditional(&self) -> bool {
         match self {
-            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => true,
+            Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => true,
             Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => false,
         }
     }
@@ -115,6 +161,31 @@ impl Mutation {
     #[must_use]
     pub fn is_increment(&self) -> bool {
         matches!(self, Mutation::Increment { .. })
+    }
+
+    /// The precondition of a conditional write.
+    #[must_use]
+    pub fn guard(&self) -> Option<Guard> {
+        match self {
+            Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
+                Some(Guard::Condition(condition.clone()))
+            }
+            Mutation::Replace(replace) => Some(Guard::Atomic(replace.expected)),
+            Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => None,
+        }
+    }
+
+    /// The request, if this is a step of an atomic update.
+    #[must_use]
+    pub fn as_replace(&self) -> Option<&Replace> {
+        if let Mutation::Replace(replace) = self { Some(replace) } else { None }
+    }
+
+    /// Whether the write bypasses throttling and admission control. Lease renewals are compare-and-sets, and
+    /// must not queue behind other writes.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        matches!(self, Mutation::PutIf { .. } | Mutation::DeleteIf { .. })
     }
 
     /// Whether this is a delete without a context.
@@ -131,6 +202,7 @@ impl Mutation {
             Mutation::Delete { .. } => None,
             Mutation::Increment { .. } => Some(Feature::Counters),
             Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Some(Feature::ConditionalWrites),
+            Mutation::Replace(_) => Some(Feature::AtomicUpdates),
         }
     }
 }

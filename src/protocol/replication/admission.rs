@@ -33,10 +33,9 @@ pub(super) struct Admission {
     finished_in_last_interval: u64,
 }
 
-/// The cost of a write. Conditional writes cost nothing and are always admitted: they queue behind each other
-/// rather than for resources, and leases depend on them.
+/// The cost of a write. Urgent writes cost nothing, so they are always admitted.
 pub(super) fn work_of_write(write: &Write) -> u64 {
-    if write.mutation.is_conditional() {
+    if write.mutation.is_urgent() {
         return 0;
     }
     1 + write.mutation.value().map_or(0, |value| value.len() / BYTES_PER_UNIT) as u64

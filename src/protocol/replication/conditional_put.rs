@@ -4,8 +4,12 @@
 //! [`register`](super::register). The first round also turns a plain key into a register, whether or not the
 //! condition holds. To avoid that side effect, the coordinator reads the key first, and refuses without a
 //! round if it can prove that the condition fails.
+//!
+//! The steps of an [atomic update](starling_core::atomic) are conditional writes too. They accept any key,
+//! even a counter or one with concurrent values, and their writes always turn it into a register.
 
-use starling_core::causality::{ConditionalWrite, Decision, Guard, Record, Refusal};
+use starling_core::atomic::RESERVATION_MAX;
+use starling_core::causality::{ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
@@ -18,12 +22,16 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::rereads::{REREADS_MAX, Rereads};
+use super::reservation::Reservation;
 use super::turns::ChosenState;
 use crate::local_node::RecordAtEpoch;
 
 /// How many times to retry repairing replicas that are missing a plain value. Other conditional writes to the
 /// key wait meanwhile.
 const REPAIRS_MAX: u32 = 12;
+
+/// The precondition of a request that only fetches the state for an atomic update.
+const FETCH: Guard = Guard::Atomic(Expected::Nothing);
 
 /// A conditional put or delete, coordinated by one of the key's replicas.
 ///
@@ -55,6 +63,8 @@ pub(super) struct ConditionalPut {
     asked: Moment,
     /// The final state, to pass to the next queued write to the key.
     left: Option<ChosenState>,
+    /// Takes over the key's turn after a refusal.
+    reservation: Option<Box<Reservation>>,
 }
 
 #[derive(Debug)]
@@ -85,12 +95,14 @@ impl ConditionalPut {
             env.answer(origin, Answer::Written(uncommitted(outcome, problem)));
             return None;
         }
+        // A fetch changes nothing, so its earlier attempts do not matter.
+        let is_retry = write.attempt > 1 && guard != FETCH;
         let change = ConditionalWrite {
             guard,
             value: write.mutation.value().cloned(),
             expires: write.expires(),
             operation: write.operation,
-            is_retry: write.attempt > 1,
+            is_retry,
         };
         let (state, now) = (State::Queued, env.node.now.monotonic);
         let mut put = ConditionalPut {
@@ -105,6 +117,7 @@ impl ConditionalPut {
             arrived: now,
             asked: now,
             left: None,
+            reservation: None,
         };
         if is_its_turn && put.begin(env) == Progress::Done {
             return None;
@@ -133,7 +146,10 @@ impl ConditionalPut {
     }
 
     fn begin(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        if !env.node.slots.is_readable(&self.write.key) {
+        if self.change.guard == Guard::Atomic(Expected::Anything) {
+            return self.propose(&Record::default(), env);
+        }
+        if self.change.guard == FETCH || !env.node.slots.is_readable(&self.write.key) {
             return self.read(env);
         }
         let pause = env.reads.latency.p95().max(env.config.hedge_min);
@@ -148,13 +164,13 @@ impl ConditionalPut {
     /// value. The value is required because a deleted register may have become a plain key again on the other
     /// replicas, and a Paxos round would turn it back into a register.
     fn on_local_read(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
-        let holds = |record: &Record| {
-            let shown = record.shown_at(env.node.node_time());
-            record.is_settled() && !shown.values().is_empty() && self.change.guard.holds(&shown)
-        };
-        match record.filter(holds) {
-            Some(record) => self.propose(&record, env),
-            None => self.read(env),
+        let record = record.unwrap_or_default();
+        let shown = record.shown_at(env.node.node_time());
+        let may_skip_read = self.is_atomic() || (record.is_settled() && !shown.values().is_empty());
+        if may_skip_read && self.change.guard.holds(&shown) {
+            self.propose(&record, env)
+        } else {
+            self.read(env)
         }
     }
 
@@ -204,7 +220,15 @@ impl ConditionalPut {
             let problem = Problem::new(Code::NotReady, "the key is no longer a CAS register; try again");
             return self.finish(uncommitted(Outcome::NotApplied, problem), env);
         }
+        // An atomic update could lose to plain writes for ever. Turning the key into a register stops them.
+        if self.is_atomic()
+            && !record.is_register()
+            && (self.change.guard != FETCH || self.repairs == REPAIRS_MAX)
+        {
+            return self.propose(&record, env);
+        }
         let unfit = match shown.distinct_values().len() {
+            _ if self.is_atomic() => None,
             _ if record.is_counter() && !record.is_register() => {
                 Some("the key is a counter: increment it, or delete it first")
             }
@@ -311,7 +335,10 @@ impl ConditionalPut {
 
     /// Responds that the condition failed, and includes the key's current state.
     fn refuse(&mut self, outcome: Outcome, record: Record, env: &mut ReplicationEnv<'_>) -> Progress {
-        let found = get::shown(Some(&record), &self.write.key, Vec::new(), env);
+        let mut found = get::shown(Some(&record), &self.write.key, Vec::new(), env);
+        found.revision = self.is_atomic().then(|| record.revision_at(env.node.node_time()));
+        // No attempt of a fetch can be applied, so its refusal is always final.
+        let outcome = if self.change.guard == FETCH { Outcome::Committed } else { outcome };
         self.leave(record);
         let problem = match self.change.guard {
             Guard::Unchanged(_) => {
@@ -321,11 +348,27 @@ impl ConditionalPut {
             _ if !self.write.mutation.is_conditional() => {
                 Problem::new(Code::BadRequest, Refusal::Register.to_string())
             }
-            Guard::Condition(_) | Guard::Nothing => {
+            Guard::Condition(_) | Guard::Nothing | Guard::Atomic(_) => {
                 Problem::new(Code::BadRequest, "the condition does not hold")
             }
         };
-        self.finish(Written { found: Some(Box::new(found)), ..uncommitted(outcome, problem) }, env)
+        self.finish(Written { found: Some(Box::new(found)), ..uncommitted(outcome, problem) }, env);
+        self.reserve(env.node.now.monotonic)
+    }
+
+    /// Ends a refused write. Keeps the key's turn for the client, if it has asked for that.
+    fn reserve(&mut self, now: Moment) -> Progress {
+        let Some(replace) = self.write.mutation.as_replace().filter(|replace| !replace.reserve.is_zero())
+        else {
+            return Progress::Done;
+        };
+        let (refused, until) = (self.write.operation, now + replace.reserve.min(RESERVATION_MAX));
+        self.reservation = Some(Box::new(Reservation { refused, until, state: self.left.take() }));
+        Progress::Replaced
+    }
+
+    fn is_atomic(&self) -> bool {
+        matches!(self.change.guard, Guard::Atomic(_))
     }
 
     /// Saves the state for the next queued write to the key.
@@ -420,6 +463,10 @@ impl Operation for ConditionalPut {
             State::Proposing(proposer) => proposer.due(),
         };
         due.min(self.deadline)
+    }
+
+    fn replacement(&mut self) -> Option<Box<dyn Operation>> {
+        Some(self.reservation.take()?)
     }
 
     fn chosen_state(&mut self) -> Option<ChosenState> {

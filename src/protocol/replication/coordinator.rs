@@ -8,13 +8,13 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Guard, OPERATION_LIFETIME};
+use starling_core::causality::{Applied, OPERATION_LIFETIME, OperationId};
 use starling_core::id::{Incarnation, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp};
-use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Problem, Request, Write};
+use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write};
 use starling_core::wire::history::HistoryReply;
 use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
@@ -129,6 +129,8 @@ pub enum Event {
         /// The register state that the last of them saw, if any.
         state: Option<ChosenState>,
     },
+    /// The write that a [reservation](super::reservation) was waiting for has arrived.
+    Claimed,
     /// A member became reachable or unreachable.
     MembersChanged,
     /// The time returned by [`Operation::due`] has been reached.
@@ -161,6 +163,11 @@ pub(super) trait Operation: Debug + Send {
     /// The register state that a finished operation passes to the [next one](Event::Turn).
     fn chosen_state(&mut self) -> Option<ChosenState> {
         None
+    }
+
+    /// Whether this is a [reservation](super::reservation) that the given write may claim.
+    fn is_reserved_for(&self, _write: OperationId) -> bool {
+        false
     }
 }
 
@@ -316,14 +323,11 @@ impl Coordinator {
         let mut turn = None;
         let operation = if is_owner && !(is_from_client && is_forwarded) {
             match operation {
-                KeyRequest::Write(write) => match &write.mutation {
-                    Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => {
-                        boxed(Put::start(request, origin, write, deadline, env))
-                    }
-                    Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
-                        let (guard, is_free) =
-                            (Guard::Condition(condition.clone()), self.turns.is_free(&write.key));
-                        turn = Some(write.key.clone());
+                KeyRequest::Write(write) => match write.mutation.guard() {
+                    None => boxed(Put::start(request, origin, write, deadline, env)),
+                    Some(guard) => {
+                        let is_free = self.turns.is_free(&write.key);
+                        turn = Some((write.key.clone(), write.operation));
                         boxed(ConditionalPut::start(request, origin, (write, guard), deadline, is_free, env))
                     }
                 },
@@ -337,7 +341,26 @@ impl Coordinator {
                            the ring has changed; try again";
             return env.answer(origin, operation.refusal(Problem::new(Code::RingChanged, message)));
         };
-        self.run(request, operation, Some(slot), turn, work, env);
+        self.run(request, operation, Some(slot), turn.clone().map(|(key, _)| key), work, env);
+        if let Some((key, write)) = turn {
+            self.claim_reservation(&key, request, write, env);
+        }
+    }
+
+    /// If the key is reserved for this write, ends the reservation and runs the write next.
+    fn claim_reservation(
+        &mut self,
+        key: &Bytes,
+        request: RequestId,
+        write: OperationId,
+        env: &mut ReplicationEnv<'_>,
+    ) {
+        if let Some(first) = self.turns.first(key)
+            && self.running.get(&first).is_some_and(|first| first.operation.is_reserved_for(write))
+        {
+            self.turns.promote(key, request);
+            self.handle(first, Event::Claimed, env);
+        }
     }
 
     /// Reads this node's record of a key, whether or not the node is one of its replicas.
@@ -564,19 +587,19 @@ fn check_disk_queue(env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     Err(Problem::new(Code::Overloaded, message))
 }
 
-/// Whether a replica should forward a write instead of coordinating it. A replica whose clock is too far from
-/// the other nodes' clocks would issue dots with wrong timestamps, so it forwards the write if another
-/// replica is reachable. Increments are exempt.
+/// Whether a replica should forward a write instead of coordinating it.
 fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
-    !write.mutation.is_increment()
-        && env.is_clock_off()
-        && env
-            .node
-            .slots
-            .of_key(&write.key)
-            .read_set()
-            .iter()
-            .any(|node| *node != env.node.id && env.node.can_reach(*node))
+    let replicas = || env.node.slots.of_key(&write.key).read_set().iter().copied();
+    let is_other = |node: &NodeId| *node != env.node.id;
+    // A clock that is too far from the others would give the write's dot a wrong timestamp.
+    if env.is_clock_off() && !write.mutation.is_increment() {
+        return replicas().filter(is_other).any(|node| env.node.can_reach(node));
+    }
+    // Atomic updates take turns fairly only if they meet in one queue, on the first reachable replica. A
+    // retry stays here, because that replica may be what made the earlier attempt fail.
+    write.mutation.as_replace().is_some()
+        && write.attempt == 1
+        && replicas().take_while(is_other).any(|node| env.node.can_reach(node))
 }
 
 fn boxed<T: Operation + 'static>(operation: Option<T>) -> Option<Box<dyn Operation>> {

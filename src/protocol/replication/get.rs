@@ -473,6 +473,7 @@ pub(super) fn shown(
         problem: None,
         expires,
         others_expire,
+        revision: None,
     }
 }
 
@@ -487,6 +488,7 @@ pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
         problem: Some(problem),
         expires: None,
         others_expire: Vec::new(),
+        revision: None,
     }
 }
 

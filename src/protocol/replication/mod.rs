@@ -46,6 +46,7 @@ mod receiver;
 mod register;
 pub mod replica;
 mod rereads;
+mod reservation;
 pub mod staleness;
 pub mod state;
 #[cfg(test)]

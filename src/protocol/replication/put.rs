@@ -567,6 +567,7 @@ pub(super) fn issue(
         Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => (Some(value.clone()), None),
         Mutation::Delete { .. } | Mutation::DeleteIf { .. } => (None, None),
         Mutation::Increment { by } => (None, Some(*by)),
+        Mutation::Replace(replace) => (replace.value.clone(), None),
     };
     let (operation, expires, limits) = (write.operation, write.expires(), *env.limits);
     let age = env.node.slots.age(&write.key, epoch);

@@ -37,6 +37,21 @@ impl Turns {
         self.by_key.entry(key.clone()).or_default().push_back(request);
     }
 
+    /// The write whose turn it is.
+    pub(super) fn first(&self, key: &Bytes) -> Option<RequestId> {
+        self.by_key.get(key)?.front().copied()
+    }
+
+    /// Moves a waiting write ahead of the other waiting writes.
+    pub(super) fn promote(&mut self, key: &Bytes, request: RequestId) {
+        if let Some(writes) = self.by_key.get_mut(key)
+            && let Some(place @ 2..) = writes.iter().position(|other| *other == request)
+        {
+            writes.remove(place);
+            writes.insert(1, request);
+        }
+    }
+
     /// Removes a finished write, and returns the write now at the head of the queue.
     pub(super) fn leave(&mut self, key: &Bytes, request: RequestId) -> Option<RequestId> {
         let writes = self.by_key.get_mut(key)?;

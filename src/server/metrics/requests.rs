@@ -73,7 +73,9 @@ impl RequestMetrics {
                 Mutation::Put { .. } => Operation::Put,
                 Mutation::Delete { .. } => Operation::Delete,
                 Mutation::Increment { .. } => Operation::Increment,
-                Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Operation::Conditional,
+                Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {
+                    Operation::Conditional
+                }
             },
             Request::InvalidWrite(write) if write.is_increment() => Operation::Increment,
             Request::InvalidWrite(_) => Operation::Conditional,

@@ -182,6 +182,7 @@ mod tests {
             problem: None,
             expires: None,
             others_expire: Vec::new(),
+            revision: None,
         };
         (replies, answer, merged.map(|record| record.context().clone()))
     }

@@ -239,6 +239,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        revision: None,
     };
     let origin = Origin::Client(session, id);
     scene.observer.answered(0, origin, Moment(2), &Answer::Read(answer), Some(&secret));
@@ -283,6 +284,7 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
             problem: None,
             expires: None,
             others_expire: Vec::new(),
+            revision: None,
         })
     };
     let origin = Origin::Node(NodeId(2), RequestId(9));
@@ -319,6 +321,7 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
         problem: None,
         expires: None,
         others_expire: Vec::new(),
+        revision: None,
     };
     scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &Answer::Read(answer), None);
     assert_eq!(scene.reported(), [], "the sixth request is the hedge of the read");
@@ -342,6 +345,7 @@ fn read_is_still_checked_after_its_duplicate_was_refused() {
             problem,
             expires,
             others_expire,
+            revision: None,
         })
     };
     scene.happens(0, Input::Peer { from, message: message.clone() });

@@ -62,6 +62,7 @@ impl ScenarioTarget for Forgetful {
                 problem: None,
                 expires: None,
                 others_expire: Vec::new(),
+                revision: None,
             }),
         };
         self.0.push_back((number, Reply { answer, at: Duration::from_millis(1), attempts: 1 }));

@@ -130,6 +130,7 @@ impl Answer {
                 problem: Some(problem),
                 expires: None,
                 others_expire: Vec::new(),
+                revision: None,
             }),
             Action::Explain => Answer::Explained(Err(problem)),
             Action::List => Answer::Listed(Err(problem)),

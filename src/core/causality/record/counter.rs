@@ -46,7 +46,8 @@ impl Subtotal {
 }
 
 /// Parses a value as a decimal integer.
-fn number_in(value: &Bytes) -> Option<i64> {
+#[must_use]
+pub fn number_in(value: &Bytes) -> Option<i64> {
     std::str::from_utf8(value).ok()?.trim_ascii().parse().ok()
 }
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expiry, Parts, Record, Sibling};
+use super::{Expected, Expiry, Parts, Record, Sibling};
 use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
 use crate::consensus::Ballot;
 use crate::id::{Actor, ReapEpoch};
@@ -66,6 +66,9 @@ pub enum Guard {
     Unchanged(VersionVector),
     /// No precondition: the client deletes whatever is there.
     Nothing,
+    /// The precondition of an atomic update, whose operation id comes from a
+    /// [`Session`](crate::causality::Session).
+    Atomic(Expected),
 }
 
 /// A write to a register.
@@ -136,6 +139,7 @@ impl Guard {
             Guard::Condition(condition) => condition.holds(shown),
             Guard::Unchanged(context) => shown.siblings().iter().all(|sibling| context.covers(sibling.dot)),
             Guard::Nothing => true,
+            Guard::Atomic(expected) => expected.holds(shown),
         }
     }
 }
@@ -288,12 +292,18 @@ impl Parts {
     /// earlier attempt may still be in flight on another node, and must not succeed after the client has been
     /// told that the condition failed.
     fn decide(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) -> Decision {
+        if write.guard == Guard::Atomic(Expected::Nothing) {
+            return Decision::Refused;
+        }
         let earlier_attempt = self.operations.find(write.operation);
         planted!(ConditionalWritesRepeated => let earlier_attempt = None);
         if let Some(dot) = earlier_attempt {
             return if dot.at == Timestamp::default() { Decision::Refused } else { Decision::Done(dot) };
         }
-        if self.operations.may_have_forgotten(write.operation) {
+        // A session keeps only its latest mark, which also fences off late attempts of its earlier operations.
+        let has_session = matches!(write.guard, Guard::Atomic(_));
+        let latest = has_session.then(|| self.operations.of_session(write.operation)).flatten();
+        if latest > Some(write.operation) || self.operations.may_have_forgotten(write.operation) {
             return Decision::Forgotten;
         }
         let dot = dot_of(ballot);
@@ -305,6 +315,9 @@ impl Parts {
         if is_done || write.is_retry {
             let at = if is_done { dot.at } else { Timestamp::default() };
             let mark = OperationMark { operation: write.operation, dot: Dot { at, ..dot } };
+            if let Some(latest) = latest {
+                self.operations.remove(latest);
+            }
             self.operations.insert(mark);
             self.operations.prune();
         }

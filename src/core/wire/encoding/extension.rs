@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::causality::Condition;
+use crate::causality::{Condition, Expected, Revision};
 use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
 use crate::wire::client::ReadAnswer;
@@ -23,6 +23,8 @@ pub(super) enum Extension {
     Condition(Condition, Option<u64>),
     /// On the response to a conditional write, the state that failed the precondition.
     Found(Box<ReadAnswer>),
+    /// On a write, the fields of an atomic update.
+    Replace { expected: Expected, expires: Option<WallTime>, reserve_ms: u64 },
 }
 
 /// The body of [`Kind::EXPIRING`].
@@ -58,6 +60,17 @@ struct Conditional {
     /// The expiry times of the older values in `found`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     found_others: Vec<Option<WallTime>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    found_revision: Option<Revision>,
+}
+
+/// The body of [`Kind::REPLACING`].
+#[derive(Serialize, Deserialize)]
+struct Replacing {
+    message: Bytes,
+    expected: Expected,
+    expires: Option<WallTime>,
+    reserve_ms: u64,
 }
 
 impl Extension {
@@ -79,11 +92,21 @@ impl Extension {
                 let body = Conditional { message, condition: Some(condition), ms, ..Conditional::default() };
                 envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
             }
+            Extension::Replace { expected, expires, reserve_ms } => {
+                let body = Replacing { message, expected, expires, reserve_ms };
+                envelope::encode_added(Kind::REPLACING, number, &body, out);
+            }
             Extension::Found(read) => {
                 let (found, found_expires) = (Some(codec::encode(&read).into()), read.expires.map(|at| at.0));
-                let found_others = read.others_expire;
-                let body =
-                    Conditional { message, found, found_expires, found_others, ..Conditional::default() };
+                let (found_others, found_revision) = (read.others_expire, read.revision);
+                let body = Conditional {
+                    message,
+                    found,
+                    found_expires,
+                    found_others,
+                    found_revision,
+                    ..Conditional::default()
+                };
                 envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
             }
         }
@@ -107,13 +130,24 @@ impl Extension {
                 Conditional { message, condition: Some(condition), ms, .. } => {
                     (message, Extension::Condition(condition, ms))
                 }
-                Conditional { message, found: Some(found), found_expires, found_others, .. } => {
+                Conditional {
+                    message,
+                    found: Some(found),
+                    found_expires,
+                    found_others,
+                    found_revision: revision,
+                    ..
+                } => {
                     let (expires, others_expire) = (found_expires.map(WallTime), found_others);
-                    let found = ReadAnswer { expires, others_expire, ..codec::decode(&found)? };
+                    let found = ReadAnswer { expires, others_expire, revision, ..codec::decode(&found)? };
                     (message, Extension::Found(Box::new(found)))
                 }
                 Conditional { .. } => return Err(DecodeError::new("a conditional message has no condition")),
             },
+            Kind::REPLACING => {
+                let Replacing { message, expected, expires, reserve_ms } = codec::decode_named(body)?;
+                (message, Extension::Replace { expected, expires, reserve_ms })
+            }
             _ => return Ok(None),
         }))
     }

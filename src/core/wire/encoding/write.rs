@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extension::Extension;
 use crate::causality::{ContextToken, OperationId};
-use crate::wire::client::{Code, Level, Mutation, Problem, Request, Write};
+use crate::wire::client::{Code, Level, Mutation, Problem, Replace, Request, Write};
 
 /// The fields of a version 1 write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl WriteV1 {
     pub(super) fn into_request(self, extension: Option<Extension>) -> Request {
         let is_valid = match extension {
             Some(Extension::Increment(_)) => self.value.is_none() && self.context.is_none(),
-            Some(Extension::Condition(..)) => self.context.is_none(),
+            Some(Extension::Condition(..) | Extension::Replace { .. }) => self.context.is_none(),
             Some(Extension::Expiry(_) | Extension::Expiries(..) | Extension::Found(_)) | None => true,
         };
         if !is_valid && let Some(extension) = extension {
@@ -71,6 +71,10 @@ impl WriteV1 {
         let mutation = match extension {
             Some(Extension::Expiry(ms)) => {
                 Mutation::plain(value, context).with_ttl(Some(Duration::from_millis(ms)))
+            }
+            Some(Extension::Replace { expected, expires, reserve_ms }) => {
+                let reserve = Duration::from_millis(reserve_ms);
+                Mutation::Replace(Replace { expected, value, expires, reserve })
             }
             Some(Extension::Increment(by)) => Mutation::Increment { by },
             Some(Extension::Condition(condition, ms)) => {
@@ -93,5 +97,8 @@ pub(super) fn extension_of(mutation: &Mutation) -> Option<Extension> {
             Some(Extension::Condition(condition.clone(), ttl.map(millis)))
         }
         Mutation::DeleteIf { condition } => Some(Extension::Condition(condition.clone(), None)),
+        &Mutation::Replace(Replace { expected, expires, reserve, .. }) => {
+            Some(Extension::Replace { expected, expires, reserve_ms: millis(reserve) })
+        }
     }
 }

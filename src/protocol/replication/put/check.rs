@@ -100,9 +100,7 @@ pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard>
         }
         Mutation::Put { context: None, .. } => Some(Guard::Condition(Condition::Absent)),
         Mutation::Delete { context: None } => Some(Guard::Nothing),
-        Mutation::PutIf { condition, .. } | Mutation::DeleteIf { condition } => {
-            Some(Guard::Condition(condition.clone()))
-        }
+        Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => write.mutation.guard(),
         Mutation::Increment { .. } => None,
     }
 }

@@ -182,6 +182,9 @@ fn absorb(state: &mut Record, record: &Record) {
 /// Whether `later` proves that `earlier` was never chosen. It does if it has a higher ballot, but its marks
 /// (its list of recent operations) omit one of the writes in `earlier`. That write must be recent enough that
 /// `later` cannot simply have forgotten it.
+///
+/// An atomic update removes the previous mark of its session, so this also holds for some states that were
+/// chosen. The watch then skips them, and reports only the later state.
 fn discards(later: &Record, earlier: &Record) -> bool {
     let is_missing = |dot| {
         earlier.operations().of(dot).is_some_and(|operation| {

@@ -1,7 +1,7 @@
 //! Example-based tests for registers, and their merge laws.
 
 use super::*;
-use crate::causality::Compact;
+use crate::causality::{Compact, Session};
 use crate::codec;
 use crate::consensus::Ballot;
 use crate::id::ReapEpoch;
@@ -209,4 +209,52 @@ fn merges_of_registers_are_joins() {
             }
         }
     }
+}
+
+/// An unconditional step of an atomic update.
+fn overwrite(session: &mut Session, rng: &mut Rng, at: u64) -> ConditionalWrite {
+    let (guard, operation) = (Guard::Atomic(Expected::Anything), session.next_operation(WallTime(at), rng));
+    ConditionalWrite { guard, operation, ..write(Condition::Absent, "a", 0) }
+}
+
+#[test]
+fn session_keeps_one_mark_however_often_others_write() {
+    let (mut alice, mut bob, mut rng) = (Session::default(), Session::default(), Rng::from_number(1));
+    let first = overwrite(&mut alice, &mut rng, 1);
+    let (mut record, decision) = decide(&Record::default(), 1, &first);
+    for round in 2..500 {
+        record = decide(&record, round, &overwrite(&mut bob, &mut rng, round)).0;
+    }
+    assert_eq!(record.operations().len(), 2);
+    assert_eq!(decide(&record, 500, &first).1, decision, "a retry gets the original result");
+    let (record, _) = decide(&record, 501, &overwrite(&mut alice, &mut rng, 501));
+    assert_eq!(decide(&record, 502, &first).1, Decision::Forgotten, "a late attempt is fenced off");
+}
+
+#[test]
+fn evicted_session_is_never_applied_again() {
+    let mut rng = Rng::from_number(1);
+    let first = overwrite(&mut Session::default(), &mut rng, 1);
+    let mut record = decide(&Record::default(), 1, &first).0;
+    let mut others: Vec<Session> = std::iter::repeat_with(Session::default).take(64).collect();
+    for round in 2..200 {
+        record = decide(&record, round, &overwrite(&mut others[round as usize % 64], &mut rng, round)).0;
+    }
+    assert_eq!(decide(&record, 200, &first).1, Decision::Forgotten);
+}
+
+#[test]
+fn revision_changes_with_writes_and_expiry_but_not_with_ballots() {
+    let plain = after(&absent(), put(&[], dot_a(5), "old"));
+    let guard = Guard::Atomic(Expected::Revision(plain.revision_at(NOW)));
+    let confirmed = plain.next_state(ballot(6), None, NOW).0;
+    let update = ConditionalWrite {
+        guard,
+        expires: Some(WallTime(2_000)),
+        ..overwrite(&mut Session::default(), &mut Rng::from_number(1), NOW.0)
+    };
+    let (updated, decision) = decide(&confirmed, 7, &update);
+    assert!(is_done(decision));
+    assert_ne!(updated.revision_at(NOW), plain.revision_at(NOW));
+    assert_ne!(updated.revision_at(NOW), updated.revision_at(WallTime(2_000)));
 }

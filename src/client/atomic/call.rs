@@ -1,0 +1,137 @@
+//! One queued call, and the caller's handle to it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_std::channel::{self, Receiver, Sender};
+use futures_lite::future;
+use starling_core::causality::Revision;
+use starling_core::wire::client::{Code, Problem};
+
+use super::AtomicEntry;
+use crate::{UnknownOutcome, WriteError, clock, shared_timer};
+
+/// How long a caller waits beyond its deadline. A request with the same deadline fails within this time, and
+/// its error says more than a timeout.
+const GRACE: Duration = Duration::from_millis(50);
+
+/// The key's revision after the call's batch.
+pub(super) type CallResult = Result<Revision, WriteError>;
+
+pub(super) type Function = Box<dyn FnMut(&mut AtomicEntry) + Send>;
+
+/// What a call does with the key's current state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// The function may read the state and change it.
+    Update,
+    /// The function replaces both the value and the expiry time without reading them.
+    Overwrite,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The call has had no effect.
+    Waiting,
+    /// The call is part of a batch that may take effect.
+    InBatch,
+    /// The caller has stopped waiting, so the call must not join another batch.
+    Abandoned,
+}
+
+/// The queue's side of a call.
+pub(super) struct Call {
+    pub(super) function: Function,
+    pub(super) access: Access,
+    pub(super) deadline: Instant,
+    pub(super) wait_for_owners: Duration,
+    stage: Arc<Mutex<Stage>>,
+    result: Sender<CallResult>,
+}
+
+/// The caller's side of a call. Dropping it abandons the call.
+pub(super) struct Caller {
+    deadline: Instant,
+    stage: Arc<Mutex<Stage>>,
+    result: Receiver<CallResult>,
+}
+
+impl Call {
+    pub(super) fn new(
+        function: Function,
+        access: Access,
+        deadline: Instant,
+        wait_for_owners: Duration,
+    ) -> (Call, Caller) {
+        let (stage, (sender, receiver)) = (Arc::new(Mutex::new(Stage::Waiting)), channel::bounded(1));
+        let caller = Caller { deadline, stage: Arc::clone(&stage), result: receiver };
+        (Call { function, access, deadline, wait_for_owners, stage, result: sender }, caller)
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        *lock(&self.stage) == Stage::Abandoned
+    }
+
+    /// Records that the call may take effect from now on. Returns `false` if it has been abandoned.
+    pub(super) fn join_batch(&self) -> bool {
+        self.move_to(Stage::InBatch)
+    }
+
+    /// Records that the call's batch had no effect, and never will.
+    pub(super) fn leave_batch(&self) {
+        self.move_to(Stage::Waiting);
+    }
+
+    fn move_to(&self, next: Stage) -> bool {
+        let mut stage = lock(&self.stage);
+        if *stage != Stage::Abandoned {
+            *stage = next;
+        }
+        *stage == next
+    }
+
+    pub(super) fn finish(self, result: CallResult) {
+        // Fails only if the caller has stopped waiting.
+        let _ = self.result.try_send(result);
+    }
+}
+
+impl Caller {
+    /// Waits for the result, at most until the call's own deadline. Its batch may have a later one.
+    pub(super) async fn result(self) -> CallResult {
+        let timeout = async {
+            shared_timer::deadline(clock::now(), self.deadline + GRACE).await;
+            None
+        };
+        if let Some(result) = future::or(async { self.result.recv().await.ok() }, timeout).await {
+            return result;
+        }
+        Err(if self.abandon() == Stage::InBatch {
+            let problem = Problem::new(Code::Timeout, "timed out waiting for the key's replicas");
+            WriteError::Unknown(Box::new(UnknownOutcome {
+                problem,
+                dot: None,
+                acks: Vec::new(),
+                attempts: 1,
+            }))
+        } else {
+            let message = "timed out reading the key, or waiting for other updates to it";
+            WriteError::NotApplied { problem: Problem::new(Code::Timeout, message) }
+        })
+    }
+
+    /// Returns the stage that the call had reached.
+    fn abandon(&self) -> Stage {
+        std::mem::replace(&mut lock(&self.stage), Stage::Abandoned)
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,102 @@
+//! The state that an atomic update reads and changes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::atomic::Snapshot;
+use starling_core::causality::Revision;
+use starling_core::time::WallTime;
+
+/// A key's value and expiry time, as seen by an [atomic update](super::AtomicKey::update).
+///
+/// All times are in *node time*, the cluster's wall clock, so the local clock does not matter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AtomicEntry {
+    value: Option<Bytes>,
+    expires: Option<WallTime>,
+    now: WallTime,
+    /// The revision of the stored state that the entry started from, if it has a value or a tombstone.
+    pub(super) revision: Option<Revision>,
+    pub(super) is_changed: bool,
+}
+
+impl AtomicEntry {
+    /// Creates an entry that belongs to no key, for example to test an update function.
+    #[must_use]
+    pub fn new(value: Option<Bytes>, expires: Option<WallTime>, now: WallTime) -> AtomicEntry {
+        let expires = expires.filter(|_| value.is_some());
+        AtomicEntry { value, expires, now, revision: None, is_changed: false }
+    }
+
+    pub(super) fn of(snapshot: &Snapshot, now: WallTime) -> AtomicEntry {
+        let revision = snapshot.is_written().then_some(snapshot.revision);
+        AtomicEntry { revision, ..AtomicEntry::new(snapshot.value.clone(), snapshot.expires, now) }
+    }
+
+    /// Applies the changes that a function made to a copy of this entry. The function may also have assigned
+    /// a different entry to its argument, which must not hide the changes made earlier in the batch.
+    pub(super) fn adopt(&mut self, draft: AtomicEntry) {
+        self.is_changed |= draft.is_changed || draft.expires != self.expires || draft.value != self.value;
+        (self.value, self.expires) = (draft.value, draft.expires);
+    }
+
+    /// Returns the value, or `None` if the key is absent or has expired.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        self.value.as_ref()
+    }
+
+    /// Returns when the value expires, or `None` if it has no TTL or there is no value.
+    #[must_use]
+    pub fn expires(&self) -> Option<WallTime> {
+        self.expires
+    }
+
+    /// Returns the time left until the value [expires](AtomicEntry::expires).
+    #[must_use]
+    pub fn ttl(&self) -> Option<Duration> {
+        self.expires.map(|at| Duration::from_millis(at.0.saturating_sub(self.now.0)))
+    }
+
+    /// Returns the node time. It does not advance while an update function runs.
+    #[must_use]
+    pub fn now(&self) -> WallTime {
+        self.now
+    }
+
+    /// Within an update, returns whether the key has been neither written nor deleted, and has not expired,
+    /// since it had this [revision](super::AtomicKey::revision). Returns `false` if that cannot be proved,
+    /// as when the key's tombstone has been garbage-collected.
+    #[must_use]
+    pub fn is_unchanged_since(&self, revision: Revision) -> bool {
+        !self.is_changed && self.revision == Some(revision)
+    }
+
+    /// Replaces the value, and keeps the expiry time.
+    pub fn set(&mut self, value: impl Into<Bytes>) {
+        self.value = Some(value.into());
+        self.is_changed = true;
+    }
+
+    /// Deletes the value, along with its expiry time.
+    pub fn delete(&mut self) {
+        self.is_changed |= self.value.take().is_some();
+        self.expires = None;
+    }
+
+    /// Sets or removes the expiry time. A time that has already passed deletes the value. Does nothing if
+    /// there is no value.
+    pub fn set_expires(&mut self, expires: Option<WallTime>) {
+        if expires.is_some_and(|at| at <= self.now) {
+            self.delete();
+        } else if self.value.is_some() {
+            self.is_changed |= self.expires != expires;
+            self.expires = expires;
+        }
+    }
+
+    /// Like [`set_expires`](AtomicEntry::set_expires), but counts from [now](AtomicEntry::now).
+    pub fn set_ttl(&mut self, ttl: Option<Duration>) {
+        self.set_expires(ttl.map(|ttl| self.now.plus(ttl)));
+    }
+}

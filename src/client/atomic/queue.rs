@@ -1,0 +1,189 @@
+//! Runs the calls for each key in batches: a Singular Update Queue and a Request Batch (*Patterns of
+//! Distributed Systems*).
+//!
+//! A key with pending calls has one task. The task applies their functions, in order, to the last state that
+//! it knows, and sends the result as one conditional write. Calls that arrive meanwhile form the next batch.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::atomic::Updater;
+use starling_core::causality::Revision;
+use starling_core::wire::client::{Code, Mutation, Problem, Replace};
+
+use super::AtomicEntry;
+use super::call::{Access, Call, CallResult, lock};
+use crate::cluster::Cluster;
+use crate::{Put, WriteError, clock};
+
+/// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
+/// reservation or the deadlines of the calls before them.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(10);
+
+/// For each key that has a task, the calls that the task has not picked up yet.
+#[derive(Default)]
+pub(crate) struct Queues(Mutex<HashMap<Bytes, Vec<Call>>>);
+
+impl Queues {
+    pub(super) fn is_busy(&self, key: &Bytes) -> bool {
+        lock(&self.0).contains_key(key)
+    }
+}
+
+/// Queues a call, and starts the key's task if there is none.
+pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
+    match lock(&cluster.atomic_queues.0).entry(key.clone()) {
+        Entry::Occupied(mut queue) => return queue.get_mut().push(call),
+        Entry::Vacant(place) => place.insert(Vec::new()),
+    };
+    let task = KeyTask {
+        cluster: Arc::clone(cluster),
+        key: key.clone(),
+        updater: Updater::default(),
+        calls: VecDeque::from([Queued { call, precedes_snapshot: false }]),
+        batch_max: usize::MAX,
+    };
+    async_std::task::spawn(task.run());
+}
+
+struct KeyTask {
+    cluster: Arc<Cluster>,
+    key: Bytes,
+    updater: Updater,
+    /// The calls in order of arrival. A batch is a prefix of them.
+    calls: VecDeque<Queued>,
+    /// Lowered to single out a call whose value is too large, so that only this call fails.
+    batch_max: usize,
+}
+
+struct Queued {
+    call: Call,
+    /// Whether the call was made before the request that produced the updater's snapshot. If so, the
+    /// snapshot is a linearizable read for this call.
+    precedes_snapshot: bool,
+}
+
+impl KeyTask {
+    async fn run(mut self) {
+        while self.collect_calls() {
+            self.run_batch().await;
+        }
+    }
+
+    /// Drops the calls that have timed out, and picks up new ones. If there are none left, unregisters the
+    /// task and returns `false`.
+    fn collect_calls(&mut self) -> bool {
+        let now = clock::now();
+        loop {
+            self.calls.retain(|Queued { call, .. }| now < call.deadline && !call.is_abandoned());
+            let mut queues = lock(&self.cluster.atomic_queues.0);
+            let new = queues.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
+            if new.is_empty() {
+                if self.calls.is_empty() {
+                    queues.remove(&self.key);
+                }
+                return !self.calls.is_empty();
+            }
+            self.calls.extend(new.into_iter().map(|call| Queued { call, precedes_snapshot: false }));
+        }
+    }
+
+    async fn run_batch(&mut self) {
+        let now = self.cluster.view().time_at(clock::now());
+        let is_overwrite = self.calls[0].call.access == Access::Overwrite;
+        let mut entry = match self.updater.snapshot() {
+            _ if is_overwrite => AtomicEntry::new(None, None, now),
+            Some(snapshot) => AtomicEntry::of(snapshot, now),
+            None => return self.fetch().await,
+        };
+        let size = self.apply_functions(&mut entry);
+        let (value, expires) = (entry.value().cloned(), entry.expires());
+        match size {
+            0 => {}
+            _ if is_overwrite => self.write(size, Replace::overwrite(value, expires)).await,
+            _ if entry.is_changed => self.write(size, self.updater.replace(value, expires)).await,
+            _ => self.finish_reads(size).await,
+        }
+    }
+
+    /// Applies the first calls to `entry`, and returns how many of them make up the batch.
+    fn apply_functions(&mut self, entry: &mut AtomicEntry) -> usize {
+        let until = clock::now() + BATCH_TIME_MAX;
+        let mut size = 0;
+        for Queued { call, .. } in self.calls.iter_mut().take(self.batch_max) {
+            if (size > 0 && clock::now() > until) || !call.join_batch() {
+                break;
+            }
+            (call.function)(entry);
+            size += 1;
+        }
+        size
+    }
+
+    async fn write(&mut self, size: usize, request: Replace) {
+        match self.send(size, request).await {
+            Ok(true) => {
+                self.batch_max = self.batch_max.saturating_mul(2);
+                self.finish(size, &self.revision());
+            }
+            Ok(false) => self.dissolve(size),
+            Err(WriteError::NotApplied { problem }) if problem.code == Code::ValueTooLarge && size > 1 => {
+                self.batch_max = size / 2;
+                self.dissolve(size);
+            }
+            // After an unknown outcome, running the functions again could apply them twice.
+            Err(error) => self.finish(size, &Err(error)),
+        }
+    }
+
+    /// Completes a batch that changed nothing. No write confirms that the snapshot is still current, so the
+    /// calls that are newer than the snapshot need another one.
+    async fn finish_reads(&mut self, size: usize) {
+        self.dissolve(size);
+        let served = self.calls.iter().take(size).take_while(|queued| queued.precedes_snapshot).count();
+        self.finish(served, &self.revision());
+        if served < size {
+            self.fetch().await;
+        }
+    }
+
+    async fn fetch(&mut self) {
+        let size = self.calls.len();
+        if let Err(error) = self.send(size, Replace::FETCH).await {
+            self.finish(size, &Err(WriteError::NotApplied { problem: error.problem().clone() }));
+        }
+    }
+
+    /// Sends a request on behalf of the first `size` calls, and retries for as long as any of them waits.
+    /// Returns whether the request was applied.
+    async fn send(&mut self, size: usize, request: Replace) -> Result<bool, WriteError> {
+        let (now, batch) = (clock::now(), &self.calls.make_contiguous()[..size]);
+        let deadline = batch.iter().map(|queued| queued.call.deadline - now).max();
+        let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
+        let put = Put::new(Arc::clone(&self.cluster), self.key.clone(), Mutation::Replace(request.clone()))
+            .deadline(deadline.unwrap_or_default())
+            .wait_for_owners(wait_for_owners.unwrap_or_default());
+        let response = put.final_response().await.inspect_err(|_| self.updater = Updater::default())?;
+        self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);
+        Ok(self.updater.on_response(request, &response))
+    }
+
+    fn revision(&self) -> Result<Revision, WriteError> {
+        let missing = || Problem::new(Code::Connection, "the node's response has no revision");
+        let snapshot =
+            self.updater.snapshot().ok_or_else(|| WriteError::NotApplied { problem: missing() })?;
+        Ok(snapshot.revision)
+    }
+
+    /// Makes the calls of a batch that had no effect wait for the next one.
+    fn dissolve(&self, size: usize) {
+        self.calls.iter().take(size).for_each(|queued| queued.call.leave_batch());
+    }
+
+    fn finish(&mut self, size: usize, result: &CallResult) {
+        self.calls.drain(..size).for_each(|queued| queued.call.finish(result.clone()));
+    }
+}

@@ -1,0 +1,85 @@
+//! The client's side of an atomic update (read-modify-write), shared by the library and the simulator.
+//!
+//! ```text
+//! fetch the state ──▶ compute the next state ──▶ replace it, if the revision still matches ──▶ done
+//!                               ▲                              │
+//!                               └── refused, with the state ◀──┘
+//! ```
+//!
+//! See `docs/design/atomic-updates.md`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::causality::{Expected, Revision};
+use crate::time::WallTime;
+use crate::wire::client::{Replace, Written};
+
+/// The reservation that a client asks for after one conflict. Each further conflict quadruples it, until it
+/// is long enough for the client's round trip.
+const RESERVATION_MIN: Duration = Duration::from_millis(16);
+
+/// The longest time for which a coordinator reserves a key.
+pub const RESERVATION_MAX: Duration = Duration::from_secs(1);
+
+/// A state that a key has had.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The newest value, or `None` if the key is absent.
+    pub value: Option<Bytes>,
+    /// When the value expires, in node time.
+    pub expires: Option<WallTime>,
+    pub revision: Revision,
+}
+
+impl Snapshot {
+    /// Whether the key has a value or a tombstone. Only then can the revision prove that nothing has changed.
+    #[must_use]
+    pub fn is_written(&self) -> bool {
+        self.revision != Revision::UNWRITTEN
+    }
+}
+
+/// Builds one client's requests for one key, and tracks what the responses say about the key.
+#[derive(Debug, Default)]
+pub struct Updater {
+    snapshot: Option<Snapshot>,
+    /// The number of consecutive writes that were refused.
+    conflicts: u32,
+}
+
+impl Updater {
+    /// The latest known state. Another client may have replaced it since.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<&Snapshot> {
+        self.snapshot.as_ref()
+    }
+
+    /// The request that replaces the [snapshot](Updater::snapshot), or fetches one if there is none.
+    #[must_use]
+    pub fn replace(&self, value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
+        let Some(snapshot) = &self.snapshot else { return Replace::FETCH };
+        let reserve = match self.conflicts.checked_sub(1) {
+            Some(more) => RESERVATION_MIN.saturating_mul(4_u32.saturating_pow(more)).min(RESERVATION_MAX),
+            None => Duration::ZERO,
+        };
+        Replace { expected: Expected::Revision(snapshot.revision), value, expires, reserve }
+    }
+
+    /// Handles the final response to `request`: a commit, or a refusal that holds for all attempts. Returns
+    /// whether the request was applied.
+    pub fn on_response(&mut self, request: Replace, response: &Written) -> bool {
+        let Some(found) = &response.found else {
+            let Replace { value, expires, .. } = request;
+            let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
+            self.snapshot = revision.map(|revision| Snapshot { value, expires, revision });
+            self.conflicts = 0;
+            return true;
+        };
+        let value = found.values.last().and_then(|newest| newest.value.clone());
+        self.snapshot = found.revision.map(|revision| Snapshot { value, expires: found.expires, revision });
+        self.conflicts = if request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
+        false
+    }
+}

@@ -1,0 +1,64 @@
+//! Revisions: fingerprints of a key's state, on which atomic updates are conditional.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::Record;
+use crate::causality::Dot;
+use crate::codec;
+use crate::time::WallTime;
+
+/// Identifies one state of a key. The revision changes with every write, including a delete, and when a value
+/// expires. Revisions are not ordered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Revision(u128);
+
+impl Revision {
+    /// The revision of a key that has neither a value nor a tombstone. It is the only revision that can
+    /// recur, because tombstone GC leaves no trace of a deleted key.
+    pub(crate) const UNWRITTEN: Revision = Revision(0);
+
+    /// The revision of a key with these writes, each flagged with whether its value is visible.
+    pub(crate) fn of_writes(writes: &[(Dot, bool)]) -> Revision {
+        if writes.is_empty() { Revision::UNWRITTEN } else { Revision(xxh3_128(&codec::encode(&writes))) }
+    }
+}
+
+/// The precondition of one step of an [atomic update](crate::atomic).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Expected {
+    /// The key still has this revision.
+    Revision(Revision),
+    /// Always holds: the new state does not depend on the old one.
+    Anything,
+    /// Never holds: the client only wants the current state, which comes with the refusal.
+    Nothing,
+}
+
+impl Record {
+    /// The key's revision at node time `now`.
+    #[must_use]
+    pub fn revision_at(&self, now: WallTime) -> Revision {
+        let mut writes = self.shown_at(now).shown_writes();
+        // An increment keeps the dot of its partial sum, and advances only the context.
+        if self.is_counter() {
+            writes.extend(self.context().iter().map(|dot| (dot, false)));
+        }
+        Revision::of_writes(&writes)
+    }
+
+    fn shown_writes(&self) -> Vec<(Dot, bool)> {
+        self.siblings().iter().map(|sibling| (sibling.dot, sibling.value.is_some())).collect()
+    }
+}
+
+impl Expected {
+    /// Evaluates the precondition against the client's view of a register.
+    pub(super) fn holds(self, shown: &Record) -> bool {
+        match self {
+            Expected::Revision(revision) => revision == Revision::of_writes(&shown.shown_writes()),
+            Expected::Anything => true,
+            Expected::Nothing => false,
+        }
+    }
+}
