@@ -1,6 +1,7 @@
 //! The simulated clients: their choice of operations, their retries, and the contexts that they hold.
 
 mod additions;
+mod atomic_updates;
 mod crowded_slots;
 mod direct_reads;
 mod expirations;

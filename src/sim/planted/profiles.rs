@@ -608,6 +608,7 @@ fn calm(clients: &mut Clients) {
     clients.hint_bytes_max = HintConfig::default().bytes_max;
     (clients.page_keys, clients.watcher, clients.inserter, clients.direct_reader) = (None, None, None, None);
     (clients.lister, clients.expirer, clients.adder, clients.swappers) = (None, None, None, None);
+    clients.atomic_clients = None;
     clients.awaits_reaps = false;
     clients.weights = [40, 30, 10, 5, 5, 0, 0];
 }

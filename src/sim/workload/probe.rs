@@ -9,6 +9,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Outcome};
 
 use super::additions::Adder;
+use super::atomic_updates::AtomicClient;
 use super::direct_reads::DirectReader;
 use super::expirations::Expirer;
 use super::inserts::Inserter;
@@ -42,6 +43,9 @@ pub(super) fn all(profile: &Profile) -> Vec<Box<dyn Probe>> {
     probes.extend(profile.inserter.map(Inserter::new).map(boxed));
     probes.extend(profile.direct_reader.map(DirectReader::new).map(boxed));
     probes.extend(profile.sharers.into_iter().flat_map(|seed| Sharer::all(seed, profile.clocks_agree)));
+    probes.extend(
+        profile.atomic_clients.into_iter().flat_map(|seed| AtomicClient::all(seed, profile.clocks_agree)),
+    );
     probes
 }
 

@@ -55,6 +55,8 @@ pub(crate) struct Profile {
     pub(crate) adder: Option<u64>,
     /// The seed of the CAS clients, if enabled.
     pub(crate) swappers: Option<u64>,
+    /// The seed of the atomic update clients, which join the CAS clients in half of their runs.
+    pub(crate) atomic_clients: Option<u64>,
     /// The seed of the watch client, if enabled.
     pub(crate) watcher: Option<u64>,
     /// The seed of the bulk-insert client, if enabled.
@@ -113,6 +115,7 @@ impl Profile {
             clocks_agree: false,
             adder: None,
             swappers: None,
+            atomic_clients: None,
             watcher: None,
             inserter: None,
             direct_reader: None,
@@ -144,6 +147,7 @@ impl Profile {
             expirer: probe::draw(seed, expirations::STREAM),
             adder: probe::draw(seed, additions::STREAM),
             swappers: probe::draw(seed, swaps::STREAM),
+            atomic_clients: probe::draw(seed, swaps::STREAM).filter(|seed| seed % 2 == 0).map(|seed| !seed),
             watcher: probe::draw(seed, watches::STREAM),
             inserter: probe::draw(seed, inserts::STREAM),
             direct_reader: probe::draw(seed, direct_reads::STREAM),

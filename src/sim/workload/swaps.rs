@@ -22,20 +22,20 @@ pub(super) const STREAM: u64 = 0x7377_6170;
 const CLIENTS: u64 = 3;
 
 /// How long a client waits for a response before retrying.
-const TIMEOUT: Duration = Duration::from_millis(900);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The longest time to live, in milliseconds. Most values are overwritten or read within that time.
-const TTL_MS_MAX: u64 = 5_000;
+pub(super) const TTL_MS_MAX: u64 = 5_000;
 
 /// The maximum number of attempts per operation.
-const ATTEMPTS_MAX: u32 = 6;
+pub(super) const ATTEMPTS_MAX: u32 = 6;
 
 /// How long some registers are left idle after a delete.
 const REST: Duration = Duration::from_secs(5);
 
 /// The number of operations on a register before the clients move to the next. Leaves room for the final
 /// reads.
-const OPERATIONS: usize = REGISTER_OPERATIONS_MAX - 2 * CLIENTS as usize;
+pub(super) const OPERATIONS: usize = REGISTER_OPERATIONS_MAX - 2 * CLIENTS as usize;
 
 pub(super) struct Swapper {
     rng: Rng,
@@ -262,7 +262,7 @@ fn ends(operation: &RegisterOperation) -> bool {
 
 /// Whether the newest register should be left idle after a delete, so that some registers are
 /// garbage-collected before they are written again.
-fn rests(history: &History, now: Moment) -> bool {
+pub(super) fn rests(history: &History, now: Moment) -> bool {
     let Some(last) = history.registers.last().and_then(|register| register.operations.last()) else {
         return false;
     };
@@ -274,7 +274,7 @@ fn rests(history: &History, now: Moment) -> bool {
         && is_recent
 }
 
-fn shown(answer: ReadAnswer) -> RegisterResult {
+pub(super) fn shown(answer: ReadAnswer) -> RegisterResult {
     let value = |sibling: starling_core::causality::Sibling| Some((sibling.value?, sibling.dot.at.0));
     RegisterResult::Shown(answer.values.into_iter().filter_map(value).collect())
 }
