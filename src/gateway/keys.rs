@@ -1,5 +1,6 @@
 //! Reads, writes and counters.
 
+mod atomic;
 mod ranges;
 
 use std::time::{Duration, Instant};
@@ -291,7 +292,11 @@ impl KeyRequest<'_> {
             ));
         }
         let number = self.query.parsed("by", text::parse_number)?.unwrap_or(1);
-        self.commit(self.client.increment(&self.key, number)).await
+        match (self.query.boolean("atomic")?, self.query.parsed("ttl", text::parse_ttl)?) {
+            (None | Some(false), None) => self.commit(self.client.increment(&self.key, number)).await,
+            (Some(false), Some(_)) => Err(HttpError::bad_request("only an atomic increment can have a TTL")),
+            (_, ttl) => self.increment_atomically(number, ttl).await,
+        }
     }
 }
 
@@ -316,7 +321,7 @@ fn not_found() -> HttpError {
 }
 
 /// Maps `BadRequest` from a conditional write to 409. We have already validated the request, so the node must
-/// be objecting to the key's state: it is a counter or has concurrent values.
+/// be objecting to the key's state: for example, it is a counter or has concurrent values.
 fn conflict_if_bad(error: WriteError) -> HttpError {
     match error {
         WriteError::NotApplied { problem } if problem.code == Code::BadRequest => {

@@ -180,3 +180,25 @@ fn hints_count_for_an_increment_unless_it_is_strict() {
     cluster.run(&format!("increment {key} --deadline 60s")).ok();
     assert_eq!(cluster.run(&format!("increment {key} --strict --deadline 1s")).code, Some(1));
 }
+
+#[test]
+fn atomic_increments_return_the_value_and_ttls_can_be_changed() {
+    let cluster = Cluster::start(1, "");
+    let http = cluster.http(0);
+    let send = |request: &str| http.send(request, &[], "");
+    let expires = || http.get("/v1/entry?key=n").json()["expires_at_ms"].as_u64();
+    send("PUT /v1/ttl?key=n&ttl=1h").is(404, "not_found");
+    send("POST /v1/counter?key=n&by=5&ttl=1h").is(200, r#""value":5"#);
+    let first = expires().unwrap();
+    send("POST /v1/counters/n?atomic").is(200, r#""value":6"#);
+    for misuse in
+        ["POST /v1/counters/n?atomic&w=one", "POST /v1/counters/n?atomic=false&ttl=1s", "PUT /v1/ttl?key=n"]
+    {
+        send(misuse).is(400, "bad_request");
+    }
+    assert_eq!(expires(), Some(first));
+    send("PUT /v1/ttl?key=n&ttl=never").is(200, "committed");
+    assert_eq!(expires(), None);
+    http.send("PUT /v1/keys/n", &[], "text").is(200, "");
+    send("POST /v1/counters/n?atomic").is(409, "not a 64-bit integer");
+}
