@@ -36,8 +36,8 @@ mod requests;
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
-    backup, bench, cert, completions, delete, explain, export, get, import, increment, lab, lease, list,
-    members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
+    backup, bench, cert, completions, delete, expire, explain, export, get, import, increment, lab, lease,
+    list, members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -73,6 +73,7 @@ enum Command {
     Get(get::GetArgs),
     Delete(delete::DeleteArgs),
     Increment(increment::IncrementArgs),
+    Expire(expire::ExpireArgs),
     Lease(lease::LeaseArgs),
     List(list::ListArgs),
     Watch(watch::WatchArgs),
@@ -162,6 +163,7 @@ impl Command {
             Command::Get(args) => args.run(),
             Command::Delete(args) => args.run(),
             Command::Increment(args) => args.run(),
+            Command::Expire(args) => args.run(),
             Command::Lease(args) => args.run(),
             Command::LeaseWatchdog(args) => args.run(),
             Command::List(args) => args.run(),

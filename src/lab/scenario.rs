@@ -11,7 +11,7 @@ use starling_check::scenario::target::{
     ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
 };
 use starling_check::scenario::{Outcome, Scenario, run_on};
-use starling_client::{AskError, Client, ConditionalPut, Context, ReadError, WriteError};
+use starling_client::{AskError, AtomicKey, Client, ConditionalPut, Context, ReadError, WriteError};
 use starling_core::id::NodeId;
 use starling_core::wire::client::{
     Answer, Code, Inserted, ListedKeys, Mutation, Outcome as Verdict, Problem, Written,
@@ -190,6 +190,30 @@ impl ScenarioTarget for LabTarget<'_> {
     }
 }
 
+/// Repeats an atomic increment, and stops at the first failure.
+async fn increment(key: AtomicKey, by: i64, times: u32) -> Answer {
+    let written = |outcome, problem| {
+        Answer::Written(Written {
+            outcome,
+            context: None,
+            dot: None,
+            siblings: 0,
+            acks: Vec::new(),
+            hinted: Vec::new(),
+            problem,
+            found: None,
+        })
+    };
+    for _ in 0..times {
+        match key.increment(by, None).await {
+            Ok(_) => {}
+            Err(WriteError::NotApplied { problem }) => return Answer::Refused(problem),
+            Err(WriteError::Unknown(unknown)) => return written(Verdict::Unknown, Some(unknown.problem)),
+        }
+    }
+    written(Verdict::Committed, None)
+}
+
 async fn run(client: &Client, target_request: TargetRequest) -> Answer {
     let deadline = target_request.deadline;
     match target_request.operation {
@@ -237,6 +261,9 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                     found: None,
                 }),
             }
+        }
+        TargetOperation::AtomicIncrements { key, by, times } => {
+            increment(client.atomic(key).deadline(deadline), by, times).await
         }
         TargetOperation::Insert { key, value, w } => {
             Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })

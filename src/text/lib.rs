@@ -146,6 +146,11 @@ pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a TTL, or `never` for none.
+pub fn parse_ttl_or_never(text: &str) -> Result<Option<Duration>, String> {
+    if text.trim().eq_ignore_ascii_case("never") { Ok(None) } else { parse_ttl(text).map(Some) }
+}
+
 /// Serialises an object as a single line of JSON.
 pub fn to_line(object: &impl Serialize) -> String {
     // Serialisation fails only for maps with non-string keys, and we have none.

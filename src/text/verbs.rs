@@ -61,10 +61,19 @@ pub const VERBS: &[Verb] = &[
     Verb {
         name: "increment",
         arguments: 1,
-        shared: &["w"],
-        prompt_only: &["sloppy", "strict"],
+        shared: &["w", "atomic"],
+        prompt_only: &["sloppy", "strict", "ttl"],
+        scenario_only: &["times"],
+        usage: "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [sloppy|strict] [atomic] [ttl=10m] \
+                [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "expire",
+        arguments: 1,
+        shared: &[],
+        prompt_only: &[],
         scenario_only: &[],
-        usage: "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [sloppy|strict] [via=NAME] [deadline=2s]",
+        usage: "expire KEY 10m|never [via=NAME] [deadline=2s]",
     },
     Verb {
         name: "explain",

@@ -219,6 +219,9 @@ impl Clients {
                     }
                 }
             }
+            ClientOperation::Increment { number, atomic_times: Some(times), .. } => {
+                TargetOperation::AtomicIncrements { key, by: *number, times: *times }
+            }
             ClientOperation::Increment { number, w, .. } => {
                 let mutation = Mutation::Increment { by: *number };
                 TargetOperation::Write { key, mutation, w: *w, sloppy: *w != Level::All }

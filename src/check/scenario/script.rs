@@ -147,6 +147,8 @@ pub enum ClientOperation {
         key: String,
         /// The amount to add.
         number: i64,
+        /// If the increment is an atomic update, how many times it is repeated.
+        atomic_times: Option<u32>,
         /// Hints count towards `w`, unless it is `all`.
         w: Level,
     },

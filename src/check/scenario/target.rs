@@ -46,6 +46,9 @@ pub enum TargetOperation {
         /// Whether hints count towards `w`.
         sloppy: bool,
     },
+    /// Atomic increments by one client, one after the other. The response is that of the last one, or of the
+    /// first that fails.
+    AtomicIncrements { key: Bytes, by: i64, times: u32 },
     /// A bulk insert of one key.
     Insert { key: Bytes, value: Bytes, w: Level },
     Read {

@@ -1,7 +1,9 @@
 //! `starling increment`.
 
-use starling_text::parse_number;
-use starling_text::request::Action;
+use std::time::Duration;
+
+use starling_text::request::{Action, Options};
+use starling_text::{parse_number, parse_ttl};
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::quorum::QuorumArgs;
@@ -26,8 +28,12 @@ the increment may or may not have been applied.
 To reset a counter, subtract the value that you read. A delete, an import or a put with a context replaces \
 the whole counter, and discards concurrent increments.
 
+With --atomic or --ttl, the increment is linearizable and prints the new value. It needs a majority of the \
+replicas, and turns the key into a register, which accepts only atomic increments from then on.
+
 Examples:
   starling increment visits --lab ./lab
+  starling increment rate:alice --ttl 1m --lab ./lab
   starling increment stock:apples -3 --lab ./lab
   starling increment visits 10 --w all --connect 10.0.0.1:7400,10.0.0.2:7400")]
 pub(crate) struct IncrementArgs {
@@ -37,6 +43,12 @@ pub(crate) struct IncrementArgs {
     /// Amount to add; negative to subtract
     #[arg(default_value = "1", value_parser = parse_number, allow_negative_numbers = true)]
     number: i64,
+    /// Add atomically, and print the new value
+    #[arg(long)]
+    atomic: bool,
+    /// Expire the key after this long, such as 10m, unless it already has a TTL. Implies --atomic
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
     #[command(flatten)]
     quorum: QuorumArgs,
     #[command(flatten)]
@@ -47,7 +59,7 @@ pub(crate) struct IncrementArgs {
 
 impl IncrementArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let options = self.quorum.options();
+        let options = Options { atomic: self.atomic, ttl: self.ttl, ..self.quorum.options() };
         oneshot::run(&self.connection, self.shown, &self.name, Action::Increment(self.number), options)
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod completions;
 pub(crate) mod delete;
+pub(crate) mod expire;
 pub(crate) mod explain;
 pub(crate) mod export;
 pub(crate) mod get;

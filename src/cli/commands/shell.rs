@@ -32,6 +32,8 @@ Operations are words, quoted as in a Unix shell:
   delete KEY [context=C] [w=LEVEL] [sloppy|strict]
   delete KEY if-value=OLD|if-version=N
   increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
+  increment KEY [NUMBER] atomic [ttl=10m]
+  expire KEY 10m|never
   explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
 
@@ -55,7 +57,8 @@ pub(crate) struct ShellArgs {
     connection: ConnectionArgs,
 }
 
-const WORDS: &[&str] = &["set", "put", "get", "delete", "increment", "explain", "list", "help", "exit"];
+const WORDS: &[&str] =
+    &["set", "put", "get", "delete", "increment", "expire", "explain", "list", "help", "exit"];
 
 const PROMPT: PromptText =
     PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
@@ -69,6 +72,8 @@ Operations:
   delete KEY [context=C] [w=LEVEL] [sloppy|strict]
   delete KEY if-value=OLD|if-version=N
   increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
+  increment KEY [NUMBER] atomic [ttl=10m]
+  expire KEY 10m|never
   explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
 

@@ -1,6 +1,7 @@
 //! Runs operations on keys and formats their results, for one-shot commands, the shell and the lab.
 
 pub(crate) mod answer;
+pub(crate) mod atomic;
 pub(crate) mod key_list;
 pub(crate) mod oneshot;
 pub(crate) mod reaping;

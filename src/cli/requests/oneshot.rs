@@ -1,5 +1,5 @@
-//! Runs a single operation from the command line. Shared by `set`, `put`, `get`, `delete`, `increment` and
-//! `explain`.
+//! Runs a single operation from the command line. Shared by `set`, `put`, `get`, `delete`, `increment`,
+//! `expire` and `explain`.
 
 use std::io::{IsTerminal, stdout};
 use std::path::Path;
@@ -10,6 +10,7 @@ use starling_text as text;
 use starling_text::request::{self, Action, Operation, Options};
 
 use super::answer::{self, Answer};
+use super::atomic::Update;
 use super::session::Session;
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
@@ -76,7 +77,9 @@ pub(crate) fn run_all(
     }
     match answers.iter().find(|answer| !answer.is_success()) {
         None => Ok(()),
-        Some(Answer::Written(Written { found: Some(_), .. })) => Err(Failure::NotDone),
+        Some(Answer::Written(Written { found: Some(_), .. }) | Answer::Updated(Update::Absent)) => {
+            Err(Failure::NotDone)
+        }
         Some(_) => Err(Failure::AlreadyReported),
     }
 }
@@ -97,7 +100,7 @@ fn operation(
         )));
     }
     let key = text::parse_bytes(key, shown.base64).map_err(Failure::Usage)?;
-    Ok(Operation { action: action.clone(), key, options: options.clone() })
+    Operation { action: action.clone(), key, options: options.clone() }.check_quorum().map_err(Failure::Usage)
 }
 
 /// Reads a key and writes its value to a file. The file is left untouched unless there is exactly one value.
@@ -151,6 +154,7 @@ fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool
         Answer::Explained(Ok(explained)) => {
             output::line(&replica_table(explained, session.names(), base64));
         }
+        Answer::Updated(Update::Number(number)) => output::line(&number.to_string()),
         _ if answer.is_success() => output::line(&answer.line(operation, session.names(), base64)),
         _ => eprintln!("starling: {}", answer.line(operation, session.names(), base64)),
     }

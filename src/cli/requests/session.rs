@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
-use starling_client::{AskError, Client, Condition, ConnectOptions, Context, ReadError, WriteError};
+use starling_client::{
+    AskError, Client, Condition, ConnectOptions, Context, ReadError, UnknownOutcome, WriteError,
+};
 use starling_core::causality::ContextToken;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
@@ -15,6 +17,7 @@ use starling_core::wire::client::{Code, Outcome, Problem, Written};
 use starling_text::request::{Action, LAST_CONTEXT, Operation, Options};
 
 use super::answer::Answer;
+use super::atomic::{self, Update};
 use super::key_list::KeyList;
 use crate::args::connection::ConnectionArgs;
 use crate::failure::Failure;
@@ -40,7 +43,7 @@ impl ShownContexts {
         let context = match answer {
             Answer::Written(written) => written.context.as_ref(),
             Answer::Read(read) => read.context.as_ref(),
-            Answer::Explained(_) | Answer::Listed(_) => None,
+            Answer::Updated(_) | Answer::Explained(_) | Answer::Listed(_) => None,
         };
         if let Some(context) = context.filter(|_| answer.is_success()) {
             self.0.truncate(SHOWN_CONTEXTS_MAX - 1);
@@ -164,7 +167,7 @@ impl Session {
             Answer::Explained(Ok(explained)) => {
                 explained.replicas.iter().map(|replica| replica.node).collect()
             }
-            Answer::Explained(Err(_)) | Answer::Listed(_) => Vec::new(),
+            Answer::Updated(_) | Answer::Explained(Err(_)) | Answer::Listed(_) => Vec::new(),
         };
         if mentioned.iter().any(|node| !self.names.knows(*node)) {
             self.names = NodeNames::of_members(&client.members());
@@ -203,6 +206,10 @@ async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
     match Answer::failed(operation, problem) {
         // The write was sent and may still be applied.
         Answer::Written(written) => Answer::Written(Written { outcome: Outcome::Unknown, ..written }),
+        Answer::Updated(Update::Failed(WriteError::NotApplied { problem })) => {
+            let unknown = UnknownOutcome { problem, dot: None, acks: Vec::new(), attempts: 1 };
+            Answer::Updated(Update::Failed(WriteError::Unknown(Box::new(unknown))))
+        }
         other => other,
     }
 }
@@ -210,6 +217,7 @@ async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
 /// Runs one operation to completion.
 async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Answer {
     let options = &operation.options;
+    let atomic_key = || atomic::key_of(client, operation, wait_for_owners);
     match &operation.action {
         Action::Get => {
             // Always go through a coordinator, instead of letting the client switch to reading from the
@@ -230,6 +238,10 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
                 }
             }
         }
+        Action::Increment(amount) if operation.is_atomic_update() => {
+            Answer::Updated(Update::increment(atomic_key(), *amount, options.ttl).await)
+        }
+        Action::Expire(ttl) => Answer::Updated(Update::expire(atomic_key(), *ttl).await),
         Action::Set(value) => Answer::Written(set(client, operation, value, wait_for_owners).await),
         Action::Put(_) | Action::Delete if options.condition.is_some() => {
             Answer::Written(write_if(client, operation, wait_for_owners).await)

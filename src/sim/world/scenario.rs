@@ -1,6 +1,7 @@
 //! Runs scenarios on a simulated cluster, without random faults or clients.
 
 mod calls;
+mod increments;
 mod members;
 #[cfg(test)]
 mod planted_bugs;
@@ -21,7 +22,9 @@ use starling_core::causality::OperationId;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Insert, ListKeys, Read, Request, RingRequest, Write};
+use starling_core::wire::client::{
+    Insert, Level, ListKeys, Mutation, Read, Replace, Request, RingRequest, Write,
+};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 use starling_protocol::storage::op::Stored;
 
@@ -333,6 +336,20 @@ impl ScenarioTarget for SimTarget {
                 let operation = OperationId { started: WallTime(0), nonce: 0 };
                 let write = Write { key: key.clone(), mutation, operation, attempt: 1, w, sloppy };
                 (key, Request::Write(write))
+            }
+            TargetOperation::AtomicIncrements { key, by, times } => {
+                if let Some(calls) = &mut self.world.clients.calls {
+                    let increments = increments::Increments::new(
+                        by,
+                        times,
+                        self.world.cluster.now(),
+                        target_request.deadline,
+                    );
+                    calls.increments.insert(number, increments);
+                }
+                let mutation = Mutation::Replace(Replace::FETCH);
+                let operation = TargetOperation::Write { key, mutation, w: Level::Majority, sloppy: false };
+                return self.send(number, TargetRequest { operation, ..target_request });
             }
             TargetOperation::Insert { key, value, w } => {
                 let operation = OperationId { started: WallTime(0), nonce: 0 };

@@ -40,6 +40,8 @@ impl Operation {
             ("increment", Some(Value::String(number))) => Action::Increment(parse_number(&number)?),
             ("increment", Some(number)) => Action::Increment(parse_number(&number.to_string())?),
             ("increment", None) => Action::Increment(1),
+            ("expire", Some(Value::String(ttl))) => Action::Expire(crate::parse_ttl_or_never(&ttl)?),
+            ("expire", _) => return Err(r#"expire needs a "value" such as "10m" or "never""#.to_owned()),
             ("get" | "delete" | "explain" | "list", Some(_)) => {
                 return Err(format!("a {} takes no \"value\"", object.op));
             }
@@ -75,6 +77,6 @@ impl Operation {
             }
         }
         options.check_condition()?;
-        Ok(Operation { action, key, options })
+        Operation { action, key, options }.check_quorum()
     }
 }

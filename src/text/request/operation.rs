@@ -17,6 +17,9 @@ pub(super) const CONDITIONS: [&str; 3] = ["if-absent", "if-value", "if-version"]
 /// The `context` value that selects the context most recently printed for the key.
 pub const LAST_CONTEXT: &str = "last";
 
+/// The most repetitions of one step in a scenario.
+const TIMES_MAX: u32 = 100_000;
+
 /// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
@@ -35,6 +38,8 @@ pub enum Action {
     Get,
     Delete,
     Increment(i64),
+    /// Set the TTL of the current value, or remove it.
+    Expire(Option<Duration>),
     /// Show each replica's record.
     Explain,
     /// List the keys with a prefix.
@@ -48,7 +53,8 @@ pub struct Options {
     pub r: Level,
     /// How many replicas must have a write on disk.
     pub w: Level,
-    /// Whether the result of a get must be on a majority of replicas before it is returned.
+    /// Whether the result of a get must be on a majority of replicas before it is returned, or whether
+    /// an increment is an atomic update.
     pub atomic: bool,
     /// Whether a get shows only the value with the newest timestamp.
     pub latest: bool,
@@ -73,7 +79,7 @@ pub struct Options {
     pub values: bool,
     /// Whether only the number of keys is shown.
     pub count: bool,
-    /// The time to live of a put's value.
+    /// The time to live of the written value.
     pub ttl: Option<Duration>,
     /// The precondition of a conditional write.
     pub condition: Option<Condition>,
@@ -92,6 +98,8 @@ pub struct ScenarioOptions {
     pub size: u64,
     /// Whether a put is sent as a bulk insert.
     pub is_bulk: bool,
+    /// How many times an atomic increment is repeated.
+    pub times: Option<u32>,
     /// The nodes for a direct read.
     pub from: Vec<String>,
 }
@@ -110,6 +118,36 @@ pub enum ContextSource {
     OtherKey(String, String),
 }
 
+impl Operation {
+    /// Whether this is an atomic update. An increment with a TTL is one, because counters cannot expire.
+    #[must_use]
+    pub fn is_atomic_update(&self) -> bool {
+        match self.action {
+            Action::Increment(_) => self.options.atomic || self.options.ttl.is_some(),
+            Action::Expire(_) => true,
+            Action::Set(_)
+            | Action::Put(_)
+            | Action::Get
+            | Action::Delete
+            | Action::Explain
+            | Action::List => false,
+        }
+    }
+
+    /// Rejects an atomic update that asks for anything but a strict majority.
+    pub fn check_quorum(self) -> Result<Operation, String> {
+        if self.is_atomic_update() && (self.options.w != Level::Majority || self.options.sloppy == Some(true))
+        {
+            return Err(
+                "atomic and ttl cannot be combined with w or sloppy: an atomic increment always uses a \
+                        majority of the replicas"
+                    .to_owned(),
+            );
+        }
+        Ok(self)
+    }
+}
+
 impl Action {
     /// The verb's name, as in `"op"`.
     pub fn name(&self) -> &'static str {
@@ -119,6 +157,7 @@ impl Action {
             Action::Get => "get",
             Action::Delete => "delete",
             Action::Increment(_) => "increment",
+            Action::Expire(_) => "expire",
             Action::Explain => "explain",
             Action::List => "list",
         }
@@ -199,6 +238,11 @@ impl Options {
             "via" => self.via = Some(Name::new(value)?),
             "as" => self.scenario.client = Some(value.to_owned()),
             "size" => self.scenario.size = units::size(value)?,
+            "times" => {
+                let times = value.parse().ok().filter(|times| (1..=TIMES_MAX).contains(times));
+                self.scenario.times =
+                    Some(times.ok_or_else(|| format!("times must be between 1 and {TIMES_MAX}"))?);
+            }
             "ttl" => self.ttl = Some(parse_ttl(value)?),
             "if-value" => self.set_condition(Condition::Value(Bytes::copy_from_slice(value.as_bytes())))?,
             "if-version" => self.set_condition(Condition::Version(parse_version(value)?))?,

@@ -75,6 +75,10 @@ impl<'a> Parser<'a> {
             "get" => Action::Get,
             "delete" => Action::Delete,
             "increment" => Action::Increment(self.amount()?),
+            "expire" => {
+                let ttl = self.word("a TTL, or never")?;
+                Action::Expire(crate::parse_ttl_or_never(&self.with_unit("ttl", ttl))?)
+            }
             "explain" => Action::Explain,
             "list" => Action::List,
             other => return Err(unknown_verb(other)),
@@ -87,7 +91,7 @@ impl<'a> Parser<'a> {
         if is_prompt {
             options.check_condition()?;
         }
-        Ok(Operation { action, key, options })
+        Operation { action, key, options }.check_quorum()
     }
 
     fn value(&mut self, is_literal: bool) -> Result<Bytes, String> {

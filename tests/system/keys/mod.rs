@@ -1,5 +1,6 @@
 //! `set`, counters, TTLs, leases, listings and conditional writes on real nodes.
 
+mod atomic;
 mod counters;
 mod expiry;
 mod leases;

@@ -59,7 +59,11 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             ClientOperation::Put { key, value, is_bulk, size, w, sloppy, context, ttl: span(ttl)?, condition }
         }
         Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
-        Action::Increment(number) => ClientOperation::Increment { key, number, w },
+        Action::Increment(number) => {
+            let atomic_times = atomic.then(|| scenario.times.unwrap_or(1));
+            ClientOperation::Increment { key, number, atomic_times, w }
+        }
+        Action::Expire(_) => return Err(invalid("expire is not available in a scenario")),
         Action::Get => {
             let from: Vec<String> = scenario.from.iter().map(|name| node(name)).collect::<Parsed<_>>()?;
             if from.iter().enumerate().any(|(at, name)| from[..at].contains(name)) {
@@ -89,6 +93,9 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
     }
     if !scenario.from.is_empty() && (*atomic || via.is_some() || *r != Level::Majority) {
         return Err("a direct read has no coordinator or consistency level, and cannot be atomic");
+    }
+    if scenario.times.is_some() && !atomic {
+        return Err("only an atomic increment can be repeated with times");
     }
     if scenario.size > SIZE_MAX {
         return Err("the size is too large for a value: the maximum is 16MiB");

@@ -5,6 +5,7 @@
 use std::time::SystemTime;
 
 use serde::Serialize;
+use starling_client::WriteError;
 use starling_core::causality::Record;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
@@ -13,6 +14,7 @@ use starling_text::request::{Action, Operation};
 use starling_text::to_line;
 use starling_text::{self as text, Text};
 
+use super::atomic::Update;
 use super::key_list::{self, KeyList};
 use super::reaping::{self, ReapingJson};
 use crate::output::duration_text;
@@ -23,6 +25,7 @@ use crate::output::node_names::NodeNames;
 pub(crate) enum Answer {
     /// The result of a set, put, delete or increment.
     Written(Written),
+    Updated(Update),
     Read(ReadAnswer),
     Explained(Result<Explanation, Problem>),
     Listed(Result<KeyList, Problem>),
@@ -109,7 +112,10 @@ impl Answer {
     /// The result of an operation that was never sent.
     pub(crate) fn failed(operation: &Operation, problem: Problem) -> Answer {
         match operation.action {
-            Action::Set(_) | Action::Put(_) | Action::Delete | Action::Increment(_) => {
+            _ if operation.is_atomic_update() => {
+                Answer::Updated(Update::Failed(WriteError::NotApplied { problem }))
+            }
+            Action::Set(_) | Action::Put(_) | Action::Delete | Action::Increment(_) | Action::Expire(_) => {
                 Answer::Written(Written {
                     outcome: Outcome::NotApplied,
                     context: operation.options.context.clone(),
@@ -141,6 +147,7 @@ impl Answer {
     pub(crate) fn is_success(&self) -> bool {
         match self {
             Answer::Written(written) => written.outcome == Outcome::Committed && written.found.is_none(),
+            Answer::Updated(update) => matches!(update, Update::Number(_) | Update::Ttl(_)),
             Answer::Read(read) => read.available,
             Answer::Explained(explained) => explained.is_ok(),
             Answer::Listed(listed) => listed.is_ok(),
@@ -171,6 +178,7 @@ impl Answer {
                         .collect()
                 }),
             }),
+            Answer::Updated(update) => update.json(op, key),
             Answer::Read(read) => to_line(&ReadJson {
                 op,
                 key,
@@ -196,6 +204,7 @@ impl Answer {
                 format!("{key}: not done, {}", found_text(found, base64))
             }
             Answer::Written(written) => written_line(written, &key, operation, names),
+            Answer::Updated(update) => format!("{key}: {}", update.text()),
             Answer::Read(read) => {
                 let values = shown_values(read, operation);
                 let what = match (values.as_slice(), read.available) {

@@ -61,8 +61,8 @@ pub enum Refusal {
     NotANumber,
     /// An increment of a value that expires.
     #[error(
-        "cannot increment the key: its value expires, and counters cannot expire; write it without a TTL \
-         first"
+        "cannot increment the key: its value expires, and counters cannot expire; use an atomic \
+         increment instead"
     )]
     ExpiringNumber,
     /// An increment that would overflow an `i64`.
@@ -74,7 +74,7 @@ pub enum Refusal {
     /// A plain write to a register.
     #[error(
         "the key is a CAS register, so it accepts neither plain puts nor increments: use if-absent, \
-         if-value or if-version, or pass the context from a read"
+         if-value, if-version or an atomic increment, or pass the context from a read"
     )]
     Register,
 }

@@ -8,11 +8,12 @@ use starling_check::scenario::target::direct_answer;
 use starling_core::causality::OperationId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{
-    Answer, Code, DirectRead, Outcome as Written, Problem, Request, Written as WriteAnswer,
+    Answer, Code, DirectRead, Mutation, Outcome as Written, Problem, Request, Write, Written as WriteAnswer,
 };
 use starling_core::wire::direct_read::agreed;
 
 use super::super::cluster::Cluster;
+use super::increments::Increments;
 use crate::workload::ClientAction;
 
 /// An attempt with no response after this time is retried, although it may still succeed. The client library
@@ -28,6 +29,8 @@ pub(in super::super) struct Calls {
     open: BTreeMap<usize, Call>,
     /// For each direct read, the number of nodes asked and their replies so far.
     direct: BTreeMap<usize, (usize, Vec<Answer>)>,
+    /// The atomic increments that the open requests are steps of.
+    pub(super) increments: BTreeMap<usize, Increments>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
     numbers: u64,
 }
@@ -50,22 +53,12 @@ struct Call {
     partial_answer: WriteAnswer,
 }
 
-impl Calls {
-    /// Sends the first attempt of a request.
-    pub(super) fn call(
-        &mut self,
-        cluster: &mut Cluster,
-        number: usize,
-        hosts: Vec<usize>,
-        deadline: Duration,
-        request: Request,
-        actions: &mut Vec<ClientAction>,
-    ) {
-        let now = cluster.now();
-        let call = Call {
+impl Call {
+    fn new(hosts: Vec<usize>, request: Request, now: Moment, until: Moment) -> Call {
+        Call {
             hosts,
             request,
-            until: now + deadline,
+            until,
             attempts: 0,
             failures: 0,
             awaited: BTreeSet::new(),
@@ -81,8 +74,23 @@ impl Calls {
                 problem: None,
                 found: None,
             },
-        };
-        self.open.insert(number, call);
+        }
+    }
+}
+
+impl Calls {
+    /// Sends the first attempt of a request.
+    pub(super) fn call(
+        &mut self,
+        cluster: &mut Cluster,
+        number: usize,
+        hosts: Vec<usize>,
+        deadline: Duration,
+        request: Request,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        let now = cluster.now();
+        self.open.insert(number, Call::new(hosts, request, now, now + deadline));
         self.wake(cluster, number, actions);
     }
 
@@ -130,7 +138,11 @@ impl Calls {
         if let Request::Write(write) = &mut call.request {
             write.attempt = call.attempts;
             if call.attempts == 1 {
-                write.operation = OperationId { started: cluster.hosts[host].client_time(now), nonce };
+                let started = cluster.hosts[host].client_time(now);
+                write.operation = match self.increments.get_mut(&number) {
+                    Some(increments) => increments.session.next_operation(started, &mut cluster.rng),
+                    None => OperationId { started, nonce },
+                };
             }
         }
         if let Request::Insert(insert) = &mut call.request {
@@ -166,7 +178,14 @@ impl Calls {
         if !call.awaited.remove(&id) {
             return;
         }
+        let is_only_attempt = !call.in_doubt && call.awaited.is_empty();
+        let is_final = |written: &WriteAnswer| {
+            written.outcome == Written::Committed || (written.found.is_some() && is_only_attempt)
+        };
         let problem = match answer {
+            Answer::Written(written) if self.increments.contains_key(&number) && is_final(&written) => {
+                return self.continue_increments(number, written, now, actions);
+            }
             Answer::Written(written) if written.outcome != Written::Committed => {
                 call.in_doubt |= written.outcome == Written::Unknown;
                 call.partial_answer.dot = call.partial_answer.dot.or(written.dot);
@@ -195,6 +214,32 @@ impl Calls {
             return self.fail(number, now);
         }
         actions.push(ClientAction::Wake { client: number, at });
+    }
+
+    /// Handles the final response to a step of an atomic increment.
+    fn continue_increments(
+        &mut self,
+        number: usize,
+        response: WriteAnswer,
+        now: Moment,
+        actions: &mut Vec<ClientAction>,
+    ) {
+        let (Some(call), Some(increments)) = (self.open.remove(&number), self.increments.get_mut(&number))
+        else {
+            return;
+        };
+        let Request::Write(write) = call.request else { return };
+        let Mutation::Replace(step) = write.mutation else { return };
+        let answer = match increments.next(step, &response, now) {
+            Ok(Some(next)) => {
+                let request = Request::Write(Write { mutation: Mutation::Replace(next), ..write });
+                self.open.insert(number, Call::new(call.hosts, request, now, increments.until));
+                return actions.push(ClientAction::Wake { client: number, at: now });
+            }
+            Ok(None) => Answer::Written(response),
+            Err(problem) => Answer::Refused(problem),
+        };
+        self.done.push_back((number, answer, now, call.attempts));
     }
 
     /// Ends a failed request, reporting what is known of its outcome.

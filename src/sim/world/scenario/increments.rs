@@ -1,0 +1,44 @@
+//! A scenario's atomic increments, each of which takes one or more requests.
+
+use std::time::Duration;
+
+use starling_core::atomic::Updater;
+use starling_core::causality::{Session, number_in};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Code, Problem, Replace, Written};
+
+/// One client's remaining increments of a key.
+pub(super) struct Increments {
+    pub(super) session: Session,
+    /// The deadline of the current increment.
+    pub(super) until: Moment,
+    time_limit: Duration,
+    by: i64,
+    left: u32,
+    updater: Updater,
+}
+
+impl Increments {
+    pub(super) fn new(by: i64, times: u32, now: Moment, time_limit: Duration) -> Increments {
+        let (session, updater) = Default::default();
+        Increments { session, until: now + time_limit, time_limit, by, left: times, updater }
+    }
+
+    /// Handles the final response to `request`. Returns the next request, or `None` after the last increment.
+    pub(super) fn next(
+        &mut self,
+        request: Replace,
+        response: &Written,
+        now: Moment,
+    ) -> Result<Option<Replace>, Problem> {
+        if self.updater.on_response(request, response) {
+            self.left -= 1;
+            self.until = now + self.time_limit;
+        }
+        let Some(snapshot) = self.updater.snapshot().filter(|_| self.left > 0) else { return Ok(None) };
+        let number = snapshot.value.as_ref().map_or(Some(0), number_in);
+        let sum = number.and_then(|number| number.checked_add(self.by));
+        let sum = sum.ok_or_else(|| Problem::new(Code::BadRequest, "the sum is not a 64-bit integer"))?;
+        Ok(Some(self.updater.replace(Some(sum.to_string().into()), snapshot.expires)))
+    }
+}
