@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use starling::client::{Acquired, Condition, Decided, Receipt};
+use starling::client::{Acquired, AtomicEntry, Condition, Decided, Receipt};
 
 use super::real::{Running, start};
 use super::*;
@@ -46,10 +46,9 @@ async fn pay(client: &Client) -> Done {
 async fn keep_a_session(client: &Client) -> Done {
     client.put_blind("session:4711", "user 8").ttl(HALF_AN_HOUR).await?;
 
-    // When the user returns, rewrite the value to extend the session by half an hour.
-    let session = client.get("session:4711").await?;
-    if let Some(user) = session.latest() {
-        client.put_with(session.context(), user.clone()).ttl(HALF_AN_HOUR).await?;
+    // When the user returns, extend the session by half an hour.
+    if !client.atomic("session:4711").set_ttl(Some(HALF_AN_HOUR)).await? {
+        println!("the session has ended");
     }
     Ok(())
 }
@@ -94,6 +93,21 @@ async fn write_on_conditions(client: &Client) -> Done {
         let decided = client.put_if("settings", Condition::Version(version), "dark").await?;
         println!("changed: {}", decided.is_done());
     }
+    Ok(())
+}
+
+async fn update_atomically(client: &Client) -> Done {
+    // Admit ten requests every half minute. The first request starts the window.
+    let count = client.atomic("rate:alice").increment(1, Some(HALF_A_MINUTE)).await?;
+    println!("admitted: {}", count <= 10);
+
+    // Redeem a code. If several clients try at once, only one gets the prize.
+    let redeem = |code: &mut AtomicEntry| {
+        let prize = code.value().cloned();
+        code.delete();
+        prize
+    };
+    println!("won: {:?}", client.atomic("code:7").update(redeem).await?);
     Ok(())
 }
 
@@ -165,6 +179,11 @@ fn the_examples_of_the_manual_work() {
         write_on_conditions(&client).await.unwrap();
         assert_eq!(client.get("leader").await.unwrap().values(), ["n1"]);
         assert_eq!(client.get("settings").await.unwrap().values(), ["dark"]);
+
+        client.put_blind("code:7", "a pear").await.unwrap();
+        update_atomically(&client).await.unwrap();
+        assert_eq!(client.get("rate:alice").await.unwrap().values(), ["1"]);
+        assert!(client.get("code:7").await.unwrap().is_deleted());
 
         write_a_report(&client).await.unwrap();
         assert!(client.get("nightly report").await.unwrap().is_deleted());
