@@ -127,6 +127,7 @@ pub use starling_transport::authority::{Authority, AuthorityError, CredentialPat
 pub use starling_transport::certificate::{Credentials, CredentialsError, FileRole};
 pub use starling_transport::error::BindError;
 pub use starling_transport::identity::{Identity, IdentityError, Role};
+pub use starling_transport::scope::{BadScope, Scope};
 pub use starling_transport::validity::Lifetime;
 
 use cluster::Cluster;

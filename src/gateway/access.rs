@@ -12,6 +12,7 @@ use starling_transport::{Identity, Role};
 use super::error::HttpError;
 use super::message::Request;
 use super::query::Query;
+use super::tokens::Grant;
 use super::{Gateway, GatewayConfig, tokens};
 
 /// How long to wait before looking up an unknown token a second time. A token that was just issued may not be
@@ -45,7 +46,7 @@ struct Verified {
     /// The configuration whose CAs were used.
     config: Weak<GatewayConfig>,
     /// `None` if the certificate was rejected.
-    grant: Option<(Role, Lifetime)>,
+    grant: Option<(Grant, Lifetime)>,
 }
 
 impl Peer {
@@ -62,7 +63,7 @@ impl Peer {
             verified: Mutex::default(),
             closing: Latch::default(),
         };
-        if peer.role(config).is_some() {
+        if peer.grant(config).is_some() {
             peer.set_authenticated();
         }
         Arc::new(peer)
@@ -74,21 +75,22 @@ impl Peer {
         }
     }
 
-    /// The role of the client certificate. It is verified again after a reload and when it expires.
-    fn role(&self, config: &Arc<GatewayConfig>) -> Option<Role> {
+    /// What the client certificate allows. It is verified again after a reload and when it expires.
+    fn grant(&self, config: &Arc<GatewayConfig>) -> Option<Grant> {
         let certificate = self.certificate.as_ref()?;
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_expired = verified.grant.is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
+        let has_expired = verified.grant.as_ref().is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
         if has_expired || verified.config.as_ptr() != Arc::as_ptr(config) {
             let role = config.credentials.identify(certificate).as_ref().map(Identity::role);
-            let grant = role.zip(config.credentials.lifetime_of(certificate));
+            let grant = role.zip(certificate.scope()).map(|(role, scope)| Grant::new(role, scope, None));
+            let grant = grant.zip(config.credentials.lifetime_of(certificate));
             if verified.grant.is_some() && grant.is_none() {
                 // A client can present a renewed certificate only on a new connection.
                 self.closing.set();
             }
             *verified = Verified { config: Arc::downgrade(config), grant };
         }
-        verified.grant.map(|(role, _)| role)
+        verified.grant.as_ref().map(|(grant, _)| grant.clone())
     }
 }
 
@@ -114,32 +116,41 @@ impl Caller {
         Ok(Caller { peer: Arc::clone(peer), token })
     }
 
-    /// Checks that the caller has the `needed` role under the current tokens and CAs.
-    pub(super) async fn authorize(&self, needed: Role, gateway: &Gateway) -> Result<(), HttpError> {
-        let mut role = self.role(&gateway.config());
-        if role.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
+    /// Checks that the caller has the `needed` role under the current tokens and CAs, and may use `key`, which
+    /// can also be the prefix of a range of keys.
+    pub(super) async fn authorize(
+        &self,
+        needed: Role,
+        key: Option<&[u8]>,
+        gateway: &Gateway,
+    ) -> Result<(), HttpError> {
+        let mut grant = self.grant(&gateway.config());
+        if grant.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
             async_io::Timer::after(NEW_TOKEN_WAIT).await;
-            role = self.role(&gateway.config());
+            grant = self.grant(&gateway.config());
         }
-        let role = role.map_err(unauthorized)?;
+        let Grant { role, scope, .. } = grant.map_err(unauthorized)?;
         self.peer.set_authenticated();
-        match role {
-            role if role >= needed => Ok(()),
-            role => {
-                Err(forbidden(format!("this request requires the {needed} role, but your role is {role}")))
-            }
+        if role < needed {
+            return Err(forbidden(format!(
+                "this request requires the {needed} role, but your role is {role}"
+            )));
         }
+        if key.is_some_and(|key| !scope.contains(key)) {
+            return Err(scope.refusal().into());
+        }
+        Ok(())
     }
 
-    fn role(&self, config: &Arc<GatewayConfig>) -> Result<Role, &'static str> {
+    fn grant(&self, config: &Arc<GatewayConfig>) -> Result<Grant, &'static str> {
         match (&self.token, &self.peer.certificate) {
             (Some(_), _) if config.http.tokens.is_none() => Err(
                 "this node has no tokens configured: start it with --tokens FILE (see `starling token add`)",
             ),
-            (Some(token), _) => config.tokens.role_of(token).ok_or("this node does not recognise the token"),
+            (Some(token), _) => config.tokens.grant_of(token).cloned(),
             (None, Some(_)) => self
                 .peer
-                .role(config)
+                .grant(config)
                 .ok_or("the client certificate has expired, is no longer trusted, or has no role: see `starling cert client`"),
             (None, None) => {
                 Err("authentication required: send `Authorization: Bearer TOKEN` (see `starling token`) or \

@@ -110,6 +110,15 @@ const ROUTES: &[Route] = {
 };
 
 impl Route {
+    /// The key or prefix that a request concerns, if any.
+    fn subject(&self, key_in_path: &str, query: &Query) -> Option<Bytes> {
+        if self.path.ends_with("{key}") {
+            return Some(percent_decode_str(key_in_path).collect());
+        }
+        let prefix = self.parameters.contains(&"prefix").then(|| query.bytes("prefix").unwrap_or_default());
+        prefix.or_else(|| query.bytes("key"))
+    }
+
     /// If `path` matches this route, returns the key in it, still percent-encoded.
     fn key_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         match self.path.strip_suffix("{key}") {
@@ -167,18 +176,18 @@ async fn dispatch(
         let error = HttpError::too_many("connections", gateway.config().http.connections_max);
         return if route.action == Action::Watch { Ok(watch::retry_later(&error, None)) } else { Err(error) };
     }
-    let mut key: Bytes = percent_decode_str(key).collect();
     let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
+    let key = route.subject(key, query);
     let is_public = route.action == Action::Metrics
         && peer.carrier != Carrier::Quic
         && gateway.config().http.public_metrics;
     if let Some(role) = route.role.filter(|_| !is_public) {
-        Caller::of(peer, request, query)?.authorize(role, gateway).await?;
+        Caller::of(peer, request, query)?.authorize(role, key.as_deref(), gateway).await?;
     }
-    if route.parameters.contains(&"key") {
-        key = query.bytes("key").ok_or_else(|| HttpError::bad_request("the key is missing: add ?key=KEY"))?;
+    if key.is_none() && route.parameters.contains(&"key") {
+        return Err(HttpError::bad_request("the key is missing: add ?key=KEY"));
     }
-    let keys = KeyRequest::admit(gateway, key, query);
+    let keys = KeyRequest::admit(gateway, key.unwrap_or_default(), query);
     match route.action {
         Action::GetValue => keys.await?.get(Siblings::Conflict).await,
         Action::GetEntry => keys.await?.get_entry().await,

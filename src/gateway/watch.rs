@@ -30,6 +30,7 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 struct EventStream {
     gateway: Arc<Gateway>,
     caller: Caller,
+    prefix: Bytes,
     changes: Changes,
     _permit: Permit,
 }
@@ -48,10 +49,11 @@ pub(super) async fn open(
     let start = async {
         let _permit =
             gateway.watches.take(WATCHES_MAX).ok_or_else(|| HttpError::too_many("watches", WATCHES_MAX))?;
-        let watch = gateway.client().await?.watch(query.bytes("prefix").unwrap_or_default());
+        let prefix = query.bytes("prefix").unwrap_or_default();
+        let watch = gateway.client().await?.watch(&prefix);
         let watch = cursor.into_iter().fold(watch, Watch::after);
         let changes = if with_existing { watch.with_existing() } else { watch }.await?;
-        Ok(EventStream { gateway: Arc::clone(gateway), caller, changes, _permit })
+        Ok(EventStream { gateway: Arc::clone(gateway), caller, prefix, changes, _permit })
     };
     match future::or(stopping(gateway), start).await {
         Ok(events) => {
@@ -114,7 +116,7 @@ impl EventStream {
             Ok(Err(error)) => waiting_event(&error.into()),
             Err(_) => ":\n\n".to_owned(),
         };
-        self.caller.authorize(Role::Reader, &self.gateway).await.ok()?;
+        self.caller.authorize(Role::Reader, Some(&self.prefix), &self.gateway).await.ok()?;
         Some((text.into(), Some(self)))
     }
 }

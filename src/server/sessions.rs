@@ -1,5 +1,5 @@
-//! Serves client connections: decodes requests, checks the client's role, and passes the requests to the
-//! node.
+//! Serves client connections: decodes requests, checks the client's role and scope, and passes the requests
+//! to the node.
 
 use std::sync::{Arc, Weak};
 
@@ -13,6 +13,7 @@ use starling_transport::endpoint::Endpoint;
 use starling_transport::faults::Faults;
 use starling_transport::identity::{Identity, Role};
 use starling_transport::link::{CloseCode, Link, LinkSender};
+use starling_transport::scope::Scope;
 use starling_transport::validity::Lifetime;
 
 use super::driver::Driver;
@@ -61,7 +62,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     let identity = link.identity().clone();
     let role = identity.role();
     let (sender, mut receiver) = (link.sender, link.receiver);
-    let Some(strong) = driver.upgrade() else { return };
+    let (Some(strong), Some(scope)) = (driver.upgrade(), sender.peer_scope()) else { return };
     let session = strong.open_session(sender.clone());
     let mut expiry = CertificateExpiry::of(&sender, &identity, strong.peers().endpoint());
     drop(strong);
@@ -96,6 +97,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     );
                     Answer::Refused(Problem::new(Code::Forbidden, message))
                 }
+                (_, request) if !is_in_scope(&request, &scope) => Answer::Refused(scope.refusal()),
                 (_, request)
                     if let Some(feature) = request.feature()
                         && let Err(problem) = driver.peers().feature_level().check(feature) =>
@@ -139,6 +141,27 @@ fn required_role(request: &Request) -> Role {
         Request::Write(_) | Request::InvalidWrite(_) | Request::Insert(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,
         Request::Ring(_) | Request::Admin(_) => Role::Admin,
+    }
+}
+
+/// Whether the request concerns only keys in the scope.
+fn is_in_scope(request: &Request, scope: &Scope) -> bool {
+    match request {
+        Request::Read(read) => scope.contains(&read.key),
+        Request::DirectRead(read) => scope.contains(&read.key),
+        Request::ReadLocal(read) => scope.contains(&read.key),
+        Request::Explain { key } => scope.contains(key),
+        Request::Write(write) => scope.contains(&write.key),
+        Request::Insert(insert) => insert.entries.iter().all(|(key, _)| scope.contains(key)),
+        Request::PollChanges(poll) => scope.contains(&poll.prefix),
+        Request::ListKeys(list) => scope.contains_range(&list.range),
+        Request::InvalidWrite(_)
+        | Request::Topology
+        | Request::Status
+        | Request::Programs
+        | Request::Settings
+        | Request::Ring(_)
+        | Request::Admin(_) => true,
     }
 }
 

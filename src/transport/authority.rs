@@ -22,8 +22,9 @@ use thiserror::Error;
 use time::{Duration, OffsetDateTime};
 
 use super::certificate::{Credentials, CredentialsError, FileRole};
-use super::identity::{Identity, IdentityError, NODE_SERVER_NAME, Role};
+use super::identity::{Identity, IdentityError, NODE_SERVER_NAME, Role, parse_scoped};
 use super::pem::Pem;
+use super::scope::Scope;
 use super::validity::{self, Validity};
 
 /// The environment variable that overrides the [configuration directory](config_directory), and with it the
@@ -267,25 +268,39 @@ impl Authority {
     /// each other.
     pub fn issue_node(&self, cluster_name: &str, node_name: &str) -> Result<Issued, AuthorityError> {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(&Identity::node(cluster_name, node_name)?, usages)
+        self.issue(&Identity::node(cluster_name, node_name)?, &Scope::default(), usages)
     }
 
     /// Issues a client certificate. It is valid only for client authentication, so TLS rejects it as a server
     /// certificate.
     pub fn issue_client(&self, name: &str, role: Role) -> Result<Issued, AuthorityError> {
-        self.issue(&Identity::client(role, name)?, vec![ExtendedKeyUsagePurpose::ClientAuth])
+        self.issue_scoped_client(name, role, &Scope::default())
+    }
+
+    /// Issues a client certificate that gives access only to the keys in `scope`. An admin's access cannot be
+    /// limited. Nodes older than 0.3.0 reject a certificate with a limited scope.
+    pub fn issue_scoped_client(
+        &self,
+        name: &str,
+        role: Role,
+        scope: &Scope,
+    ) -> Result<Issued, AuthorityError> {
+        self.issue(&Identity::client(role, name)?, scope, vec![ExtendedKeyUsagePurpose::ClientAuth])
     }
 
     fn issue(
         &self,
         identity: &Identity,
+        scope: &Scope,
         usages: Vec<ExtendedKeyUsagePurpose>,
     ) -> Result<Issued, AuthorityError> {
         // A common name holds 64 bytes, which is also our limit for names. The full identity goes in the URI.
         let mut params = params(identity.name(), self.issued_days);
         let end = OffsetDateTime::from_unix_timestamp(self.validity.end).map_err(|_| rcgen::Error::Time)?;
         params.not_after = params.not_after.min(end);
-        params.subject_alt_names.push(SanType::URI(identity.uri().try_into()?));
+        let uri = if scope.is_limited() { format!("{}/{scope}", identity.uri()) } else { identity.uri() };
+        parse_scoped(&uri)?;
+        params.subject_alt_names.push(SanType::URI(uri.try_into()?));
         if identity.is_node() {
             params.subject_alt_names.push(SanType::DnsName(NODE_SERVER_NAME.try_into()?));
             params.subject_alt_names.extend(CertificateParams::new(self.hosts.clone())?.subject_alt_names);

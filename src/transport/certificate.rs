@@ -18,6 +18,7 @@ use thiserror::Error;
 
 use super::identity::{Identity, IdentityError, NODE_SERVER_NAME};
 use super::pem::{self, Pem};
+use super::scope::Scope;
 use super::tls;
 use super::trust::{Authorities, Untrusted};
 use super::validity::{self, Lifetime};
@@ -31,12 +32,21 @@ pub struct Credentials {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
     identity: Identity,
+    scope: Scope,
     lifetime: Lifetime,
 }
 
 /// The certificate chain with which the other side of a connection authenticated.
 #[derive(Clone, Debug)]
 pub struct PeerCertificate(pub Vec<CertificateDer<'static>>);
+
+impl PeerCertificate {
+    /// The keys that the certificate's holder may use, or `None` if it has no valid identity.
+    #[must_use]
+    pub fn scope(&self) -> Option<Scope> {
+        Identity::with_scope(self.0.first()?).ok().map(|(_, scope)| scope)
+    }
+}
 
 /// Credentials could not be loaded or are invalid.
 #[derive(Debug, Error)]
@@ -180,6 +190,12 @@ impl Credentials {
         )
     }
 
+    /// Returns the keys that the certificate gives access to.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
     /// Returns the identity in the certificate.
     #[must_use]
     pub fn identity(&self) -> &Identity {
@@ -236,7 +252,7 @@ impl Credentials {
 
     fn check(ca: &Source, chain: &Source, key: &Source) -> Result<Credentials, CredentialsError> {
         let (certificates, private_key) = (chain.certificates()?, key.key()?);
-        let identity = Identity::of_certificate(&certificates[0])
+        let (identity, scope) = Identity::with_scope(&certificates[0])
             .map_err(|source| CredentialsError::Identity { chain: chain.origin.clone(), source })?;
         match CertifiedKey::from_der(certificates.clone(), private_key.clone_key(), &tls::crypto_provider()) {
             Ok(_) => {}
@@ -267,13 +283,14 @@ impl Credentials {
         })?;
         let lifetime =
             authorities.lifetime(&certificates[0], &certificates[1..], now).map_err(not_trusted)?;
-        Ok(Credentials { authorities, chain: certificates, key: private_key, identity, lifetime })
+        Ok(Credentials { scope, authorities, chain: certificates, key: private_key, identity, lifetime })
     }
 }
 
 impl Clone for Credentials {
     fn clone(&self) -> Credentials {
         Credentials {
+            scope: self.scope.clone(),
             authorities: self.authorities.clone(),
             chain: self.chain.clone(),
             key: self.key.clone_key(),

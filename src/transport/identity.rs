@@ -3,9 +3,13 @@
 //! The identity is stored as a URI in the subject alternative names (RFC 5280, 4.2.1.6):
 //!
 //! ```text
-//! starling://node/<cluster>/<name>      a node of that cluster
-//! starling://client/<role>/<name>       a client that may read, write or administer
+//! starling://node/<cluster>/<name>           a node of that cluster
+//! starling://client/<role>/<name>            a client that may read, write or administer
+//! starling://client/<role>/<name>/<scope>    a reader or writer that is limited to some key prefixes
 //! ```
+//!
+//! The [`Scope`] is part of the URI so that releases that cannot enforce it reject the certificate. They
+//! would ignore an X.509 extension.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::scope::Scope;
 
 /// The DNS name that every node certificate carries in addition to its identity. Diallers use it as the TLS
 /// server name. Nodes are reached by address and identified by the URI, so checking a real host name would
@@ -115,7 +121,8 @@ pub enum IdentityError {
     Ambiguous,
     /// The URI has the right scheme, but is malformed.
     #[error(
-        "{uri:?} is not a valid identity: expected {SCHEME}node/CLUSTER/NAME or {SCHEME}client/ROLE/NAME"
+        "{uri:?} is not a valid identity: expected {SCHEME}node/CLUSTER/NAME or {SCHEME}client/ROLE/NAME; \
+         a reader or writer may add /PREFIX, with any slash in the prefix written as %2F"
     )]
     Malformed {
         /// The URI in the certificate.
@@ -145,6 +152,11 @@ impl Identity {
 
     /// Extracts the identity from a certificate. Does not verify the certificate; TLS does that.
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
+        Identity::with_scope(certificate).map(|(identity, _)| identity)
+    }
+
+    /// Like [`of_certificate`](Identity::of_certificate), but also returns the keys that the holder may use.
+    pub(super) fn with_scope(certificate: &CertificateDer<'_>) -> Result<(Identity, Scope), IdentityError> {
         let not_a_certificate = |problem: String| IdentityError::NotACertificate { problem };
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|error| not_a_certificate(error.to_string()))?;
@@ -154,7 +166,7 @@ impl Identity {
         for name in names.iter().flat_map(|extension| &extension.value.general_names) {
             if let GeneralName::URI(uri) = name
                 && uri.starts_with(SCHEME)
-                && found.replace(uri.parse()?).is_some()
+                && found.replace(parse_scoped(uri)?).is_some()
             {
                 return Err(IdentityError::Ambiguous);
             }
@@ -218,6 +230,17 @@ impl fmt::Display for Identity {
     }
 }
 
+/// Parses an identity URI that may end in a scope. Nodes and admins control the cluster, so a scope could not
+/// confine them.
+pub(super) fn parse_scoped(uri: &str) -> Result<(Identity, Scope), IdentityError> {
+    // The scheme has two slashes, and the identity two more.
+    let Some((end, _)) = uri.match_indices('/').nth(4) else { return Ok((uri.parse()?, Scope::default())) };
+    match (uri[..end].parse::<Identity>(), uri[end + 1..].parse()) {
+        (Ok(identity), Ok(scope)) if identity.role() < Role::Admin => Ok((identity, scope)),
+        _ => Err(IdentityError::Malformed { uri: uri.to_owned() }),
+    }
+}
+
 fn checked(name: &str) -> Result<String, IdentityError> {
     let fits = name.len() <= NAME_BYTES_MAX
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
@@ -261,5 +284,17 @@ mod tests {
     #[test]
     fn roles_are_ordered_by_permission() {
         assert!(Role::Reader < Role::Writer && Role::Writer < Role::Admin);
+    }
+
+    #[test]
+    fn only_readers_and_writers_can_have_a_scope() {
+        let uri = "starling://client/writer/app/shop%2F/cart:";
+        assert_eq!(parse_scoped(uri).unwrap().1.prefixes(), ["cart:", "shop/"]);
+        assert!(uri.parse::<Identity>().is_err(), "the parser of earlier releases rejects it");
+        for path in
+            ["client/admin/app/shop", "node/prod/n1/shop", "client/writer/app/", "client/writer/app/shop/"]
+        {
+            assert!(parse_scoped(&format!("{SCHEME}{path}")).is_err(), "{path}");
+        }
     }
 }

@@ -34,6 +34,7 @@ pub mod link;
 mod outbox;
 pub mod pem;
 pub mod runtime;
+pub mod scope;
 mod socket;
 pub mod stagger;
 pub mod tls;
@@ -48,6 +49,7 @@ pub use error::{BindError, ConnectError};
 pub use faults::Faults;
 pub use identity::{Identity, Role};
 pub use link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
+pub use scope::Scope;
 pub use tls::Protocol;
 
 /// The former name of [`closed_connections`].

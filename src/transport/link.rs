@@ -255,6 +255,12 @@ impl LinkSender {
         credentials.lifetime_of(&peer_certificate(&self.shared.connection)?)
     }
 
+    /// The keys that the other side's certificate gives access to.
+    #[must_use]
+    pub fn peer_scope(&self) -> Option<super::Scope> {
+        peer_certificate(&self.shared.connection)?.scope()
+    }
+
     /// Queues a frame. `encode` must append the payload to the buffer without touching its existing contents.
     ///
     /// Never blocks, so it can be called from any thread and while holding a lock. `encode` itself runs under

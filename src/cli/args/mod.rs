@@ -1,5 +1,6 @@
 //! Groups of flags that several commands share.
 
+pub(crate) mod access;
 pub(crate) mod condition;
 pub(crate) mod connection;
 pub(crate) mod connection_settings;

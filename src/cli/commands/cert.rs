@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use starling_transport::authority::{Authority, Issued};
-use starling_transport::identity::Role;
 
+use crate::args::access::AccessArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 
@@ -69,9 +69,8 @@ enum CertCommand {
         /// Client name
         #[arg(long)]
         name: String,
-        /// Client role: reader, writer or admin
-        #[arg(long, default_value = "writer", value_parser = parse_role)]
-        role: Role,
+        #[command(flatten)]
+        access: AccessArgs,
         /// Output directory for ca.pem, NAME.pem and NAME.key
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
@@ -81,12 +80,6 @@ enum CertCommand {
     },
     /// Print a new secret for signing causal contexts, as one line for `starling node --secrets FILE`
     Secret,
-}
-
-pub(super) fn parse_role(text: &str) -> Result<Role, String> {
-    text.to_lowercase()
-        .parse()
-        .map_err(|error: starling_transport::identity::IdentityError| error.to_string())
 }
 
 fn parse_host(text: &str) -> Result<String, String> {
@@ -129,8 +122,10 @@ impl CertArgs {
                 getrandom::fill(&mut key).map_err(Failure::failed)?;
                 output::line(&key.map(|byte| format!("{byte:02x}")).concat());
             }
-            CertCommand::Client { authority, name, role, out, days } => {
-                let issued = load(&authority, days)?.issue_client(&name, role).map_err(Failure::failed)?;
+            CertCommand::Client { authority, name, access, out, days } => {
+                let issued = load(&authority, days)?
+                    .issue_scoped_client(&name, access.role, &access.scope()?)
+                    .map_err(Failure::failed)?;
                 save(&issued, &out, &name)?;
             }
         }

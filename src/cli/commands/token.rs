@@ -2,12 +2,15 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use starling_bulk::files;
-use starling_gateway::tokens::{self, Tokens};
-use starling_transport::{Identity, Role};
+use starling_core::units::{self, Bare};
+use starling_gateway::tokens::{self, Grant, Tokens};
+use starling_transport::Identity;
+use starling_transport::validity::format_utc;
 
-use super::cert::parse_role;
+use crate::args::access::AccessArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
@@ -19,6 +22,7 @@ copy of the file (starling node --tokens FILE). Running nodes reload it when it 
 
 Examples:
   TOKEN=$(starling token add app --role writer --file ./tokens)
+  starling token add shop --prefix shop/ --ttl 90d --file ./tokens
   starling token list --file ./tokens
   starling token remove app --file ./tokens")]
 pub(crate) struct TokenArgs {
@@ -35,32 +39,44 @@ enum TokenCommand {
     Add {
         /// Name of the client
         name: String,
-        /// Client role: reader, writer or admin
-        #[arg(long, default_value = "writer", value_parser = parse_role)]
-        role: Role,
+        #[command(flatten)]
+        access: AccessArgs,
+        /// Expire the token after this long, such as 30d [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = |text: &str| units::span(text, Bare::Refused))]
+        ttl: Option<Duration>,
     },
     /// Revoke a token
     Remove {
         /// Name of the client
         name: String,
     },
-    /// List the name and role of each token
+    /// List the name, role, expiry time and prefixes of each token
     List,
 }
 
 impl TokenArgs {
     pub(crate) fn run(self) -> CommandResult {
         match self.what {
-            TokenCommand::Add { name, role } => {
-                output::line(&add(&self.file, &name, role).map_err(Failure::Failed)?)
+            TokenCommand::Add { name, access, ttl } => {
+                let grant = Grant::new(access.role, access.scope()?, ttl);
+                output::line(&add(&self.file, &name, &grant).map_err(Failure::Failed)?)
             }
             TokenCommand::Remove { name } => remove(&self.file, &name).map_err(Failure::Failed)?,
             TokenCommand::List => {
                 let tokens = Tokens::load(&self.file).map_err(Failure::Failed)?;
                 let mut holders = Vec::from_iter(tokens.holders());
                 holders.sort();
-                let mut columns = Columns::new(&["name", "role"]);
-                holders.iter().for_each(|(name, role)| columns.row([name.clone(), role.to_string()]));
+                let mut columns = Columns::new(&["name", "role", "expires", "prefixes"]);
+                for (name, Grant { role, scope, expires }) in holders {
+                    let expires = expires.map_or("never".to_owned(), format_utc);
+                    let prefixes = scope.prefixes().iter().map(|prefix| starling_text::shown(prefix, false));
+                    let prefixes = if scope.is_limited() {
+                        Vec::from_iter(prefixes).join(" ")
+                    } else {
+                        "(all keys)".to_owned()
+                    };
+                    columns.row([name.clone(), role.to_string(), expires, prefixes]);
+                }
                 output::line(&columns.text());
             }
         }
@@ -69,9 +85,9 @@ impl TokenArgs {
 }
 
 /// Adds a token to the file, which is created if it is missing, and returns the token.
-pub(super) fn add(file: &Path, name: &str, role: Role) -> Result<String, String> {
-    Identity::client(role, name).map_err(|error| error.to_string())?;
-    let (token, line) = tokens::generate(name, role).map_err(|error| error.to_string())?;
+pub(super) fn add(file: &Path, name: &str, grant: &Grant) -> Result<String, String> {
+    Identity::client(grant.role, name).map_err(|error| error.to_string())?;
+    let (token, line) = tokens::generate(name, grant).map_err(|error| error.to_string())?;
     edit(file, name, Some(&line)).map(|()| token)
 }
 

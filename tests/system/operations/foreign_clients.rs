@@ -12,7 +12,7 @@ use crate::lab::TestLab;
 use crate::program::{eventually, is_installed};
 
 #[track_caller]
-fn output(program: &str, arguments: &[&str]) -> String {
+pub(super) fn output(program: &str, arguments: &[&str]) -> String {
     let ran = Command::new(program).args(arguments).env("no_proxy", "*").output().unwrap();
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     String::from_utf8(ran.stdout).unwrap()

@@ -11,6 +11,7 @@ mod http_connections;
 mod http_proxy;
 mod monitoring;
 mod reload;
+mod scopes;
 mod watch;
 
 use std::process::Child;

@@ -15,7 +15,7 @@ pub(super) fn issue_token(lab: &Lab) -> Result<String, String> {
     // Ignore errors here. On the first run there is no token to remove, and any other error makes `add` fail
     // too.
     let _ = token::remove(&file, TOKEN_NAME);
-    token::add(&file, TOKEN_NAME, Role::Writer)
+    token::add(&file, TOKEN_NAME, &Role::Writer.into())
 }
 
 /// Shell variable assignments for the token, the CA certificate and the URLs of the nodes that respond.
