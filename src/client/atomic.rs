@@ -2,6 +2,7 @@
 
 mod call;
 mod entry;
+mod idempotent;
 mod queue;
 
 use std::panic::{self, AssertUnwindSafe};
@@ -145,18 +146,7 @@ impl AtomicKey {
     /// If the value is not a 64-bit integer, or the sum would overflow, the error is
     /// [`WriteError::NotApplied`] with [`Code::BadRequest`].
     pub async fn increment(&self, amount: i64, ttl: Option<Duration>) -> Result<i64, WriteError> {
-        let add = move |entry: &mut AtomicEntry| -> Result<i64, &str> {
-            let number =
-                entry.value().map_or(Some(0), number_in).ok_or("the value is not a 64-bit integer")?;
-            let sum = number.checked_add(amount).ok_or("the sum does not fit in a 64-bit integer")?;
-            entry.set(sum.to_string());
-            if entry.expires().is_none() {
-                entry.set_ttl(ttl);
-            }
-            Ok(sum)
-        };
-        let refusal = |why| WriteError::NotApplied { problem: Problem::new(Code::BadRequest, why) };
-        self.update(add).await?.map_err(refusal)
+        self.update(move |entry| add(entry, amount, ttl)).await?
     }
 
     /// Sets the TTL of the current value, or removes it if `ttl` is `None`. Returns `false` if the key has no
@@ -184,4 +174,18 @@ impl AtomicKey {
         queue::push(&self.client.cluster, &self.key, call);
         caller.result().await
     }
+}
+
+/// The function of an [increment](AtomicKey::increment).
+fn add(entry: &mut AtomicEntry, amount: i64, ttl: Option<Duration>) -> Result<i64, WriteError> {
+    let refusal = |why| WriteError::NotApplied { problem: Problem::new(Code::BadRequest, why) };
+    let number = entry.value().map_or(Some(0), number_in);
+    let number = number.ok_or_else(|| refusal("the value is not a 64-bit integer"))?;
+    let sum =
+        number.checked_add(amount).ok_or_else(|| refusal("the sum does not fit in a 64-bit integer"))?;
+    entry.set(sum.to_string());
+    if entry.expires().is_none() {
+        entry.set_ttl(ttl);
+    }
+    Ok(sum)
 }

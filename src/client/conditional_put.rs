@@ -55,6 +55,12 @@ impl ConditionalPut {
         ConditionalPut(self.0.ttl(ttl))
     }
 
+    /// See [`Put::repeating`].
+    #[doc(hidden)]
+    pub fn repeating(self, operation: super::OperationId) -> ConditionalPut {
+        ConditionalPut(self.0.repeating(operation))
+    }
+
     /// Sets the time limit, including retries; see [`Put::deadline`].
     pub fn deadline(self, deadline: Duration) -> ConditionalPut {
         ConditionalPut(self.0.deadline(deadline))

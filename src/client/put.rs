@@ -49,7 +49,7 @@ pub struct Put {
     /// context as "delete every current value".
     requires_context: bool,
     expiry: Option<Expiry>,
-    /// The id of the bulk insert that this write retries.
+    /// The id of the operation that this write retries.
     repeats: Option<OperationId>,
     options: WriteOptions,
 }
@@ -63,10 +63,10 @@ enum Expiry {
 }
 
 impl Expiry {
-    /// The expiry as a duration from `started`.
-    fn ttl(self, started: WallTime) -> Duration {
+    /// The expiry as a duration from `started`, which differs from `now` if the write repeats an operation.
+    fn ttl(self, started: WallTime, now: WallTime) -> Duration {
         match self {
-            Expiry::After(ttl) => ttl,
+            Expiry::After(ttl) => Duration::from_millis(now.plus(ttl).0.saturating_sub(started.0)),
             Expiry::At(moment) => {
                 let since_1970 = moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
                 since_1970.saturating_sub(Duration::from_millis(started.0))
@@ -81,8 +81,8 @@ impl Put {
         Put { cluster, key, mutation, requires_context: false, expiry: None, repeats: None, options }
     }
 
-    /// Turns the write into a retry of a bulk insert of the same value. If the insert was applied, the write
-    /// is deduplicated and its context is ignored.
+    /// Turns the write into a retry of `operation`: a bulk insert of the same value, or a request with the
+    /// same idempotency key. If that was applied, the write is deduplicated and its context is ignored.
     #[doc(hidden)]
     pub fn repeating(self, operation: OperationId) -> Put {
         Put { repeats: Some(operation), ..self }
@@ -265,7 +265,8 @@ impl Put {
         let started = clock::now();
         let in_session = mutation.as_replace().is_some();
         let operation = repeats.unwrap_or_else(|| cluster.next_operation(in_session, started));
-        let mutation = mutation.with_ttl(expiry.map(|expiry| expiry.ttl(operation.started)));
+        let now = if repeats.is_some() { cluster.view().time_at(started) } else { operation.started };
+        let mutation = mutation.with_ttl(expiry.map(|expiry| expiry.ttl(operation.started, now)));
         let WriteOptions { w, sloppy, .. } = options;
         // Increments commute, so by default they stay available on both sides of a partition.
         let sloppy = sloppy.unwrap_or_else(|| mutation.is_increment() && !asks_for_all_replicas(w, &cluster));

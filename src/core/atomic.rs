@@ -70,16 +70,19 @@ impl Updater {
     /// Handles the final response to `request`: a commit, or a refusal that holds for all attempts. Returns
     /// whether the request was applied.
     pub fn on_response(&mut self, request: Replace, response: &Written) -> bool {
-        let Some(found) = &response.found else {
-            let Replace { value, expires, .. } = request;
-            let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
-            self.snapshot = revision.map(|revision| Snapshot { value, expires, revision });
-            self.conflicts = 0;
-            return true;
+        let is_applied = response.dot.is_some();
+        self.conflicts = if is_applied || request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
+        self.snapshot = match &response.found {
+            Some(found) => {
+                let value = found.values.last().and_then(|newest| newest.value.clone());
+                found.revision.map(|revision| Snapshot { value, expires: found.expires, revision })
+            }
+            None => {
+                let Replace { value, expires, .. } = request;
+                let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
+                revision.map(|revision| Snapshot { value, expires, revision })
+            }
         };
-        let value = found.values.last().and_then(|newest| newest.value.clone());
-        self.snapshot = found.revision.map(|revision| Snapshot { value, expires: found.expires, revision });
-        self.conflicts = if request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
-        false
+        is_applied
     }
 }

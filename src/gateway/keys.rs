@@ -9,8 +9,8 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
 use starling_client::{
-    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, NodeId, Put,
-    Reading, Receipt, WriteError,
+    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, NodeId,
+    OperationId, Put, Reading, Receipt, WriteError,
 };
 use starling_core::units::{self, Bare};
 
@@ -25,6 +25,9 @@ use crate::text::{self, Text};
 /// How long a request without an explicit deadline waits for unreachable replicas.
 const WAIT_FOR_OWNERS: Duration = Duration::from_secs(1);
 
+/// How far a client's clock may be ahead. Nodes have the same limit, but a less helpful error.
+const IDEMPOTENCY_KEY_AHEAD_MAX: Duration = Duration::from_secs(10);
+
 const CONTEXT_HEADER: &str = "starling-context";
 
 /// A key-value request that has been admitted under the concurrency limit.
@@ -35,6 +38,8 @@ pub(super) struct KeyRequest<'a> {
     /// The deadline that the client asked for, if any.
     deadline: Option<Duration>,
     started: Instant,
+    /// The operation that the request's `Idempotency-Key` names.
+    operation: Option<OperationId>,
     _permit: Permit,
 }
 
@@ -101,6 +106,7 @@ impl KeyRequest<'_> {
         gateway: &Gateway,
         key: Bytes,
         query: &'a Query,
+        operation: Option<OperationId>,
     ) -> Result<KeyRequest<'a>, HttpError> {
         let _permit = gateway
             .requests
@@ -112,14 +118,15 @@ impl KeyRequest<'_> {
             }
             span => Ok(span),
         })?;
-        Ok(KeyRequest {
-            client: gateway.client().await?,
-            key,
-            query,
-            deadline,
-            started: Instant::now(),
-            _permit,
-        })
+        let client = gateway.client().await?;
+        if operation
+            .is_some_and(|operation| operation.started > client.node_time().plus(IDEMPOTENCY_KEY_AHEAD_MAX))
+        {
+            return Err(HttpError::bad_request(
+                "the Idempotency-Key's timestamp is in the future: check your clock",
+            ));
+        }
+        Ok(KeyRequest { client, key, query, deadline, started: Instant::now(), operation, _permit })
     }
 
     fn time_left(&self) -> Duration {
@@ -192,6 +199,11 @@ impl KeyRequest<'_> {
                     "conditional writes always use a majority: omit `w` and `sloppy`",
                 ));
             }
+            Basis::Present if self.operation.is_some() => {
+                return Err(HttpError::bad_request(
+                    "with an Idempotency-Key, If-Match must be an ETag, not *",
+                ));
+            }
             Basis::Condition(condition) => return self.write_if(Some(condition), value, ttl).await,
             Basis::Present => return self.write_if(None, value, ttl).await,
             Basis::Context(token) => Context::from_token(&self.key, token),
@@ -216,7 +228,7 @@ impl KeyRequest<'_> {
             Some(false) => put.strict(),
             None => put,
         };
-        Ok(match put.decide().await? {
+        Ok(match self.operation.into_iter().fold(put, Put::repeating).decide().await? {
             Decided::Done(receipt) => committed(&self.client, &receipt),
             Decided::NotDone(found) => {
                 let message = "the key uses conditional writes, and this write is not based on its current \
@@ -245,6 +257,7 @@ impl KeyRequest<'_> {
             };
             let put = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl));
             let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
+            let put = self.operation.into_iter().fold(put, |put, operation| put.repeating(operation));
             found = match put.await.map_err(conflict_if_bad)? {
                 Decided::Done(receipt) => return Ok(committed(&self.client, &receipt)),
                 Decided::NotDone(found) => found,
@@ -292,10 +305,13 @@ impl KeyRequest<'_> {
             ));
         }
         let number = self.query.parsed("by", text::parse_number)?.unwrap_or(1);
-        match (self.query.boolean("atomic")?, self.query.parsed("ttl", text::parse_ttl)?) {
-            (None | Some(false), None) => self.commit(self.client.increment(&self.key, number)).await,
-            (Some(false), Some(_)) => Err(HttpError::bad_request("only an atomic increment can have a TTL")),
-            (_, ttl) => self.increment_atomically(number, ttl).await,
+        let ttl = self.query.parsed("ttl", text::parse_ttl)?;
+        match (self.query.boolean("atomic")?, ttl.is_some() || self.operation.is_some()) {
+            (None | Some(false), false) => self.commit(self.client.increment(&self.key, number)).await,
+            (Some(false), true) => {
+                Err(HttpError::bad_request("only an atomic increment can have a TTL or an Idempotency-Key"))
+            }
+            (Some(true), _) | (None, true) => self.increment_atomically(number, ttl).await,
         }
     }
 }

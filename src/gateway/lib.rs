@@ -15,6 +15,7 @@ mod access;
 mod error;
 mod http1;
 mod http3;
+mod idempotency;
 pub mod json;
 mod keys;
 mod limits;

@@ -12,13 +12,13 @@ use super::error::HttpError;
 use super::keys::{KeyRequest, Siblings};
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
-use super::{Gateway, STOPPING, monitoring, watch};
+use super::{Gateway, STOPPING, idempotency, monitoring, watch};
 
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// The headers that cross-origin pages may send, and the headers that they may read.
 const CORS_HEADERS: (&str, &str) = (
-    "authorization, content-type, if-match, if-none-match, last-event-id, starling-context",
+    "authorization, content-type, idempotency-key, if-match, if-none-match, last-event-id, starling-context",
     "etag, retry-after, starling-context, starling-expires-at-ms, starling-siblings",
 );
 
@@ -187,7 +187,16 @@ async fn dispatch(
     if key.is_none() && route.parameters.contains(&"key") {
         return Err(HttpError::bad_request("the key is missing: add ?key=KEY"));
     }
-    let keys = KeyRequest::admit(gateway, key.unwrap_or_default(), query);
+    let operation = match route.action {
+        Action::Put | Action::Delete | Action::Increment => idempotency::operation_of(request)?,
+        _ if route.method != "GET" && request.header(idempotency::HEADER)?.is_some() => {
+            return Err(HttpError::bad_request(
+                "Idempotency-Key applies only to a put, delete or increment of one key",
+            ));
+        }
+        _ => None,
+    };
+    let keys = KeyRequest::admit(gateway, key.unwrap_or_default(), query, operation);
     match route.action {
         Action::GetValue => keys.await?.get(Siblings::Conflict).await,
         Action::GetEntry => keys.await?.get_entry().await,

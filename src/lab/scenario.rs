@@ -262,7 +262,10 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                 }),
             }
         }
-        TargetOperation::AtomicIncrements { key, by, times } => {
+        TargetOperation::AtomicIncrements { once: Some(_), .. } => {
+            Answer::Refused(Problem::new(Code::BadRequest, "the option `once` needs `only in sim`"))
+        }
+        TargetOperation::AtomicIncrements { key, by, times, once: None } => {
             increment(client.atomic(key).deadline(deadline), by, times).await
         }
         TargetOperation::Insert { key, value, w } => {

@@ -63,7 +63,7 @@ pub const VERBS: &[Verb] = &[
         arguments: 1,
         shared: &["w", "atomic"],
         prompt_only: &["sloppy", "strict", "ttl"],
-        scenario_only: &["times"],
+        scenario_only: &["times", "once"],
         usage: "increment KEY [NUMBER] [w=one|majority|all|NUMBER] [sloppy|strict] [atomic] [ttl=10m] \
                 [via=NAME] [deadline=2s]",
     },

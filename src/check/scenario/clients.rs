@@ -219,8 +219,8 @@ impl Clients {
                     }
                 }
             }
-            ClientOperation::Increment { number, atomic_times: Some(times), .. } => {
-                TargetOperation::AtomicIncrements { key, by: *number, times: *times }
+            ClientOperation::Increment { number, atomic_times: Some(times), once, .. } => {
+                TargetOperation::AtomicIncrements { key, by: *number, times: *times, once: once.clone() }
             }
             ClientOperation::Increment { number, w, .. } => {
                 let mutation = Mutation::Increment { by: *number };

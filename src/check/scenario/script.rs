@@ -149,6 +149,8 @@ pub enum ClientOperation {
         number: i64,
         /// If the increment is an atomic update, how many times it is repeated.
         atomic_times: Option<u32>,
+        /// The idempotency key of an atomic update.
+        once: Option<String>,
         /// Hints count towards `w`, unless it is `all`.
         w: Level,
     },

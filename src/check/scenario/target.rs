@@ -48,7 +48,7 @@ pub enum TargetOperation {
     },
     /// Atomic increments by one client, one after the other. The response is that of the last one, or of the
     /// first that fails.
-    AtomicIncrements { key: Bytes, by: i64, times: u32 },
+    AtomicIncrements { key: Bytes, by: i64, times: u32, once: Option<String> },
     /// A bulk insert of one key.
     Insert { key: Bytes, value: Bytes, w: Level },
     Read {

@@ -309,7 +309,7 @@ pub struct ReadAnswer {
     /// When each of the other values expires; empty if none has a TTL. Requires protocol version 2.
     #[serde(skip)]
     pub others_expire: Vec<Option<WallTime>>,
-    /// The key's revision. Set only in the refusal of a [`Replace`].
+    /// The key's revision. Set only in the response to a [`Replace`].
     #[serde(skip)]
     pub revision: Option<Revision>,
 }

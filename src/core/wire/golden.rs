@@ -98,6 +98,10 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("delete-if-version", write(Mutation::DeleteIf { condition: Condition::Version(9) })),
         ("fetch-state", write(Mutation::Replace(Replace::FETCH))),
         ("overwrite", write(Mutation::Replace(overwrite.clone()))),
+        (
+            "replace-repeatable",
+            write(Mutation::Replace(Replace { expected, ..overwrite.clone() }.repeatable())),
+        ),
         ("replace-revision", write(Mutation::Replace(Replace { expected, reserve, ..overwrite }))),
         ("invalid-increment-with-value", as_increment(put(None))),
         ("invalid-increment-with-context", as_increment(delete(context()))),

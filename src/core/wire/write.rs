@@ -57,7 +57,7 @@ pub enum Mutation {
 }
 
 /// Replaces all of a key's values. The write's operation id must come from a
-/// [`Session`](crate::causality::Session).
+/// [`Session`](crate::causality::Session), or from an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replace {
     pub expected: Expected,
@@ -79,6 +79,21 @@ impl Replace {
     #[must_use]
     pub fn overwrite(value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
         Replace { expected: Expected::Anything, value, expires, reserve: Duration::ZERO }
+    }
+
+    /// Marks the request as [repeatable](Expected::Repeatable). Its response then includes the key's state
+    /// even if it is committed, because the update may have been applied long before.
+    #[must_use]
+    pub fn repeatable(self) -> Replace {
+        let Expected::Revision(revision) = self.expected else { return self };
+        Replace { expected: Expected::Repeatable(revision), ..self }
+    }
+
+    /// The number of a client's first attempt. A repeatable request is always a retry, because another client
+    /// may have sent it before.
+    #[must_use]
+    pub fn first_attempt(&self) -> u32 {
+        if matches!(self.expected, Expected::Repeatable(_)) { 2 } else { 1 }
     }
 
     #[must_use]

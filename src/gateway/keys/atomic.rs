@@ -24,7 +24,11 @@ impl KeyRequest<'_> {
                 "atomic increments always use a majority: omit `w` and `sloppy`",
             ));
         }
-        let value = self.atomic().increment(amount, ttl).await.map_err(conflict_if_bad)?;
+        let result = match self.operation {
+            Some(operation) => self.atomic().increment_once(operation, amount, ttl).await,
+            None => self.atomic().increment(amount, ttl).await.map(Some),
+        };
+        let value = result.map_err(conflict_if_bad)?;
         Ok(json(StatusCode::OK, &serde_json::json!({"outcome": "committed", "value": value})))
     }
 

@@ -12,7 +12,7 @@ use starling_core::atomic::RESERVATION_MAX;
 use starling_core::causality::{ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, ReadAnswer, Write, Written};
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
@@ -303,7 +303,7 @@ impl ConditionalPut {
                     acks,
                     hinted: Vec::new(),
                     problem: None,
-                    found: None,
+                    found: self.change.guard.is_repeatable().then(|| self.shown(&record, env)),
                 };
                 self.leave(record);
                 self.finish(written, env)
@@ -335,8 +335,7 @@ impl ConditionalPut {
 
     /// Responds that the condition failed, and includes the key's current state.
     fn refuse(&mut self, outcome: Outcome, record: Record, env: &mut ReplicationEnv<'_>) -> Progress {
-        let mut found = get::shown(Some(&record), &self.write.key, Vec::new(), env);
-        found.revision = self.is_atomic().then(|| record.revision_at(env.node.node_time()));
+        let found = self.shown(&record, env);
         // No attempt of a fetch can be applied, so its refusal is always final.
         let outcome = if self.change.guard == FETCH { Outcome::Committed } else { outcome };
         self.leave(record);
@@ -352,8 +351,14 @@ impl ConditionalPut {
                 Problem::new(Code::BadRequest, "the condition does not hold")
             }
         };
-        self.finish(Written { found: Some(Box::new(found)), ..uncommitted(outcome, problem) }, env);
+        self.finish(Written { found: Some(found), ..uncommitted(outcome, problem) }, env);
         self.reserve(env.node.now.monotonic)
+    }
+
+    /// The key's state, for the response.
+    fn shown(&self, record: &Record, env: &ReplicationEnv<'_>) -> Box<ReadAnswer> {
+        let revision = self.is_atomic().then(|| record.revision_at(env.node.node_time()));
+        Box::new(ReadAnswer { revision, ..get::shown(Some(record), &self.write.key, Vec::new(), env) })
     }
 
     /// Ends a refused write. Keeps the key's turn for the client, if it has asked for that.

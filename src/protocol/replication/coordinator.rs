@@ -597,8 +597,7 @@ fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
     }
     // Atomic updates take turns fairly only if they meet in one queue, on the first reachable replica. A
     // retry stays here, because that replica may be what made the earlier attempt fail.
-    write.mutation.as_replace().is_some()
-        && write.attempt == 1
+    write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
         && replicas().take_while(is_other).any(|node| env.node.can_reach(node))
 }
 

@@ -37,6 +37,6 @@ impl Operation for Reservation {
     }
 
     fn is_reserved_for(&self, operation: OperationId) -> bool {
-        is_same_session(self.refused, operation) && self.refused < operation
+        is_same_session(self.refused, operation) && self.refused <= operation
     }
 }

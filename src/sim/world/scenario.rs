@@ -35,6 +35,7 @@ use crate::faults::FaultKind;
 use crate::host;
 use crate::options::{Options, Recording};
 pub(super) use calls::Calls;
+use increments::Increments;
 
 /// The extra latency of a slow disk, in thousandths of its normal latency.
 const SLOWNESS: u64 = 100_000;
@@ -337,14 +338,10 @@ impl ScenarioTarget for SimTarget {
                 let write = Write { key: key.clone(), mutation, operation, attempt: 1, w, sloppy };
                 (key, Request::Write(write))
             }
-            TargetOperation::AtomicIncrements { key, by, times } => {
+            TargetOperation::AtomicIncrements { key, by, times, once } => {
                 if let Some(calls) = &mut self.world.clients.calls {
-                    let increments = increments::Increments::new(
-                        by,
-                        times,
-                        self.world.cluster.now(),
-                        target_request.deadline,
-                    );
+                    let increments =
+                        Increments::new(once, by, times, self.world.cluster.now(), target_request.deadline);
                     calls.increments.insert(number, increments);
                 }
                 let mutation = Mutation::Replace(Replace::FETCH);

@@ -100,6 +100,8 @@ pub struct ScenarioOptions {
     pub is_bulk: bool,
     /// How many times an atomic increment is repeated.
     pub times: Option<u32>,
+    /// The idempotency key of an atomic increment.
+    pub once: Option<String>,
     /// The nodes for a direct read.
     pub from: Vec<String>,
 }
@@ -238,6 +240,7 @@ impl Options {
             "via" => self.via = Some(Name::new(value)?),
             "as" => self.scenario.client = Some(value.to_owned()),
             "size" => self.scenario.size = units::size(value)?,
+            "once" => self.scenario.once = Some(value.to_owned()),
             "times" => {
                 let times = value.parse().ok().filter(|times| (1..=TIMES_MAX).contains(times));
                 self.scenario.times =

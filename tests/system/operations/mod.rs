@@ -8,6 +8,7 @@ mod delete_prefix;
 mod foreign_clients;
 mod http;
 mod http_connections;
+mod http_idempotency;
 mod http_proxy;
 mod monitoring;
 mod reload;

@@ -61,7 +61,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
         Action::Increment(number) => {
             let atomic_times = atomic.then(|| scenario.times.unwrap_or(1));
-            ClientOperation::Increment { key, number, atomic_times, w }
+            ClientOperation::Increment { key, number, atomic_times, once: scenario.once, w }
         }
         Action::Expire(_) => return Err(invalid("expire is not available in a scenario")),
         Action::Get => {
@@ -94,8 +94,8 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
     if !scenario.from.is_empty() && (*atomic || via.is_some() || *r != Level::Majority) {
         return Err("a direct read has no coordinator or consistency level, and cannot be atomic");
     }
-    if scenario.times.is_some() && !atomic {
-        return Err("only an atomic increment can be repeated with times");
+    if (scenario.times.is_some() || scenario.once.is_some()) && !atomic {
+        return Err("times and once apply only to atomic increments");
     }
     if scenario.size > SIZE_MAX {
         return Err("the size is too large for a value: the maximum is 16MiB");

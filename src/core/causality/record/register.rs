@@ -132,6 +132,12 @@ impl Condition {
 }
 
 impl Guard {
+    /// Whether the operation has an idempotency key; see [`Expected::Repeatable`].
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        matches!(self, Guard::Atomic(Expected::Repeatable(_)))
+    }
+
     /// Evaluates the precondition against the client's view of the record.
     #[must_use]
     pub fn holds(&self, shown: &Record) -> bool {
@@ -312,7 +318,7 @@ impl Parts {
             self.siblings = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
             self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
         }
-        if is_done || write.is_retry {
+        if is_done || (write.is_retry && !write.guard.is_repeatable()) {
             let at = if is_done { dot.at } else { Timestamp::default() };
             let mark = OperationMark { operation: write.operation, dot: Dot { at, ..dot } };
             if let Some(latest) = latest {

@@ -29,6 +29,9 @@ impl Revision {
 pub enum Expected {
     /// The key still has this revision.
     Revision(Revision),
+    /// Like `Revision`, for an update that the application has named with an idempotency key. Any client may
+    /// repeat it under the same operation id, from any revision, so a refusal does not end the operation.
+    Repeatable(Revision),
     /// Always holds: the new state does not depend on the old one.
     Anything,
     /// Never holds: the client only wants the current state, which comes with the refusal.
@@ -56,7 +59,9 @@ impl Expected {
     /// Evaluates the precondition against the client's view of a register.
     pub(super) fn holds(self, shown: &Record) -> bool {
         match self {
-            Expected::Revision(revision) => revision == Revision::of_writes(&shown.shown_writes()),
+            Expected::Revision(revision) | Expected::Repeatable(revision) => {
+                revision == Revision::of_writes(&shown.shown_writes())
+            }
             Expected::Anything => true,
             Expected::Nothing => false,
         }

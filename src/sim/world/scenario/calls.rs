@@ -8,7 +8,8 @@ use starling_check::scenario::target::direct_answer;
 use starling_core::causality::OperationId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{
-    Answer, Code, DirectRead, Mutation, Outcome as Written, Problem, Request, Write, Written as WriteAnswer,
+    Answer, Code, DirectRead, Mutation, Outcome as Written, Problem, Replace, Request, Write,
+    Written as WriteAnswer,
 };
 use starling_core::wire::direct_read::agreed;
 
@@ -31,6 +32,8 @@ pub(in super::super) struct Calls {
     direct: BTreeMap<usize, (usize, Vec<Answer>)>,
     /// The atomic increments that the open requests are steps of.
     pub(super) increments: BTreeMap<usize, Increments>,
+    /// The operation id of each idempotency key.
+    named_operations: BTreeMap<String, OperationId>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
     numbers: u64,
 }
@@ -136,10 +139,13 @@ impl Calls {
         call.attempts += 1;
         call.next_at = now + RETRY_AFTER;
         if let Request::Write(write) = &mut call.request {
-            write.attempt = call.attempts;
+            write.attempt = call.attempts - 1 + write.mutation.as_replace().map_or(1, Replace::first_attempt);
             if call.attempts == 1 {
                 let started = cluster.hosts[host].client_time(now);
                 write.operation = match self.increments.get_mut(&number) {
+                    Some(Increments { once: Some(name), .. }) => {
+                        *self.named_operations.entry(name.clone()).or_insert(OperationId { started, nonce })
+                    }
                     Some(increments) => increments.session.next_operation(started, &mut cluster.rng),
                     None => OperationId { started, nonce },
                 };
@@ -236,7 +242,7 @@ impl Calls {
                 self.open.insert(number, Call::new(call.hosts, request, now, increments.until));
                 return actions.push(ClientAction::Wake { client: number, at: now });
             }
-            Ok(None) => Answer::Written(response),
+            Ok(None) => Answer::Written(WriteAnswer { found: None, ..response }),
             Err(problem) => Answer::Refused(problem),
         };
         self.done.push_back((number, answer, now, call.attempts));

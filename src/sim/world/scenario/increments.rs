@@ -10,6 +10,8 @@ use starling_core::wire::client::{Code, Problem, Replace, Written};
 /// One client's remaining increments of a key.
 pub(super) struct Increments {
     pub(super) session: Session,
+    /// The idempotency key.
+    pub(super) once: Option<String>,
     /// The deadline of the current increment.
     pub(super) until: Moment,
     time_limit: Duration,
@@ -19,9 +21,15 @@ pub(super) struct Increments {
 }
 
 impl Increments {
-    pub(super) fn new(by: i64, times: u32, now: Moment, time_limit: Duration) -> Increments {
+    pub(super) fn new(
+        once: Option<String>,
+        by: i64,
+        times: u32,
+        now: Moment,
+        time_limit: Duration,
+    ) -> Increments {
         let (session, updater) = Default::default();
-        Increments { session, until: now + time_limit, time_limit, by, left: times, updater }
+        Increments { session, once, until: now + time_limit, time_limit, by, left: times, updater }
     }
 
     /// Handles the final response to `request`. Returns the next request, or `None` after the last increment.
@@ -39,6 +47,7 @@ impl Increments {
         let number = snapshot.value.as_ref().map_or(Some(0), number_in);
         let sum = number.and_then(|number| number.checked_add(self.by));
         let sum = sum.ok_or_else(|| Problem::new(Code::BadRequest, "the sum is not a 64-bit integer"))?;
-        Ok(Some(self.updater.replace(Some(sum.to_string().into()), snapshot.expires)))
+        let request = self.updater.replace(Some(sum.to_string().into()), snapshot.expires);
+        Ok(Some(if self.once.is_some() { request.repeatable() } else { request }))
     }
 }

@@ -1,0 +1,48 @@
+//! Increments with an idempotency key. Each needs its own mark in the register, so they are not batched.
+
+use std::time::Duration;
+
+use starling_core::atomic::Updater;
+use starling_core::causality::{OperationId, number_in};
+use starling_core::wire::client::{Mutation, Replace};
+
+use super::{AtomicEntry, AtomicKey, add};
+use crate::{WriteError, clock};
+
+impl AtomicKey {
+    /// Like [`increment`](AtomicKey::increment), but counts at most once however many clients send it with
+    /// this operation id. The id needs a random nonce, and a recent start in [node time](crate::Client::node_time).
+    ///
+    /// A register does not store results, so a repetition returns the key's *current* value, or `None` if it
+    /// no longer has a number. After 60 s, or 64 other such operations on the key, a repetition changes
+    /// nothing and fails with [`WriteError::Unknown`].
+    pub async fn increment_once(
+        &self,
+        operation: OperationId,
+        amount: i64,
+        ttl: Option<Duration>,
+    ) -> Result<Option<i64>, WriteError> {
+        let deadline = clock::now() + self.deadline;
+        let put = |request| {
+            let put = self.client.write(self.key.clone(), Mutation::Replace(request));
+            put.deadline(deadline - clock::now()).wait_for_owners(self.wait_for_owners)
+        };
+        let mut updater = Updater::default();
+        loop {
+            let Some(snapshot) = updater.snapshot() else {
+                let fetched = put(Replace::FETCH).final_response().await;
+                let fetched =
+                    fetched.map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
+                updater.on_response(Replace::FETCH, &fetched);
+                continue;
+            };
+            let mut entry = AtomicEntry::of(snapshot, self.client.node_time());
+            add(&mut entry, amount, ttl)?;
+            let request = updater.replace(entry.value().cloned(), entry.expires()).repeatable();
+            let response = put(request.clone()).repeating(operation).final_response().await?;
+            if updater.on_response(request, &response) {
+                return Ok(updater.snapshot().and_then(|snapshot| number_in(snapshot.value.as_ref()?)));
+            }
+        }
+    }
+}

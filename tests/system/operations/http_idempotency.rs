@@ -1,0 +1,53 @@
+//! Requests that are repeated with an `Idempotency-Key`.
+
+use std::time::SystemTime;
+
+use super::cluster::Cluster;
+
+/// A version 7 UUID from a clock that is off by some seconds.
+fn uuid(number: usize, offset: i64) -> String {
+    let ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 + 1_000 * offset;
+    format!("{ms:012x}70008{number:015x}")
+}
+
+#[test]
+fn repetitions_through_any_node_take_effect_once() {
+    let cluster = Cluster::start(3, "");
+    let nodes = [0, 1, 2].map(|node| cluster.http(node));
+    let send = |node: usize, line: &str, id: &str, body: &str| {
+        nodes[node].send(&format!("{line}&deadline=40s"), &[("Idempotency-Key", id)], body)
+    };
+    let value = |key: &str| nodes[0].get(&format!("/v1/keys/{key}?deadline=40s")).is(200, "").body;
+
+    let ids = Vec::from_iter((0..10).map(|number| uuid(number, 0)));
+    std::thread::scope(|threads| {
+        for (node, id) in ids.iter().flat_map(|id| [(0, id), (1, id), (2, id)]) {
+            threads.spawn(move || send(node, "POST /v1/counter?key=n", id, "").is(200, "value"));
+        }
+    });
+    assert_eq!(value("n"), "10");
+
+    for (number, (line, body)) in (10..).zip([("PUT /v1/value?key=k", "old"), ("DELETE /v1/value?key=k", "")])
+    {
+        let id = uuid(number, 0);
+        send(0, line, &id, body).is(200, "");
+        nodes[1].send("PUT /v1/keys/k", &[], "new").is(200, "");
+        send(2, line, &id, body).is(200, "");
+        assert_eq!(value("k"), "new");
+    }
+    let id = uuid(20, 0);
+    for node in &nodes {
+        node.send("PUT /v1/keys/lock", &[("Idempotency-Key", &id), ("If-None-Match", "*")], "mine")
+            .is(200, "");
+    }
+
+    for line in ["POST /v1/counter?key=n", "DELETE /v1/value?key=n", "PUT /v1/value?key=k"] {
+        send(0, line, &uuid(21, -61), "").is(504, "unknown_outcome");
+        send(0, line, &uuid(22, 600), "").is(400, "check your clock");
+        send(0, line, "order-7", "").is(400, "version 7 UUID");
+    }
+    assert_eq!([value("n"), value("k")], ["10", "new"]);
+
+    send(0, "PUT /v1/value?key=late&ttl=20s", &uuid(23, -25), "kept").is(200, "");
+    assert_eq!(value("late"), "kept", "the TTL does not count from the client's clock");
+}
