@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use starling_core::causality::Condition;
+use starling_core::codec;
 use starling_core::wire::client::{Code, Problem};
 
 use super::clock;
@@ -112,6 +115,13 @@ impl Lease {
         self.token
     }
 
+    /// Returns a URL-safe id with which another client can [resume](Client::resume_lease) the lease. It stays
+    /// the same when the lease is renewed.
+    #[must_use]
+    pub fn id(&self) -> String {
+        URL_SAFE_NO_PAD.encode(codec::encode(&(self.token, self.ttl, &self.holder)))
+    }
+
     /// Returns how long this client is guaranteed to hold the lease without renewing it. That period ends one
     /// second before other clients can acquire the lease.
     #[must_use]
@@ -187,5 +197,14 @@ impl Client {
         ttl: Duration,
     ) -> Result<Acquired, WriteError> {
         acquire(self, bytes_of(name), holder.as_ref(), ttl).await
+    }
+
+    /// Returns a handle to the lease `name` from its [id](Lease::id), or `None` if the id is malformed. Sends
+    /// no request: the handle has no [remaining](Lease::remaining) time until it is [renewed](Lease::renew).
+    #[must_use]
+    pub fn resume_lease(&self, name: impl AsRef<[u8]>, id: &str) -> Option<Lease> {
+        let (token, ttl, holder) = codec::decode(&URL_SAFE_NO_PAD.decode(id).ok()?).ok()?;
+        let (client, name) = (self.clone(), bytes_of(name));
+        Some(Lease { client, name, holder, ttl, token, version: token, held_since: None })
     }
 }

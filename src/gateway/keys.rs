@@ -1,6 +1,7 @@
 //! Reads, writes and counters.
 
 mod atomic;
+mod leases;
 mod ranges;
 
 use std::time::{Duration, Instant};
@@ -142,7 +143,11 @@ impl KeyRequest<'_> {
     }
 
     fn read(&self) -> Get {
-        self.client.get(&self.key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners())
+        self.read_key(&self.key)
+    }
+
+    fn read_key(&self, key: &[u8]) -> Get {
+        self.client.get(key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners())
     }
 
     async fn reading(&self) -> Result<Reading, HttpError> {

@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod access;
+mod batch;
 mod error;
 mod http1;
 mod http3;
@@ -67,6 +68,7 @@ pub struct Gateway {
     /// Connected lazily, by the first request that needs it.
     client: async_std::sync::Mutex<Option<Client>>,
     requests: Limiter,
+    bulk_requests: Limiter,
     watches: Limiter,
     /// Open listeners and connections.
     sockets: Limiter,
@@ -94,6 +96,7 @@ impl Gateway {
             config: Mutex::new(Arc::new(config)),
             client: async_std::sync::Mutex::default(),
             requests: Limiter::default(),
+            bulk_requests: Limiter::default(),
             watches: Limiter::default(),
             sockets: Limiter::default(),
             draining: Latch::default(),
@@ -129,6 +132,13 @@ impl Gateway {
     /// Completes when a connection should finish its requests and close.
     async fn closing(&self, peer: &Peer) {
         future::or(self.draining.wait(), peer.closing.wait()).await;
+    }
+
+    fn admit_bulk_request(&self) -> Result<limits::Permit, HttpError> {
+        let max = limits::BULK_REQUESTS_MAX;
+        self.bulk_requests
+            .take(max)
+            .ok_or_else(|| HttpError::too_many("batches and listings with values", max))
     }
 
     fn config(&self) -> Arc<GatewayConfig> {

@@ -36,6 +36,21 @@ pub(super) const WATCHES_MAX: usize = 256;
 /// Keys in one page of a listing.
 pub(super) const LISTED_KEYS_MAX: usize = 10_000;
 
+/// Batches and listings with values in flight. Each buffers many values.
+pub(super) const BULK_REQUESTS_MAX: usize = 32;
+
+/// How many keys of a batch or a listing are read or written concurrently.
+pub(super) const BULK_CONCURRENCY: usize = 16;
+
+/// The maximum size of a batch. A batch or a listing also stops once its results have reached this size.
+pub(super) const BULK_BYTES_MAX: usize = 8 << 20;
+
+/// A batch starts no further operations after this time.
+pub(super) const BATCH_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// Operations in one batch.
+pub(super) const BATCH_OPERATIONS_MAX: usize = 1_000;
+
 /// In-flight requests per HTTP/3 connection. RFC 9114, 6.1, recommends at least this many.
 pub(super) const STREAMS_MAX: u32 = 100;
 

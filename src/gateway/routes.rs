@@ -12,7 +12,7 @@ use super::error::HttpError;
 use super::keys::{KeyRequest, Siblings};
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
-use super::{Gateway, STOPPING, idempotency, monitoring, watch};
+use super::{Gateway, STOPPING, batch, idempotency, monitoring, watch};
 
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -31,6 +31,10 @@ enum Action {
     Delete,
     Increment,
     Expire,
+    AcquireLease,
+    RenewLease,
+    ReleaseLease,
+    Batch,
     List,
     DeletePrefix,
     Watch,
@@ -76,6 +80,10 @@ const ROUTES: &[Route] = {
             &["key", "by", "w", "sloppy", "deadline", "atomic", "ttl"],
         ),
         route(Action::Expire, "PUT", "/v1/ttl", WRITER, &["key", "ttl", "deadline"]),
+        route(Action::AcquireLease, "POST", "/v1/lease", WRITER, &["key", "ttl", "holder"]),
+        route(Action::RenewLease, "PUT", "/v1/lease", WRITER, &["key", "id"]),
+        route(Action::ReleaseLease, "DELETE", "/v1/lease", WRITER, &["key", "id"]),
+        route(Action::Batch, "POST", "/v1/batch", READER, &[]),
         route(Action::Get, "GET", "/v1/keys/{key}", READER, &["json", "latest", "r", "atomic", "deadline"]),
         route(Action::Put, "PUT", "/v1/keys/{key}", WRITER, &["ttl", "blind", "w", "sloppy", "deadline"]),
         route(Action::Delete, "DELETE", "/v1/keys/{key}", WRITER, &["w", "sloppy", "deadline"]),
@@ -91,7 +99,7 @@ const ROUTES: &[Route] = {
             "GET",
             "/v1/keys",
             READER,
-            &["prefix", "from", "to", "after", "limit", "deadline"],
+            &["prefix", "from", "to", "after", "limit", "values", "deadline"],
         ),
         route(
             Action::DeletePrefix,
@@ -157,7 +165,7 @@ pub(super) async fn respond(
     response
 }
 
-async fn dispatch(
+pub(super) async fn dispatch(
     gateway: &Arc<Gateway>,
     peer: &Arc<Peer>,
     request: &mut Request,
@@ -205,7 +213,17 @@ async fn dispatch(
         Action::Delete => keys.await?.write(request, None).await,
         Action::Increment => keys.await?.increment(request).await,
         Action::Expire => keys.await?.expire(request).await,
-        Action::List => keys.await?.list().await,
+        Action::AcquireLease => keys.await?.acquire_lease().await,
+        Action::RenewLease => keys.await?.renew_lease().await,
+        Action::ReleaseLease => keys.await?.release_lease().await,
+        Action::Batch => {
+            let _permit = gateway.admit_bulk_request()?;
+            Ok(batch::run(gateway, peer, batch::parse(request).await?).await)
+        }
+        Action::List => {
+            let _permit = query.flag("values")?.then(|| gateway.admit_bulk_request()).transpose()?;
+            keys.await?.list().await
+        }
         Action::DeletePrefix => keys.await?.delete_prefix(request).await,
         Action::Watch => {
             watch::open(gateway, Caller::of(peer, request, query)?, request.header("last-event-id")?, query)

@@ -5,17 +5,20 @@ use hyper::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde_json::json;
-use starling_client::DeletePrefixError;
+use starling_client::{DeletePrefixError, KeyPage};
 
 use super::{Basis, KeyRequest};
 use crate::error::HttpError;
-use crate::limits::LISTED_KEYS_MAX;
+use crate::json::ReadingJson;
+use crate::limits::{BULK_BYTES_MAX, BULK_CONCURRENCY, LISTED_KEYS_MAX};
 use crate::message::{Request, Response, json};
 use crate::text::Text;
 
 #[derive(Serialize)]
 struct PageJson {
     keys: Vec<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entries: Option<Vec<ReadingJson>>,
     next: Option<String>,
 }
 
@@ -39,9 +42,38 @@ impl KeyRequest<'_> {
         let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
         let list = self.query.bytes("to").into_iter().fold(list, |list, end| list.to(end));
         let list = self.limit()?.into_iter().fold(list, |list, limit| list.limit(limit));
-        let page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
+        let mut page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
+        let entries =
+            if self.query.flag("values")? { Some(self.read_values(&mut page).await?) } else { None };
         let keys = page.keys.iter().map(|key| Text::of(key, false)).collect();
-        Ok(json(StatusCode::OK, &PageJson { keys, next: page.next.map(|after| self.next_page(after)) }))
+        Ok(json(
+            StatusCode::OK,
+            &PageJson { keys, entries, next: page.next.map(|after| self.next_page(after)) },
+        ))
+    }
+
+    /// Reads the keys of a page. Drops those that have been deleted since, and ends the page early if the
+    /// values are large or half of the time is used up.
+    async fn read_values(&self, page: &mut KeyPage) -> Result<Vec<ReadingJson>, HttpError> {
+        let (mut entries, mut bytes, mut last_read) = (Vec::new(), 0, None);
+        let listed = std::mem::take(&mut page.keys);
+        for keys in listed.chunks(BULK_CONCURRENCY) {
+            if last_read.is_some() && (bytes >= BULK_BYTES_MAX || self.time_left() < self.started.elapsed()) {
+                page.next = last_read;
+                break;
+            }
+            let gets = Vec::from_iter(keys.iter().map(|key| self.read_key(key)));
+            for reading in self.client.batch(gets).await {
+                let reading = reading?;
+                if !reading.is_absent() {
+                    bytes += reading.values().iter().map(Bytes::len).sum::<usize>();
+                    page.keys.push(reading.key().clone());
+                    entries.push(ReadingJson::of(&reading, false));
+                }
+            }
+            last_read = keys.last().cloned();
+        }
+        Ok(entries)
     }
 
     pub(crate) async fn delete_prefix(self, request: &mut Request) -> Result<Response, HttpError> {
@@ -88,7 +120,7 @@ impl KeyRequest<'_> {
 
     /// The path and query of the request that continues after this key.
     fn next_page(&self, after: Bytes) -> String {
-        let kept = ["prefix", "to", "limit", "confirm", "w", "deadline"]
+        let kept = ["prefix", "to", "limit", "values", "confirm", "w", "deadline"]
             .into_iter()
             .filter_map(|name| Some((name, self.query.bytes(name)?)));
         let pair =

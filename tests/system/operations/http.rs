@@ -202,3 +202,63 @@ fn atomic_increments_return_the_value_and_ttls_can_be_changed() {
     http.send("PUT /v1/keys/n", &[], "text").is(200, "");
     send("POST /v1/counters/n?atomic").is(409, "not a 64-bit integer");
 }
+
+#[test]
+fn lease_has_one_holder_and_a_former_holder_cannot_touch_it() {
+    let cluster = Cluster::start(1, "");
+    let http = cluster.http(0);
+    let send = |method: &str, query: &str| http.send(&format!("{method} /v1/lease?key=job&{query}"), &[], "");
+    let acquire = || {
+        let lease = send("POST", "ttl=1h&holder=web1").is(200, "").json();
+        (
+            format!("id={}", lease["id"].as_str().unwrap()),
+            lease["token"].as_str().unwrap().parse::<u64>().unwrap(),
+        )
+    };
+    let (first, first_token) = acquire();
+    send("POST", "ttl=1h").is(409, "web1");
+    for _ in 0..2 {
+        send("PUT", &first).is(200, &first_token.to_string());
+    }
+    send("DELETE", &first).is(200, "");
+    let (second, second_token) = acquire();
+    assert!(second_token > first_token);
+    send("PUT", &first).is(409, "lease_lost");
+    send("DELETE", &first).is(200, "");
+    send("PUT", &second).is(200, "");
+    send("PUT", "id=AAAA").is(400, "id must be");
+    send("POST", "ttl=1s").is(400, "at least 3 s");
+}
+
+#[test]
+fn batches_report_each_result_and_large_results_are_split() {
+    let cluster = Cluster::start(1, "");
+    let http = cluster.http(0);
+    let batch = |operations| http.send("POST /v1/batch", &[], json!({"operations": operations}).to_string());
+    let statuses = |operations| {
+        let reply = batch(operations).is(200, "").json();
+        Vec::from_iter(
+            reply["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()),
+        )
+    };
+    let set = json!({"op": "set", "key": "a&ttl=1ms", "value": {"base64": "/w=="}, "if_absent": true});
+    for bad in [json!({"op": "set", "key": "b"}), json!({"op": "get", "key": "b", "tll": "1s"}), set.clone()]
+    {
+        batch(json!([set, bad])).is(400, "bad_request");
+    }
+    assert_eq!(statuses(json!([set, {"op": "expire", "key": "b", "ttl": "1h"}])), [200, 404]);
+    assert_eq!(statuses(json!([set, {"op": "increment", "key": "n", "by": -2}])), [412, 200]);
+    http.get("/v1/keys?values")
+        .is(200, r#""key":"a&ttl=1ms","values":[{"base64":"/w=="}]"#)
+        .is(200, r#"["-2"]"#);
+
+    let keys = Vec::from_iter((10..27).map(|number| format!("large{number}")));
+    for key in &keys {
+        http.send(&format!("PUT /v1/keys/{key}"), &[], "x".repeat(1 << 19)).is(200, "");
+    }
+    let gets = Vec::from_iter(keys.iter().map(|key| json!({"op": "get", "key": key})));
+    assert_eq!(statuses(json!(gets))[15..], [200, 413]);
+    let first = http.get("/v1/keys?prefix=large&values&deadline=60s").json();
+    let second = http.get(first["next"].as_str().unwrap()).json();
+    assert_eq!([first, second].map(|page| page["entries"].as_array().unwrap().len()), [16, 1]);
+}

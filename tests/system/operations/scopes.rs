@@ -93,9 +93,12 @@ fn token_is_confined_to_its_prefix_until_it_expires() {
         "GET /v1/keys?prefix=shop",
         "DELETE /v1/keys?prefix=bank/&confirm",
         "GET /v1/watch",
+        "POST /v1/lease?key=bank/l&ttl=9s",
     ] {
         shop.send(request, &[], "").is(403, "access is limited");
     }
+    shop.send("POST /v1/batch", &[], r#"{"operations":[{"op":"get","key":"bank/a"}]}"#)
+        .is(200, r#""status":403"#);
     shop.send("DELETE /v1/keys?prefix=shop/&after=a&confirm", &[], "").is(200, r#""deleted":1"#);
     let is_expired = || String::from_utf8_lossy(&brief.get("/v1/keys/shop").body).contains("has expired");
     eventually("the other token expires", is_expired);
