@@ -29,6 +29,8 @@ mod cluster;
 mod commands;
 mod executor;
 mod failure;
+mod log;
+mod open_files;
 mod output;
 mod prompt;
 mod requests;

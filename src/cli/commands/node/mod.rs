@@ -2,7 +2,6 @@
 
 mod expiry;
 mod loading;
-mod log;
 mod recovery;
 mod reload;
 
@@ -11,7 +10,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use starling_gateway::Gateway;
 use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
 use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
@@ -19,6 +17,7 @@ use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
 use self::loading::{Loaded, Sources};
 use self::reload::Reloader;
 use crate::failure::{CommandResult, Failure};
+use crate::{log, open_files};
 
 /// Run a node
 #[derive(Debug, clap::Args)]
@@ -121,7 +120,7 @@ pub(crate) struct NodeArgs {
     #[arg(long)]
     accept_loss: bool,
     /// Format of the log, which goes to stderr: text or json
-    #[arg(long, value_name = "FORM", value_parser = parse_log_format)]
+    #[arg(long, value_name = "FORM", value_parser = log::parse_log_format)]
     log_format: Option<LogFormat>,
     /// Log level, or filter directives such as info,starling_server=debug [default: info]
     #[arg(long = "log", value_name = "LEVEL")]
@@ -129,14 +128,6 @@ pub(crate) struct NodeArgs {
     /// Exit when stdin is closed; the lab uses this so that no node outlives it
     #[arg(long, hide = true)]
     exit_with_stdin: bool,
-}
-
-fn parse_log_format(text: &str) -> Result<LogFormat, String> {
-    match text {
-        "text" => Ok(LogFormat::Text),
-        "json" => Ok(LogFormat::Json),
-        _ => Err("expected text or json".to_owned()),
-    }
 }
 
 fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
@@ -147,16 +138,9 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
     }
 }
 
-/// Raises the soft limit on open files to the 1,024 that the default connection limits assume. Linux starts
-/// programs with that limit, but macOS starts them with 256.
-fn raise_open_file_limit() {
-    const OPEN_FILES_MIN: u64 = 1_024;
-    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
-        && soft < OPEN_FILES_MIN
-    {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(OPEN_FILES_MIN), hard);
-    }
-}
+/// The limit on open files that the default connection limits assume. Linux starts programs with it, but
+/// macOS starts them with 256.
+const OPEN_FILES_MIN: u64 = 1_024;
 
 impl NodeArgs {
     /// Runs the node until it is told to stop.
@@ -165,7 +149,7 @@ impl NodeArgs {
         // harmless.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_thp_disable(true);
-        raise_open_file_limit();
+        open_files::raise_limit(OPEN_FILES_MIN);
         let exit_with_stdin = self.exit_with_stdin;
         let sources = self.sources();
         let (settings, config) = sources.load().map_err(Failure::Failed)?;

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::ExpiryWarnings;
 use super::loading::{self, Loaded, Sources};
-use super::log::{FilterHandle, log_filter};
+use crate::log::{FilterHandle, log_filter};
 
 /// How often the files are polled. A change is applied only after two polls in a row have seen the same
 /// contents, so that a file is not loaded while it is still being copied.

@@ -1,4 +1,4 @@
-//! Sets up a node's logging to stderr.
+//! Sets up logging to stderr, for nodes and gateways.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -17,14 +17,22 @@ use crate::failure::Failure;
 use crate::output::{self, escape};
 
 /// A handle for changing the log filter at runtime.
-pub(super) type FilterHandle = reload::Handle<Targets, Registry>;
+pub(crate) type FilterHandle = reload::Handle<Targets, Registry>;
 
 /// The maximum number of queued log lines. Any more are dropped.
 const LOG_LINES_MAX: usize = 16_384;
 
+pub(crate) fn parse_log_format(text: &str) -> Result<LogFormat, String> {
+    match text {
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        _ => Err("expected text or json".to_owned()),
+    }
+}
+
 /// Parses a level, or comma-separated `target=level` directives. Directives that name a span
 /// (`target[span]=level`) are ignored: 0.1.0 accepted them, but they never matched any of Starling's events.
-pub(super) fn log_filter(directives: &str) -> Result<Targets, String> {
+pub(crate) fn log_filter(directives: &str) -> Result<Targets, String> {
     let plain: Vec<&str> = directives.split(',').map(str::trim).filter(|part| !part.contains('[')).collect();
     let filter: Targets = plain.join(",").parse().map_err(|error| {
         format!("invalid --log {directives:?}: {error}; expected a level, or target=level,...")
@@ -69,7 +77,7 @@ impl Write for Escaping {
 /// Starts logging to stderr. A separate thread does the writing, so the node does not block if the process
 /// that reads its log is slow, and keeps running if that process exits. Lines are dropped when the queue is
 /// full. Dropping the guard flushes the queue.
-pub(super) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle), Failure> {
+pub(crate) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle), Failure> {
     let (filter, handle) = reload::Layer::new(log_filter(&config.level).map_err(Failure::Usage)?);
     // Bypass `std::io::Stderr`. The log thread would hold its lock during a blocked write, and so block every
     // other thread that writes to stderr.
