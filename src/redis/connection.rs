@@ -1,0 +1,177 @@
+//! One client's socket: reads requests, and writes replies as fast as the client accepts them.
+//!
+//! Some clients send a whole pipeline before they read anything. Blocking on a write would deadlock with
+//! them, so replies are buffered while reading continues, up to a limit.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::time::Duration;
+
+use async_io::Async;
+use async_std::channel::Receiver;
+use async_std::io::timeout;
+use bytes::{Buf, BytesMut};
+use futures_lite::future;
+use socket2::Socket;
+
+use crate::dispatch::Dispatcher;
+use crate::error::Error;
+use crate::limits::{
+    OUTPUT_BYTES_MAX, PIPELINE_WINDOW, REQUEST_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX, WRITE_TIMEOUT,
+};
+use crate::resp::{Parser, ProtocolError, Reply, Request};
+use crate::session::Session;
+
+const READ_BYTES: usize = 16 << 10;
+/// An output buffer that has grown beyond this is freed once it is empty.
+const IDLE_OUTPUT_BYTES_MAX: usize = 8 << 10;
+/// How long a closing connection waits for the client to close its side.
+const LINGER: Duration = Duration::from_secs(1);
+
+pub(crate) struct Connection {
+    socket: Async<Socket>,
+    parser: Parser,
+    /// Requests that are parsed but not started.
+    pipeline: VecDeque<Request>,
+    dispatcher: Dispatcher,
+    output: BytesMut,
+    /// Closed when the gateway stops.
+    stopping: Receiver<()>,
+}
+
+impl Connection {
+    pub(crate) fn new(socket: Async<Socket>, session: Session, stopping: Receiver<()>) -> Connection {
+        Connection {
+            socket,
+            parser: Parser::default(),
+            pipeline: VecDeque::new(),
+            dispatcher: Dispatcher::new(session),
+            output: BytesMut::new(),
+            stopping,
+        }
+    }
+
+    pub(crate) async fn run(mut self) -> io::Result<()> {
+        while !self.dispatcher.has_quit {
+            match self.next_request() {
+                Ok(Some(request)) => {
+                    self.dispatcher.run(request, &mut self.pipeline, &mut self.output).await;
+                    self.flush_down_to(OUTPUT_BYTES_MAX).await?;
+                    // Commands that never wait, such as `PING`, must not starve other connections.
+                    future::yield_now().await;
+                }
+                Ok(None) => {
+                    if !self.receive().await? {
+                        break;
+                    }
+                }
+                Err(error) => {
+                    self.report(error);
+                    break;
+                }
+            }
+        }
+        self.close().await
+    }
+
+    fn request_bytes_max(&self) -> usize {
+        if self.dispatcher.session.is_anonymous() {
+            UNAUTHENTICATED_REQUEST_BYTES_MAX
+        } else {
+            REQUEST_BYTES_MAX
+        }
+    }
+
+    fn next_request(&mut self) -> Result<Option<Request>, ProtocolError> {
+        while self.pipeline.len() < PIPELINE_WINDOW {
+            match self.parser.next(self.request_bytes_max()) {
+                Ok(Some(request)) => self.pipeline.push_back(request),
+                Err(error) if self.pipeline.is_empty() => return Err(error),
+                // Run the earlier requests first. One of them may be an `AUTH` that raises the size limit.
+                Ok(None) | Err(_) => break,
+            }
+        }
+        Ok(self.pipeline.pop_front())
+    }
+
+    fn report(&mut self, error: ProtocolError) {
+        let reason = match error {
+            ProtocolError::Malformed(reason) => reason.to_owned(),
+            ProtocolError::TooLarge => {
+                format!("the request is larger than {} bytes", self.request_bytes_max())
+            }
+            ProtocolError::Http => {
+                tracing::warn!("closing a connection that sent HTTP to the Redis port");
+                return;
+            }
+        };
+        let reply = Reply::Error(Error::generic(format!("Protocol error: {reason}")));
+        reply.encode(self.dispatcher.session.protocol, &mut self.output);
+    }
+
+    /// Waits for more input, and meanwhile sends buffered output. Returns `false` if the client has closed
+    /// its side or the gateway is stopping.
+    async fn receive(&mut self) -> io::Result<bool> {
+        while !self.stopping.is_closed() {
+            match self.try_read() {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                result => return Ok(result? > 0),
+            }
+            let readable =
+                future::or(self.socket.readable(), async { self.stopping.recv().await.or(Ok(())) });
+            if self.output.is_empty() {
+                readable.await?;
+            } else {
+                timeout(WRITE_TIMEOUT, future::or(readable, self.socket.writable())).await?;
+                self.try_write()?;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Not async, so that the buffer is on the stack rather than in every idle connection's task.
+    fn try_read(&mut self) -> io::Result<usize> {
+        let mut buffer = [0; READ_BYTES];
+        let count = self.socket.get_ref().read(&mut buffer)?;
+        self.parser.feed(&buffer[..count]);
+        Ok(count)
+    }
+
+    /// Sends as much output as the socket accepts without blocking.
+    fn try_write(&mut self) -> io::Result<()> {
+        while !self.output.is_empty() {
+            match self.socket.get_ref().write(&self.output) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+                result => self.output.advance(result?),
+            }
+        }
+        if self.output.try_reclaim(IDLE_OUTPUT_BYTES_MAX + 1) {
+            self.output = BytesMut::new();
+        }
+        Ok(())
+    }
+
+    async fn flush_down_to(&mut self, bytes: usize) -> io::Result<()> {
+        self.try_write()?;
+        while self.output.len() > bytes {
+            timeout(WRITE_TIMEOUT, self.socket.writable()).await?;
+            self.try_write()?;
+        }
+        Ok(())
+    }
+
+    /// Closing a socket with unread input resets the connection, which can destroy the last replies. So this
+    /// discards input until the client closes too.
+    async fn close(&mut self) -> io::Result<()> {
+        self.flush_down_to(0).await?;
+        self.socket.get_ref().shutdown(Shutdown::Write)?;
+        let discard = async {
+            while self.socket.read_with(|mut socket| socket.read(&mut [0; READ_BYTES])).await? > 0 {
+                future::yield_now().await;
+            }
+            Ok(())
+        };
+        timeout(LINGER, discard).await
+    }
+}

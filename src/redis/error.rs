@@ -1,0 +1,105 @@
+//! Error replies. Clients choose an exception type by the first word, and some match the whole text, so
+//! errors that Redis also has use its wording.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+
+use starling_client::{Code, Problem, ReadError, WriteError};
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// The text of an error reply, starting with its code.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Error(pub(crate) Cow<'static, str>);
+
+impl Error {
+    pub(crate) const SYNTAX: Error = Error::fixed("ERR syntax error");
+    pub(crate) const NOT_AN_INTEGER: Error = Error::fixed("ERR value is not an integer or out of range");
+    pub(crate) const OVERFLOW: Error = Error::fixed("ERR increment or decrement would overflow");
+    pub(crate) const WRONG_TYPE: Error =
+        Error::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
+    pub(crate) const VALUE_TOO_LARGE: Error = Error::fixed("ERR the value would exceed the limit of 1 MiB");
+    pub(crate) const REPLY_TOO_LARGE: Error =
+        Error::fixed("ERR the command was executed, but its reply exceeds the limit of 64 MiB");
+
+    pub(crate) const fn fixed(text: &'static str) -> Error {
+        Error(Cow::Borrowed(text))
+    }
+
+    pub(crate) fn new(code: &str, message: impl Display) -> Error {
+        Error(format!("{code} {message}").into())
+    }
+
+    pub(crate) fn generic(message: impl Display) -> Error {
+        Error::new("ERR", message)
+    }
+
+    pub(crate) fn arity(command: &str) -> Error {
+        Error::generic(format!("wrong number of arguments for '{command}' command"))
+    }
+
+    pub(crate) fn subcommand(command: &str, given: &[u8], supported: &str) -> Error {
+        Error::generic(format!(
+            "unknown subcommand '{}' or wrong number of arguments. Starling supports {command} {supported}",
+            excerpt(given)
+        ))
+    }
+
+    /// Turns the failure of one key into the failure of a command that may have changed other keys.
+    pub(crate) fn partial(self) -> Error {
+        Error::new("UNKNOWN", format!("some of the keys may have changed. One key failed with: {}", self.0))
+    }
+
+    /// A request that had no effect.
+    fn not_applied(problem: &Problem, message: impl Display) -> Error {
+        let code = match problem.code {
+            Code::Unavailable
+            | Code::Timeout
+            | Code::Overloaded
+            | Code::NotReady
+            | Code::RingChanged
+            | Code::Connection => "TRYAGAIN",
+            Code::Forbidden => "NOPERM",
+            _ => "ERR",
+        };
+        Error::new(code, message)
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Error {
+        Error::not_applied(error.problem(), &error)
+    }
+}
+
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Error {
+        match &error {
+            WriteError::NotApplied { problem } => Error::not_applied(problem, &error),
+            // Redis has no such code, so no client retries the command by itself.
+            WriteError::Unknown(_) => Error::new("UNKNOWN", error),
+        }
+    }
+}
+
+/// The start of a client's argument, for quoting in an error.
+pub(crate) fn excerpt(argument: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&argument[..argument.len().min(128)])
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_client::UnknownOutcome;
+
+    use super::*;
+
+    #[test]
+    fn only_a_write_without_effect_invites_a_retry() {
+        let problem = Problem::new(Code::Timeout, "too slow");
+        let not_applied = Error::from(WriteError::NotApplied { problem: problem.clone() });
+        assert!(not_applied.0.starts_with("TRYAGAIN "));
+        assert!(not_applied.partial().0.starts_with("UNKNOWN "));
+        let unknown = UnknownOutcome { problem, dot: None, acks: Vec::new(), attempts: 1 };
+        assert!(Error::from(WriteError::Unknown(Box::new(unknown))).0.starts_with("UNKNOWN "));
+    }
+}

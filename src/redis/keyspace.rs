@@ -1,0 +1,170 @@
+//! Commands that list keys or move a value between keys. They take several requests and are not atomic.
+
+use bytes::Bytes;
+use starling_client::AtomicEntry;
+
+use crate::commands::arguments::{flush_mode, integer, keyword};
+use crate::commands::{Action, KeyspaceCommand};
+use crate::error::{Error, Result};
+use crate::executor::{self, ReplyBudget, Step};
+use crate::glob::Glob;
+use crate::resp::Reply;
+use crate::session::Session;
+use crate::value;
+
+const PAGE_KEYS: usize = 1_000;
+/// Ten times Redis's default, because every page costs a request to the cluster.
+const SCAN_COUNT_DEFAULT: usize = 100;
+
+pub(crate) async fn run(session: &Session, command: KeyspaceCommand, arguments: &[Bytes]) -> Result<Reply> {
+    let listing =
+        Listing { session, database: Some(session.database), glob: Glob::any(), from: Some(Bytes::new()) };
+    match command {
+        KeyspaceCommand::Scan => scan(listing, arguments).await,
+        KeyspaceCommand::Keys => keys(Listing { glob: Glob::new(arguments[0].clone())?, ..listing }).await,
+        KeyspaceCommand::DbSize => count(listing).await,
+        KeyspaceCommand::FlushDb => flush(listing, arguments).await,
+        KeyspaceCommand::FlushAll => flush(Listing { database: None, ..listing }, arguments).await,
+        KeyspaceCommand::Rename => rename(session, &arguments[0], &arguments[1]).await,
+    }
+}
+
+/// Pages through the keys that a connection may see.
+struct Listing<'a> {
+    session: &'a Session,
+    /// `None` selects all databases.
+    database: Option<u8>,
+    glob: Glob,
+    /// The key at which the next page starts; `None` after the last page.
+    from: Option<Bytes>,
+}
+
+struct Listed {
+    key: Bytes,
+    name: Bytes,
+}
+
+impl Listing<'_> {
+    /// The key prefixes to list, in order: the intersection of the pattern's prefix with the token's.
+    fn prefixes(&self) -> Result<Vec<Bytes>> {
+        let wanted = self.session.gateway.namespace.prefixed(&self.glob.literal_prefix());
+        let scope = self.session.access()?.scope;
+        if scope.contains(&wanted) {
+            return Ok(vec![wanted]);
+        }
+        Ok(scope.prefixes().iter().filter(|prefix| prefix.starts_with(&wanted)).cloned().collect())
+    }
+
+    /// Examines up to `limit` keys and returns the matches, so a page may be empty without being the last.
+    async fn next_page(&mut self, limit: usize) -> Result<Option<Vec<Listed>>> {
+        let Some(from) = self.from.take() else { return Ok(None) };
+        let mut prefixes =
+            self.prefixes()?.into_iter().filter(|prefix| from < prefix || from.starts_with(prefix));
+        let Some(prefix) = prefixes.next() else { return Ok(None) };
+        let next_prefix = prefixes.next();
+        let gateway = &self.session.gateway;
+        let page = gateway.client.list(prefix).from(from).limit(limit).await?;
+        // Appending a zero byte gives the next possible key.
+        self.from = page.next.map(|last| [&last[..], b"\0"].concat().into()).or(next_prefix);
+        let matches = page.keys.into_iter().filter_map(|key| {
+            let (database, name) = gateway.namespace.name(&key)?;
+            let is_match = self.database.is_none_or(|wanted| wanted == database) && self.glob.matches(&name);
+            is_match.then_some(Listed { key, name })
+        });
+        Ok(Some(matches.collect()))
+    }
+
+    /// Applies an action to each key of a page, and returns the replies.
+    async fn apply(&self, page: &[Listed], action: Action) -> Result<Vec<Reply>> {
+        let steps =
+            page.iter().map(|listed| (listed.key.clone(), vec![Step::Command(action, Vec::new())])).collect();
+        let results = executor::run_each(&self.session.gateway.client, steps, &ReplyBudget::default()).await;
+        results.into_iter().flatten().collect()
+    }
+}
+
+async fn scan(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
+    const UNKNOWN_CURSOR: Error =
+        Error::fixed("ERR invalid cursor: it has expired or is from another gateway; start again from 0");
+    let cursors = &listing.session.gateway.cursors;
+    match str::from_utf8(&arguments[0]).map(str::parse) {
+        Ok(Ok(0)) => {}
+        Ok(Ok(cursor)) => listing.from = Some(cursors.resolve(cursor).ok_or(UNKNOWN_CURSOR)?),
+        _ => return Err(Error::generic("invalid cursor")),
+    }
+    let (mut count, mut wanted_type) = (SCAN_COUNT_DEFAULT, None);
+    for option in arguments[1..].chunks(2) {
+        match (&*keyword(&option[0]), option.get(1)) {
+            ("MATCH", Some(pattern)) => listing.glob = Glob::new(pattern.clone())?,
+            ("COUNT", Some(number)) if let number @ 1.. = integer(number)? => count = number as usize,
+            ("TYPE", Some(name)) => wanted_type = Some(Reply::text(keyword(name).to_lowercase())),
+            _ => return Err(Error::SYNTAX),
+        }
+    }
+    let mut page = listing.next_page(count.min(PAGE_KEYS)).await?.unwrap_or_default();
+    if wanted_type.is_some() {
+        let read_type = Action::Read(|entry, _| value::type_name(entry).map(Reply::text));
+        let mut types = listing.apply(&page, read_type).await?.into_iter();
+        page.retain(|_| types.next() == wanted_type);
+    }
+    let cursor = listing.from.map_or(0, |key| cursors.issue(&key));
+    Ok(Reply::array([Reply::text(cursor), Reply::array(page.into_iter().map(|listed| listed.name))]))
+}
+
+async fn keys(mut listing: Listing<'_>) -> Result<Reply> {
+    let (mut names, budget) = (Vec::new(), ReplyBudget::default());
+    while let Some(page) = listing.next_page(PAGE_KEYS).await? {
+        for listed in page {
+            names.push(budget.admit(Ok(listed.name.into()))?);
+        }
+    }
+    Ok(Reply::Array(names))
+}
+
+async fn count(mut listing: Listing<'_>) -> Result<Reply> {
+    let mut count = 0;
+    while let Some(page) = listing.next_page(PAGE_KEYS).await? {
+        count += page.len();
+    }
+    Ok(count.into())
+}
+
+async fn flush(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
+    flush_mode(arguments)?;
+    while let Some(page) = listing.next_page(PAGE_KEYS).await.map_err(Error::partial)? {
+        listing.apply(&page, Action::Write(delete_unless_lease)).await.map_err(Error::partial)?;
+    }
+    Ok(Reply::OK)
+}
+
+/// Deleting a lease would let a second client acquire it while the first still holds it.
+fn delete_unless_lease(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
+    if !value::may_be_held_lease(entry) {
+        entry.delete();
+    }
+    Ok(Reply::OK)
+}
+
+/// Copies first and deletes second, so that a failure in between leaves two copies rather than none.
+async fn rename(session: &Session, from: &Bytes, to: &Bytes) -> Result<Reply> {
+    let [source, target] = [from, to].map(|name| session.gateway.client.atomic(session.key(name)));
+    let original = source.get().await?;
+    let value = original.value().cloned().ok_or(Error::fixed("ERR no such key"))?;
+    if from == to {
+        return Ok(Reply::OK);
+    }
+    let expires = original.expires();
+    let copy = target.update(move |entry| {
+        entry.set(value.clone());
+        entry.set_expires(expires);
+    });
+    copy.await?;
+    let delete = source.update(move |entry| {
+        // A value that was written in the meantime has not been copied, so it must stay.
+        if entry.value() == original.value() {
+            entry.delete();
+        }
+    });
+    delete.await.map_err(|error| Error::from(error).partial())?;
+    Ok(Reply::OK)
+}

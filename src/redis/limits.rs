@@ -1,0 +1,39 @@
+//! Bounds on what clients can make the gateway store or compute. `docs/redis.md` lists them for users.
+
+use std::time::Duration;
+
+pub(crate) const CONNECTIONS_DEFAULT: usize = 10_000;
+
+/// What each argument or reply element counts for in addition to its bytes, so that empty ones are not free.
+pub(crate) const ELEMENT_BYTES: usize = 32;
+
+/// One command, or all commands queued by `MULTI`.
+pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
+pub(crate) const UNAUTHENTICATED_REQUEST_BYTES_MAX: usize = 16 << 10;
+/// An inline command, or a length header.
+pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const QUEUED_COMMANDS_MAX: usize = 10_000;
+/// How many pipelined commands are parsed ahead, and so how many can share one update.
+pub(crate) const PIPELINE_WINDOW: usize = 32;
+
+/// A stored value; the nodes' default limit. The gateway checks it first, so that an oversized value fails
+/// only its own command and not the others in the same update.
+pub(crate) const VALUE_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) const REPLY_BYTES_MAX: usize = 64 << 20;
+/// A connection runs no further commands while it has this much unsent output.
+pub(crate) const OUTPUT_BYTES_MAX: usize = 64 << 20;
+/// A connection is closed if it has unsent output and makes no progress for this long.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) const CURSORS_MAX: usize = 10_000;
+pub(crate) const GLOB_BYTES_MAX: usize = 1 << 10;
+
+pub(crate) const SCRIPT_BYTES_MAX: usize = 64 << 10;
+pub(crate) const CACHED_SCRIPTS_MAX: usize = 500;
+pub(crate) const SCRIPT_STEPS_MAX: usize = 5_000_000;
+pub(crate) const SCRIPT_TIME_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SCRIPT_MEMORY_BYTES_MAX: usize = 32 << 20;
+/// Tables in a script's result or in JSON, and backtracking points in a Lua pattern.
+pub(crate) const NESTING_MAX: usize = 100;

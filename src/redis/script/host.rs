@@ -1,0 +1,172 @@
+//! The Rust functions that `sandbox.lua` calls, and the state that they share during one run.
+
+use std::cell::{Cell, RefCell};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use bytes::Bytes;
+use mlua::{AppDataRef, IntoLua, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
+use starling_client::{AtomicEntry, Role};
+
+use super::budget::Budget;
+use super::cache::sha1_hex;
+use super::{Invocation, convert, json, pattern};
+use crate::access::check_role;
+use crate::commands::arguments::groups;
+use crate::commands::{Command, Kind};
+use crate::error::{Error, Result};
+use crate::resp::{Reply, Request};
+
+/// The only way that Lua 5.1's `pcall` reports a failed allocation.
+const OUT_OF_MEMORY: &str = "not enough memory";
+
+pub(super) struct Run {
+    pub(super) budget: Budget,
+    pub(super) entry: RefCell<AtomicEntry>,
+    key_name: Option<Bytes>,
+    role: Role,
+    random_state: Cell<u64>,
+}
+
+impl Run {
+    pub(super) fn new(invocation: &Invocation, entry: AtomicEntry) -> Run {
+        Run {
+            budget: Budget::new(),
+            entry: RefCell::new(entry),
+            key_name: invocation.key_name().cloned(),
+            role: invocation.role,
+            random_state: Cell::new(invocation.seed),
+        }
+    }
+
+    pub(super) fn current(lua: &Lua) -> AppDataRef<'_, Run> {
+        lua.app_data_ref().expect("script code is executed only during a run")
+    }
+
+    fn execute(&self, words: Vec<Bytes>) -> Result<Reply> {
+        let request = Request::from_words(words).ok_or(Error::fixed("ERR redis.call needs a command"))?;
+        let command = Command::find(&request)?;
+        check_role(self.role, command)?;
+        let (entry, arguments) = (&mut *self.entry.borrow_mut(), &request.arguments);
+        match command.kind {
+            Kind::Key(action) => {
+                self.check_key(&arguments[0])?;
+                action.apply(entry, &arguments[1..])
+            }
+            Kind::EachKey { action, stride, combine } => {
+                let groups = groups(arguments, stride, command.name)?;
+                groups.clone().try_for_each(|group| self.check_key(&group[0]))?;
+                combine.apply(groups.map(|group| action.apply(entry, &group[1..])))
+            }
+            Kind::Stateless(run) => run(entry.now(), arguments),
+            _ => Err(Error::generic(format!("the '{}' command is not allowed in a script", command.name))),
+        }
+    }
+
+    fn check_key(&self, name: &Bytes) -> Result<()> {
+        if self.key_name.as_ref() == Some(name) {
+            return Ok(());
+        }
+        Err(Error::generic(
+            "a script can use only the key in KEYS[1]: Starling has no atomic operations on several keys",
+        ))
+    }
+}
+
+pub(super) fn functions(lua: &Lua) -> mlua::Result<Table> {
+    let host = lua.create_table_from([
+        ("command", lua.create_function(command)?),
+        ("caught", lua.create_function(caught)?),
+        ("charge", lua.create_function(|lua, steps: u32| Run::current(lua).budget.charge(steps as usize))?),
+        ("search", lua.create_function(search)?),
+        ("search_plain", lua.create_function(search_plain)?),
+        ("random", lua.create_function(random)?),
+        ("randomseed", lua.create_function(randomseed)?),
+        ("sha1hex", lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?),
+        (
+            "json_encode",
+            lua.create_function(|lua, value: Value| json::encode(&value, &Run::current(lua).budget))?,
+        ),
+        ("json_decode", lua.create_function(json_decode)?),
+    ])?;
+    host.raw_set("json_null", Value::NULL)?;
+    Ok(host)
+}
+
+/// Runs a command, and returns its reply or an error table. The words arrive in a table because `mlua` can
+/// hold only a few thousand Lua values at once.
+fn command(lua: &Lua, (words, count): (Table, usize)) -> mlua::Result<Value> {
+    let run = Run::current(lua);
+    let mut copied = Vec::new();
+    for index in 1..=count {
+        let Some(word) = convert::to_argument(&words.raw_get(index)?) else {
+            return convert::to_lua(
+                lua,
+                Reply::Error(Error::generic("Command arguments must be strings or integers")),
+            );
+        };
+        run.budget.charge_bytes(word.len())?;
+        copied.push(word);
+    }
+    let reply = Reply::from(run.execute(copied));
+    run.budget.charge_bytes(reply.size())?;
+    convert::to_lua(lua, reply)
+}
+
+/// Sees every error that `pcall` catches. Raises it again if it is due to a limit, and otherwise returns it
+/// as an ordinary Lua value.
+fn caught(lua: &Lua, error: Value) -> mlua::Result<Value> {
+    let budget = &Run::current(lua).budget;
+    let error = match error {
+        Value::Error(error) => convert::root_cause(&error).into_lua(lua)?,
+        other => other,
+    };
+    if error.as_string().is_some_and(|message| *message == OUT_OF_MEMORY) {
+        budget.exceed("memory");
+    }
+    budget.check().map(|()| error)
+}
+
+/// Returns what `string.find` does: the first and the last position of the match, then its captures.
+fn search(lua: &Lua, (text, pattern, offset): (LuaString, LuaString, usize)) -> mlua::Result<MultiValue> {
+    let (text, budget) = (text.as_bytes(), &Run::current(lua).budget);
+    let Some((range, captures)) = pattern::search(&text, &pattern.as_bytes(), offset, budget)? else {
+        return Value::Nil.into_lua_multi(lua);
+    };
+    let mut results = (range.start + 1, range.end).into_lua_multi(lua)?;
+    for capture in captures {
+        results.push_back(if capture.is_position {
+            (capture.range.start + 1).into_lua(lua)?
+        } else {
+            Value::String(lua.create_string(&text[capture.range])?)
+        });
+    }
+    Ok(results)
+}
+
+/// A substring search in linear time. Lua's own is quadratic.
+fn search_plain(
+    lua: &Lua,
+    (text, wanted, offset): (LuaString, LuaString, usize),
+) -> mlua::Result<MultiValue> {
+    let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+    match text.get(offset..).and_then(|rest| memchr::memmem::find(rest, &wanted)) {
+        Some(start) => (offset + start + 1, offset + start + wanted.len()).into_lua_multi(lua),
+        None => Value::Nil.into_lua_multi(lua),
+    }
+}
+
+/// A number in [0, 1). Lua's own generator is C's `rand`, whose state is shared by the whole process.
+fn random(lua: &Lua, (): ()) -> mlua::Result<f64> {
+    let state = &Run::current(lua).random_state;
+    state.update(|state| BuildHasherDefault::<DefaultHasher>::new().hash_one(state));
+    Ok((state.get() >> 11) as f64 / (1_u64 << 53) as f64)
+}
+
+fn randomseed(lua: &Lua, seed: f64) -> mlua::Result<()> {
+    Run::current(lua).random_state.set(seed.to_bits());
+    Ok(())
+}
+
+fn json_decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
+    json::decode(lua, &text.as_bytes(), &Run::current(lua).budget)
+}

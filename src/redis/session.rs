@@ -1,0 +1,59 @@
+//! The settings of one connection.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use starling_client::{Role, Scope};
+
+use crate::Gateway;
+use crate::access::Access;
+use crate::error::{Error, Result};
+use crate::resp::Protocol;
+
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) id: i64,
+    pub(crate) name: Option<Bytes>,
+    pub(crate) protocol: Protocol,
+    pub(crate) database: u8,
+    token: Option<Arc<str>>,
+}
+
+impl Session {
+    pub(crate) fn new(gateway: Arc<Gateway>, id: i64) -> Session {
+        Session { gateway, id, name: None, protocol: Protocol::Resp2, database: 0, token: None }
+    }
+
+    /// The stored key for a name in the selected database.
+    pub(crate) fn key(&self, name: &Bytes) -> Bytes {
+        self.gateway.namespace.key(self.database, name)
+    }
+
+    /// Whether the client has yet to send its first valid token.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.gateway.authenticator.is_some() && self.token.is_none()
+    }
+
+    /// Fails if the client has not authenticated, or its token is no longer valid.
+    pub(crate) fn access(&self) -> Result<Access> {
+        match &self.gateway.authenticator {
+            Some(look_up) => {
+                self.token.as_deref().and_then(look_up).ok_or(Error::fixed("NOAUTH Authentication required."))
+            }
+            None => Ok(Access { role: Role::Writer, scope: Scope::default() }),
+        }
+    }
+
+    pub(crate) fn authenticate(&mut self, token: &[u8]) -> Result<()> {
+        let Some(look_up) = &self.gateway.authenticator else {
+            return Err(Error::generic(
+                "AUTH called without any password configured: omit the password, or start the gateway with \
+                 --tokens FILE",
+            ));
+        };
+        let token = str::from_utf8(token).ok().filter(|token| look_up(token).is_some());
+        self.token = Some(token.ok_or(Error::fixed("WRONGPASS the token is unknown or has expired"))?.into());
+        Ok(())
+    }
+}
