@@ -38,8 +38,8 @@ mod requests;
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
-    backup, bench, cert, completions, delete, expire, explain, export, get, import, increment, lab, lease,
-    list, members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
+    backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, lab,
+    lease, list, members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -70,6 +70,7 @@ pub(crate) struct Cli {
 enum Command {
     Lab(Box<lab::LabArgs>),
     Node(Box<node::NodeArgs>),
+    Gateway(gateway::GatewayArgs),
     Set(set::SetArgs),
     Put(put::PutArgs),
     Get(get::GetArgs),
@@ -160,6 +161,7 @@ impl Command {
         match self {
             Command::Lab(args) => args.run(),
             Command::Node(args) => args.run(),
+            Command::Gateway(args) => args.run(),
             Command::Set(args) => args.run(),
             Command::Put(args) => args.run(),
             Command::Get(args) => args.run(),

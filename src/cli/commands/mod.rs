@@ -8,6 +8,7 @@ pub(crate) mod delete;
 pub(crate) mod expire;
 pub(crate) mod explain;
 pub(crate) mod export;
+pub(crate) mod gateway;
 pub(crate) mod get;
 pub(crate) mod import;
 pub(crate) mod increment;

@@ -1,0 +1,72 @@
+//! Applies changes to a gateway's token file and certificate, so that neither needs a restart.
+
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use starling_client::{Client, Credentials};
+use starling_gateway::tokens::Tokens;
+use starling_redis::Authenticator;
+
+use super::access_of;
+use crate::args::connection::ConnectionArgs;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns an authenticator that follows a token file. As on a node, deleting the file revokes all tokens.
+pub(super) fn tokens(file: PathBuf) -> Result<Authenticator, String> {
+    let tokens = Arc::new(RwLock::new(Tokens::load(&file)?));
+    let shared = Arc::clone(&tokens);
+    on_change(vec![file.clone()], move || {
+        let is_deleted = matches!(file.try_exists(), Ok(false));
+        let loaded = if is_deleted { Tokens::default() } else { Tokens::load(&file)? };
+        *shared.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+        Ok(())
+    });
+    Ok(Box::new(move |token| access_of(&tokens.read().unwrap_or_else(PoisonError::into_inner), token)))
+}
+
+/// Keeps the client's credentials up to date, if they came from files.
+pub(super) fn credentials(connection: ConnectionArgs, client: Client) {
+    let ConnectionArgs { ca: Some(ca), cert: Some(cert), private_key: Some(key), lab: None, .. } = connection
+    else {
+        return;
+    };
+    on_change(vec![ca.clone(), cert.clone(), key.clone()], move || {
+        let credentials = Credentials::load(&ca, &cert, &key).map_err(|error| error.to_string())?;
+        client.use_credentials(&credentials).map_err(|error| error.to_string())
+    });
+}
+
+/// Calls `reload` whenever the files have changed and then stayed the same for one poll, so that a file is
+/// not loaded while it is being copied. A failed reload is retried, because a certificate may become valid
+/// later.
+fn on_change(files: Vec<PathBuf>, reload: impl Fn() -> Result<(), String> + Send + 'static) {
+    // A pipe was consumed at startup and cannot be read again.
+    if !files.iter().all(|file| file.is_file()) {
+        return;
+    }
+    let read = |files: &[PathBuf]| Vec::from_iter(files.iter().map(|file| std::fs::read(file).ok()));
+    let mut loaded = read(&files);
+    std::thread::spawn(move || {
+        let (mut seen, mut rejected) = (loaded.clone(), Vec::new());
+        loop {
+            std::thread::sleep(POLL_INTERVAL);
+            let previous = std::mem::replace(&mut seen, read(&files));
+            if seen != previous || seen == loaded {
+                continue;
+            }
+            match reload() {
+                Ok(()) => {
+                    tracing::info!(?files, "reloaded");
+                    loaded = previous;
+                }
+                Err(error) if seen != rejected => {
+                    tracing::warn!("ignoring a changed file: {error}");
+                    rejected = previous;
+                }
+                Err(_) => {}
+            }
+        }
+    });
+}
