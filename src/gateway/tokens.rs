@@ -70,7 +70,8 @@ impl Tokens {
         parsed.map_err(|why| format!("cannot load the token file {}: {why}", path.display()))
     }
 
-    fn parse(text: &str) -> Result<Tokens, String> {
+    /// Parses the contents of a token file.
+    pub fn parse(text: &str) -> Result<Tokens, String> {
         let mut tokens = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()) {
             let is_hash = |hash: &str| hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());

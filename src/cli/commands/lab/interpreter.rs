@@ -20,7 +20,7 @@ use starling_text::words::{self, did_you_mean};
 use starling_text::{self as text, to_line};
 
 use super::events::{Origin, WebCommands};
-use super::{http, load, rolling_restart};
+use super::{http, load, redis, rolling_restart};
 use crate::cluster::status;
 use crate::commands::members::{self, matrix};
 use crate::commands::ring;
@@ -65,6 +65,7 @@ pub(super) const WORDS: &[&str] = &[
     "load",
     "web",
     "http",
+    "redis",
     "help",
 ];
 
@@ -88,6 +89,7 @@ const OTHERS: &[(&str, &str)] = &[
     (load::USAGE, "run reads and writes in the background, and count lost writes"),
     ("web [PORT]", "serve the lab's web page and print its URL"),
     ("http", "print a token and the node URLs as shell variables, for curl"),
+    ("redis", "start a gateway for Redis clients, and print its URL as a shell variable"),
     ("help [COMMAND]", "show this help"),
 ];
 
@@ -111,6 +113,8 @@ pub(super) struct Interpreter {
     web_address: Option<String>,
     /// The bearer token, once it is issued.
     http_token: Option<String>,
+    /// The URL of the Redis gateway, once it is started.
+    redis_url: Option<String>,
     load: Load,
     /// Set by Ctrl-C to interrupt the current operation.
     interrupted: Option<Arc<AtomicBool>>,
@@ -154,6 +158,7 @@ impl Interpreter {
             web_commands,
             web_address: None,
             http_token: None,
+            redis_url: None,
             load: Load::default(),
             interrupted,
             is_for_person: false,
@@ -263,15 +268,23 @@ impl Interpreter {
                 let token = self.http_token.take().map_or_else(|| http::issue_token(&self.lab), Ok)?;
                 Ok(done("http", &http::describe(&mut self.lab, self.http_token.insert(token)), shown))
             }
+            ("redis", []) => {
+                let url = match self.redis_url.take() {
+                    Some(url) => url,
+                    None => redis::start_gateway(self.session()?.client().clone())?,
+                };
+                Ok(done("redis", &redis::describe(self.redis_url.insert(url)), shown))
+            }
             ("rolling-restart", []) => Ok(done(&verb, &rolling_restart::run(&mut self.lab)?, shown)),
             ("help", []) => Ok(Outcome { out: help(None), ok: true }),
             ("help", [about]) if WORDS.contains(&about.to_lowercase().as_str()) => {
                 Ok(Outcome { out: help(Some(&about.to_lowercase())), ok: true })
             }
             ("exit" | "quit", []) => self.command(Command::Stop, "stop", shown),
-            ("members" | "ring" | "web" | "http" | "rolling-restart" | "help" | "exit" | "quit", _) => {
-                Err(format!("invalid arguments for {verb}; `help` shows the usage"))
-            }
+            (
+                "members" | "ring" | "web" | "http" | "redis" | "rolling-restart" | "help" | "exit" | "quit",
+                _,
+            ) => Err(format!("invalid arguments for {verb}; `help` shows the usage")),
             _ => {
                 let near = did_you_mean(&verb, WORDS.iter().copied().chain(["exit", "quit"]));
                 Err(format!("unknown command {first:?}{near}; `help` lists the commands"))

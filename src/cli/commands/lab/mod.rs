@@ -23,6 +23,7 @@ mod events;
 mod http;
 mod interpreter;
 mod load;
+mod redis;
 mod rolling_restart;
 
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};

@@ -1,0 +1,30 @@
+//! The lab's `redis` command. Its gateway runs inside the lab's own process, so node faults do not stop it.
+
+use std::net::Ipv4Addr;
+
+use starling_client::{Client, Role};
+use starling_gateway::tokens::{self, Tokens};
+use starling_redis::{Address, Listener, Options};
+
+use crate::commands::gateway::access_of;
+
+/// Starts a gateway that runs until the lab exits, and returns its URL. The URL contains a token, because
+/// every user of this machine can reach the port.
+pub(super) fn start_gateway(client: Client) -> Result<String, String> {
+    let (token, line) = tokens::generate("lab", &Role::Writer.into()).map_err(|error| error.to_string())?;
+    let tokens = Tokens::parse(&line)?;
+    let options = Options {
+        authenticator: Some(Box::new(move |token| access_of(&tokens, token))),
+        ..Options::default()
+    };
+    let listener = Listener::bind(&Address::Tcp((Ipv4Addr::LOCALHOST, 0).into()))
+        .map_err(|error| format!("cannot open a port for the gateway: {error}"))?;
+    let url = listener.address().to_string().replace("://", &format!("://default:{token}@"));
+    async_std::task::spawn(starling_redis::serve(listener, client, options, std::future::pending()));
+    Ok(url)
+}
+
+/// A shell variable assignment for the gateway's URL, and an example.
+pub(super) fn describe(url: &str) -> [String; 2] {
+    [format!("REDIS_URL={url}"), r#"# redis-cli -u "$REDIS_URL" set fruit apple"#.to_owned()]
+}
