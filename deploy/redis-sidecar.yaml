@@ -1,0 +1,55 @@
+# An application that uses the cluster of kubernetes.yaml through a Redis client. Replace the `app` container with
+# your own. docs/containers.md explains how to create the Secret `shop-starling`.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop
+spec:
+  replicas: 2
+  selector:
+    matchLabels: { app.kubernetes.io/name: shop }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: shop }
+    spec:
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: app
+          image: shop:latest
+          env:
+            - { name: REDIS_URL, value: "redis://127.0.0.1:6379" }
+      # An init container that always restarts is a sidecar: it starts before the application and stops after it.
+      initContainers:
+        - name: gateway
+          restartPolicy: Always
+          image: starling:latest
+          imagePullPolicy: IfNotPresent
+          args: [gateway, --prefix=shop/, --log-format=json]
+          env:
+            - { name: STARLING_CONNECT, value: "starling-nodes:7400" }
+            - { name: STARLING_CA, value: /etc/starling/ca.pem }
+            - { name: STARLING_CERT, value: /etc/starling/shop.pem }
+            - { name: STARLING_KEY, value: /etc/starling/shop.key }
+          # Delays the application until the cluster responds. A TCP probe cannot reach a loopback port.
+          startupProbe:
+            exec:
+              command: [/usr/local/bin/starling, get, shop/healthcheck]
+            periodSeconds: 2
+            timeoutSeconds: 10
+            failureThreshold: 60
+          resources:
+            requests: { cpu: 100m, memory: 128Mi }
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            # No subPath, so that a renewed certificate reaches the running gateway.
+            - { name: starling, mountPath: /etc/starling, readOnly: true }
+      volumes:
+        - name: starling
+          secret: { secretName: shop-starling, defaultMode: 0440 }
