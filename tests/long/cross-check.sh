@@ -18,8 +18,8 @@ fi
 export PATH=$tools/rust/bin:$PATH CARGO_TARGET_DIR=$tools/build ZIG_GLOBAL_CACHE_DIR=$tools/zig-cache
 export CARGO_PROFILE_DEV_DEBUG=false
 
-# Build scripts compile C (ring, mimalloc) even for a check. This writes a C compiler for a zig target, which drops the
-# Rust target name that the cc crate passes.
+# Build scripts compile C (ring, mimalloc, Lua) even for a check. This writes a C compiler for a zig target, which drops
+# the Rust target name that the cc crate passes.
 c_compiler() {
     cat >"$tools/$1-cc" <<END
 #!/usr/bin/env bash

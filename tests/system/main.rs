@@ -35,6 +35,7 @@ mod output;
 mod power_cuts;
 mod process_life;
 mod prompt;
+mod redis;
 mod repair;
 mod ring_changes;
 mod scenarios;

@@ -1,0 +1,143 @@
+//! Random commands for the differential test, valid and invalid.
+//!
+//! In a template, `a|b` is one of the alternatives, `a,b` is two words, `a?` is optional, and `$name` is
+//! replaced by [`Generator::word`].
+
+use starling::protocol::rng::Rng;
+
+pub(super) type Words = Vec<Vec<u8>>;
+
+/// Commands on the current key. Every expiry is either past or hours away, and `GT` and `LT` are used only
+/// with absolute times, so that timing cannot change a reply.
+const ON_ONE_KEY: &[&str] = &[
+    "GET|STRLEN|TYPE|EXISTS $key",
+    "GETDEL|DEL|UNLINK|PERSIST $key",
+    "SET|SETNX|GETSET|APPEND|MSET $key $value",
+    "SET $key $value NX|XX|get? KEEPTTL|EX,$ttl|px,$ttl|EXAT,$seconds|PXAT,$millis? GET|NX|EX|EX,$ttl?",
+    "SETEX|PSETEX $key $ttl $value",
+    "GETEX $key PERSIST|EX,50000|PX,70000000|EXAT,4000000000|PXAT,4000000000700|PXAT,1|NX|PERSIST,EX,5?",
+    "GETRANGE $key $index $index",
+    "SETRANGE $key $index $value",
+    "INCR|DECR $key",
+    "INCRBY|DECRBY $key $integer",
+    "EXPIRE|PEXPIRE $key $ttl NX|XX|NX,XX|GT,LT|bogus?",
+    "EXPIREAT $key $seconds NX|XX|GT|LT|XX,LT?",
+    "PEXPIREAT $key $millis NX|XX|GT|LT|XX,GT?",
+    "HSET|HMSET $key $field $value $field,$value|$field,$integer|$field?",
+    "HSETNX $key $field $value",
+    "HINCRBY $key $field $integer",
+    "HGET|HEXISTS $key $field",
+    "HMGET|HDEL $key $field $field?",
+    "HGETALL|HLEN|HKEYS|HVALS $key",
+];
+
+/// Further commands that a transaction may contain.
+const QUEUEABLE: &[&str] = &[
+    "MGET|EXISTS|DEL|UNLINK $other $other $other?",
+    "MSET $other $value $other $value?",
+    // A key of its own keeps the sums within the precision of a double.
+    "INCRBYFLOAT float 0.5|-1.25|3|2e2|inf|nan|x",
+    "PING|ECHO $value? $value?",
+    "SELECT 0|0|0|1|16|x",
+    "CLIENT GETNAME|SETNAME,$field|SETNAME,a\tb|SETINFO,lib-name,test",
+    "CONFIG GET databases|maxmemory-pol*|nothing",
+    "UNWATCH",
+];
+
+const OTHERS: &[&str] = &[
+    "TTL|PTTL|EXPIRETIME|PEXPIRETIME $key",
+    "RENAME $other $other",
+    "KEYS $glob",
+    "DBSIZE",
+    "SCAN x|0,COUNT,0|0,COUNT,x|0,MATCH",
+    "FLUSHDB|FLUSHALL ASYNC|bogus|SYNC,SYNC?",
+    "HELLO 2|3|3,SETNAME,me|4|x|3,bogus?",
+    "EXEC|DISCARD|GET|HSET,$key,f|NOSUCHCOMMAND|AUTH,secret|TIME",
+    "SCRIPT LOAD,$script|EXISTS,$digest,0|FLUSH",
+    "EVALSHA $digest 0|1|-1|x $key?",
+];
+
+/// Passes its arguments to a command, which exercises the conversions in both directions.
+const CALLING_SCRIPTS: &[&str] = &[
+    "return redis.call(unpack(ARGV))",
+    "local reply = redis.pcall(unpack(ARGV)) return {type(reply), reply}",
+    "redis.call(unpack(ARGV)) error('after the call')",
+];
+
+pub(super) struct Generator {
+    rng: Rng,
+    key: Vec<u8>,
+}
+
+impl Generator {
+    pub(super) fn new(seed: u64) -> Generator {
+        Generator { rng: Rng::from_number(seed), key: Vec::new() }
+    }
+
+    /// A few commands to send as one pipeline. They leave no transaction open.
+    pub(super) fn pipeline(&mut self) -> Vec<Words> {
+        self.key = self.word("$other");
+        let mut commands = Vec::new();
+        match self.rng.below(10) {
+            0 => {
+                commands.push(self.command(&["MULTI"]));
+                commands.extend(self.some(&[ON_ONE_KEY, QUEUEABLE, QUEUEABLE, &["GET"]].concat()));
+                commands.push(self.command(&["EXEC|EXEC|EXEC|DISCARD"]));
+            }
+            1 => {
+                let between = "GET,$key|SET,$other,1|DEL,$key|INCR,$key|SETNX,$key,1|PERSIST,$key|UNWATCH";
+                commands.extend(["WATCH $key", between, "MULTI"].map(|template| self.command(&[template])));
+                commands.extend(self.some(ON_ONE_KEY));
+                commands.push(self.command(&["EXEC"]));
+            }
+            2 => {
+                let eval =
+                    vec!["EVAL".into(), self.pick(CALLING_SCRIPTS).into(), "1".into(), self.key.clone()];
+                commands.push([eval, self.command(ON_ONE_KEY)].concat());
+            }
+            3 | 4 => commands = self.some(&[QUEUEABLE, OTHERS].concat()),
+            _ => commands = self.some(ON_ONE_KEY),
+        }
+        commands.push(self.command(&["PTTL|PEXPIRETIME $key"]));
+        commands
+    }
+
+    fn some(&mut self, templates: &[&str]) -> Vec<Words> {
+        (0..self.rng.between(1, 5)).map(|_| self.command(templates)).collect()
+    }
+
+    fn command(&mut self, templates: &[&str]) -> Words {
+        let mut words = Vec::new();
+        for part in self.pick(templates).split(' ') {
+            if !part.ends_with('?') || self.rng.chance(500) {
+                let chosen = self.pick(&Vec::from_iter(part.trim_end_matches('?').split('|')));
+                words.extend(chosen.split(',').map(|word| self.word(word)));
+            }
+        }
+        words
+    }
+
+    fn word(&mut self, word: &str) -> Vec<u8> {
+        let alternatives: &[u8] = match word {
+            "$key" => return self.key.clone(),
+            "$other" => b"a|b|ab|\xff\r\n||a\0redis-db:01",
+            "$value" => b"1|-7|41|007||text|\0\xfe\r\n|a 0123456789abcdef|\xff\xc0starling-redis\x01h\0",
+            "$field" => b"f|g|h|",
+            "$integer" => b"1|5|-3|0|+1|1.5|-0|9223372036854775807|-9223372036854775808",
+            "$index" => b"0|1|3|20|-1|-2|-50|-60|x",
+            "$ttl" => b"10000000|20000000|30000000|0|-5|x|9223372036854775807",
+            "$seconds" => b"4000000000|4000000001|9000000000000000|1|0|9223372036854775807",
+            "$millis" => b"4000000000000|4000000000499|4000000000500|1|-1",
+            "$glob" => b"*|a*|?|*b|[a-b]|[^a]*|\\a|a[",
+            "$script" => b"return 1|return (",
+            // The SHA-1 of `return 1`.
+            "$digest" => b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db",
+            literal => literal.as_bytes(),
+        };
+        self.pick(&Vec::from_iter(alternatives.split(|byte| *byte == b'|'))).to_vec()
+    }
+
+    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.rng.index(items.len())]
+    }
+}

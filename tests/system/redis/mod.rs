@@ -1,0 +1,59 @@
+//! The Redis gateway, in front of real nodes.
+
+mod access;
+mod connection;
+mod differential;
+mod faults;
+mod generator;
+mod libraries;
+mod serving;
+mod storage;
+mod transactions;
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Stdio};
+
+use self::connection::Connection;
+use crate::lab::TestLab;
+use crate::program::Place;
+
+/// A process that is killed when dropped.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A running `starling gateway`.
+struct Gateway {
+    process: Process,
+    url: String,
+    _place: Place,
+}
+
+impl Gateway {
+    fn start(lab: &TestLab, flags: &[&str]) -> Gateway {
+        Gateway::with_flags(&[&["--lab", lab.dir().to_str().unwrap()], flags].concat())
+    }
+
+    fn with_flags(flags: &[&str]) -> Gateway {
+        let place = Place::new();
+        let mut command = place.command(&[&["gateway", "--log", "error"], flags].concat());
+        // The long deadline keeps a busy machine from failing requests.
+        for default in [["--redis", "127.0.0.1:0"], ["--deadline", "30s"]] {
+            if !flags.contains(&default[0]) {
+                command.args(default);
+            }
+        }
+        let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
+        let line = BufReader::new(process.0.stdout.take().unwrap()).lines().next().expect("a URL").unwrap();
+        Gateway { process, url: line.strip_prefix("REDIS_URL=").unwrap().to_owned(), _place: place }
+    }
+
+    fn connect(&self) -> Connection {
+        Connection::open(&self.url).unwrap()
+    }
+}

@@ -1,0 +1,74 @@
+//! How Redis data appears to native clients and in backups.
+
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use starling::client::Acquired;
+
+use super::Gateway;
+use super::connection::Reply;
+use crate::lab::TestLab;
+use crate::program::Place;
+
+#[test]
+fn hashes_and_look_alike_strings_survive_backup_and_restore() {
+    const LEASE: &str = "n1 (starling-lease) 0123456789abcdef";
+    let (old, new, place) = (TestLab::start(1), TestLab::start(1), Place::new());
+    let gateway = Gateway::start(&old, &[]);
+    let mut redis = gateway.connect();
+    redis.check(&format!("HSET hash field '{LEASE}'; PEXPIREAT hash 4000000000123"), ":1");
+    redis.check(&format!("SET like-a-lease '{LEASE}' EX 9999"), "+OK");
+    let stored_hash = block_on(old.client().get("hash").into_future()).unwrap().values()[0].to_vec();
+    assert_eq!(redis.call(&[b"SET", b"like-a-hash", &stored_hash]).to_string(), "+OK");
+    redis.check("SELECT 3; SET hash elsewhere", "+OK");
+
+    old.run(&["backup", &place.text("backup")]).ok();
+    new.run(&["restore", &place.text("backup")]).ok();
+    let gateway = Gateway::start(&new, &[]);
+    let mut redis = gateway.connect();
+    assert_eq!(redis.run("HGET hash field").text(), LEASE);
+    redis.check("HINCRBY hash visits 1; HLEN hash", ":2");
+    redis.check("PEXPIRETIME hash", ":4000000000123");
+    assert_eq!(redis.run("GET like-a-lease").text(), LEASE);
+    assert_eq!(redis.run("GET like-a-hash"), Reply::Bulk(stored_hash));
+    redis.check("HGETALL like-a-hash", "-WRONGTYPE");
+    redis.check("SELECT 3; MGET hash like-a-hash", "*[\"elsewhere\", $-1]");
+}
+
+#[test]
+fn strings_are_shared_with_native_clients_and_flushing_spares_their_leases() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let mut redis = gateway.connect();
+    lab.run(&["set", "fruit", "apple"]).ok();
+    redis.check("APPEND fruit s", ":6");
+    assert_eq!(lab.run(&["get", "fruit"]).ok().out, "apples\n");
+
+    let acquired = block_on(lab.client().acquire("job", "me", Duration::from_secs(600))).unwrap();
+    let Acquired::Held(mut lease) = acquired else { panic!("{acquired:?}") };
+    redis.check("SET session 'alice 0123456789abcdef' EX 600", "+OK");
+    redis.check("FLUSHDB; FLUSHALL; KEYS *", "*[\"job\"]");
+    assert_eq!(block_on(lease.renew()), Ok(true));
+}
+
+#[test]
+fn prefix_confines_listing_and_flushing() {
+    let lab = TestLab::start(1);
+    let gateways = ["shop/", "blog/"].map(|prefix| Gateway::start(&lab, &["--prefix", prefix]));
+    let [mut shop, mut blog] = gateways.each_ref().map(Gateway::connect);
+    blog.check("SET post 1", "+OK");
+    // More than one page of a listing.
+    let names = Vec::from_iter((0..1_010).map(|number| format!("k{number:04}")));
+    shop.check(&format!("MSET {} v; DBSIZE", names.join(" v ")), ":1010");
+    assert_eq!(shop.scan(""), names);
+    blog.check("KEYS *", "*[\"post\"]");
+
+    let resume = format!("SCAN {} COUNT 1", shop.run("SCAN 0 COUNT 1").items()[0].text());
+    assert_eq!(gateways[0].connect().run(&resume).items()[1].to_string(), "*[\"k0001\"]");
+    blog.check(&resume, "-ERR invalid cursor");
+
+    shop.check("SELECT 1; SET a 1; FLUSHDB; SET b 1; KEYS *", "*[\"b\"]");
+    shop.check("SELECT 0; DBSIZE", ":1010");
+    shop.check("FLUSHALL", "+OK");
+    assert_eq!(lab.run(&["list"]).ok().out, "blog/post\n");
+}
