@@ -127,16 +127,25 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
         |token: Option<&str>| Http { token: token.map(|token| token.trim().to_owned()), ..cluster.http(0) };
     let reader = with(Some(&cluster.local("token add viewer --role Reader --file @tokens")));
     eventually("the token is accepted", || reader.get("/v1/status").status == 200);
+    let held_lease = |key: &str| {
+        let lease = cluster.http(0).send(&format!("POST /v1/lease?key={key}&ttl=1h"), &[], "").json();
+        format!("?key={key}&id={}", lease["id"].as_str().unwrap())
+    };
     for (path, methods) in with(None).get("/v1/openapi.json").json()["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let query = match operation["parameters"].to_string() {
+                parameters if parameters.contains("leaseId") => &held_lease(method),
+                parameters if parameters.contains("leaseTtl") || parameters.contains("newTtl") => {
+                    "?key=l&ttl=1h"
+                }
                 parameters if parameters.contains("queryKey") => "?key=k",
                 parameters if parameters.contains("confirm") => "?prefix=k&confirm",
                 _ => "",
             };
             let line = format!("{} {}{query}", method.to_uppercase(), path.replace("{key}", "k"));
+            let body = if path == "/v1/batch" { r#"{"operations":[]}"# } else { "" };
             let statuses = [with(None), with(Some("wrong")), reader.clone(), cluster.http(0)].map(|http| {
-                let status = http.open(&line, &[], b"").status();
+                let status = http.open(&line, &[], body.as_bytes()).status();
                 assert!(operation["responses"].get(status.as_str()).is_some(), "{line}: {status}");
                 // The key may be absent.
                 if status == 404 { 200 } else { status.as_u16() }
@@ -149,6 +158,9 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
             assert_eq!(statuses, expected, "{line}");
         }
     }
+    reader
+        .send("POST /v1/batch", &[], r#"{"operations":[{"op":"delete","key":"k"}]}"#)
+        .is(200, r#""status":403"#);
     let mut events = reader.open("GET /v1/watch", &[], b"").into_body().into_reader();
     cluster.local("token remove viewer --file @tokens");
     eventually("the token is revoked", || reader.get("/v1/status").status == 401);
