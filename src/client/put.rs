@@ -372,7 +372,11 @@ impl Operation for WriteOperation<'_> {
         match answer {
             Answer::Written(written) => {
                 let has_no_result = written.dot.is_none() && written.found.is_none();
+                let lacks_revision = written.found.as_ref().is_some_and(|found| found.revision.is_none());
                 let outcome = match written.outcome {
+                    _ if lacks_revision && self.write.mutation.as_replace().is_some() => {
+                        return Interpretation::wrong_kind();
+                    }
                     // A successful response to a conditional write must carry either the new dot or, if the
                     // condition failed, the key's current state.
                     Outcome::Committed if self.write.mutation.is_conditional() && has_no_result => {

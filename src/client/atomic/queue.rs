@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::atomic::Updater;
-use starling_core::causality::Revision;
-use starling_core::wire::client::{Code, Mutation, Problem, Replace};
+use starling_core::wire::client::{Code, Mutation, Replace};
 
 use super::AtomicEntry;
 use super::call::{Access, Call, CallResult, lock};
@@ -127,7 +126,7 @@ impl KeyTask {
         match self.send(size, request).await {
             Ok(true) => {
                 self.batch_max = self.batch_max.saturating_mul(2);
-                self.finish(size, &self.revision());
+                self.finish_successfully(size);
             }
             Ok(false) => self.dissolve(size),
             Err(WriteError::NotApplied { problem }) if problem.code == Code::ValueTooLarge && size > 1 => {
@@ -144,7 +143,7 @@ impl KeyTask {
     async fn finish_reads(&mut self, size: usize) {
         self.dissolve(size);
         let served = self.calls.iter().take(size).take_while(|queued| queued.precedes_snapshot).count();
-        self.finish(served, &self.revision());
+        self.finish_successfully(served);
         if served < size {
             self.fetch().await;
         }
@@ -171,11 +170,9 @@ impl KeyTask {
         Ok(self.updater.on_response(request, &response))
     }
 
-    fn revision(&self) -> Result<Revision, WriteError> {
-        let missing = || Problem::new(Code::Connection, "the node's response has no revision");
-        let snapshot =
-            self.updater.snapshot().ok_or_else(|| WriteError::NotApplied { problem: missing() })?;
-        Ok(snapshot.revision)
+    fn finish_successfully(&mut self, size: usize) {
+        let snapshot = self.updater.snapshot().expect("every final response yields a snapshot");
+        self.finish(size, &Ok(snapshot.revision));
     }
 
     /// Makes the calls of a batch that had no effect wait for the next one.
