@@ -7,6 +7,8 @@ use starling_core::time::Moment;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Register {
     pub key: Bytes,
+    /// Whether the clients cannot see versions, as with Redis clients. They then record every version as 0.
+    pub is_unversioned: bool,
     /// At most [`REGISTER_OPERATIONS_MAX`].
     pub operations: Vec<RegisterOperation>,
 }

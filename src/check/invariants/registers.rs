@@ -30,7 +30,7 @@ fn problem(register: &Register) -> Option<Violation> {
     };
     let operations: Vec<RegisterOperation> = register.operations.iter().filter(counts).cloned().collect();
     let operations = &operations[..];
-    let evidence = match version_that_fell(operations) {
+    let evidence = match version_that_fell(operations).filter(|_| !register.is_unversioned) {
         Some(evidence) => evidence,
         None if has_order(operations) => return None,
         None => format!("these operations are not linearizable: {}", describe(operations)),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn is_wrong(operations: Vec<RegisterOperation>) -> bool {
-        let registers = vec![Register { key: "k".into(), operations }];
+        let registers = vec![Register { is_unversioned: false, key: "k".into(), operations }];
         !check(&History { registers, retries_are_exact: true, ..History::default() }).is_empty()
     }
 

@@ -11,6 +11,7 @@ use super::super::history::watch::{KeyVersion, Report, Watched, WatchedKey};
 use super::super::history::{
     Basis, Ending, History, Register, RegisterAction, RegisterOperation, RegisterResult, WriteId,
 };
+use super::supersession::Writes;
 use super::{Invariant, Violation, registers, seconds};
 
 /// Checks the run's watch, if it has one.
@@ -109,8 +110,23 @@ fn order_problem<'a>(
     }
     let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));
     returned
-        .find_map(|(value, dot)| superseded_in(history, earlier, value, *dot))
+        .find_map(|(value, dot)| {
+            superseded_in(history, earlier, value, *dot)
+                .filter(|_| !is_forgotten_retry(history, report, value, *dot))
+        })
         .map(|before| (before, "a superseded value came back"))
+}
+
+/// Whether the value is another attempt of a write that the key no longer remembers. The replicas cannot tell
+/// that such a copy was superseded too, so they store it, and the watch has to report it. Invariant 7 has the
+/// same limit for reads.
+fn is_forgotten_retry(history: &History, report: &Report, value: &Bytes, dot: Dot) -> bool {
+    let Some(id) = WriteId::of_value(value) else { return false };
+    let operations = history.by_key().remove(&report.key).unwrap_or_default();
+    let mut reads = operations.iter().filter_map(|index| history.operations[*index].as_answered());
+    let has_other_dot =
+        reads.any(|(_, seen)| seen.values.iter().any(|(read, other)| *read == id && *other != dot));
+    has_other_dot && !Writes::of(history, &operations).is_remembered(id, report.at)
 }
 
 /// Finds an earlier report that already showed this value as superseded by a committed write.
@@ -251,7 +267,11 @@ mod tests {
             },
             result: result.clone(),
         };
-        let register = Register { key: "k".into(), operations: writes.iter().map(operation).collect() };
+        let register = Register {
+            is_unversioned: false,
+            key: "k".into(),
+            operations: writes.iter().map(operation).collect(),
+        };
         History { registers: vec![register], retries_are_exact: true, ..History::default() }
     }
 
@@ -291,5 +311,19 @@ mod tests {
         assert!(!is_undecided(RegisterResult::Unknown, 2));
         assert!(is_undecided(RegisterResult::Unknown, 1));
         assert!(is_undecided(RegisterResult::NotApplied, 1));
+    }
+
+    #[test]
+    fn superseded_value_may_return_only_as_a_forgotten_retry() {
+        let is_reported = |later_writes: u64, returned_as| {
+            let mut builder = HistoryBuilder::new(3);
+            builder.put(1, &[], 0..10).read(&[1], 11..12).put(5, &[1], 20..30);
+            for id in 0..later_writes {
+                builder.unknown_put(200 + id, &[], 40..50);
+            }
+            let back = KeyVersion { dots: vec![dot(returned_as), dot(100)], ..state(&[1, 100], &[5, 100]) };
+            is_wrong(&builder.history, &[&[state(&[5], &[5]), back]])
+        };
+        assert_eq!([is_reported(70, 2), is_reported(70, 1), is_reported(10, 2)], [false, true, true]);
     }
 }
