@@ -7,7 +7,7 @@
 use std::process::Stdio;
 
 use crate::program::{Place, eventually, signal};
-use starling::check::history::{Action, Basis, Ending, History, Seen};
+use starling::check::history::{Action, Basis, Ending, History, RegisterResult, Seen};
 use starling::check::invariants::{self, Invariant};
 use starling::lab::soak::evidence::Evidence;
 use starling::protocol::wire::client::Level;
@@ -173,4 +173,18 @@ fn interrupted_soak_still_checks_and_cleans_up() {
     assert!(said.starts_with("starling soak --seed 1 --seconds 600 --nodes 3"), "{said}");
     assert!(said.contains("no violations"), "{said}");
     assert!(lab().is_none(), "the temporary directory is gone");
+}
+
+#[test]
+fn redis_commands_are_linearizable_and_a_lost_write_would_be_found() {
+    let place = Place::new();
+    let dir = place.text("soak");
+    let flags = "soak --redis --seed 5 --seconds 10 --nodes 3 --clients 1 --faults kill,cut,pause --dir";
+    place.run(&Vec::from_iter(flags.split(' ').chain([dir.as_str()]))).ok();
+    let mut history = Evidence::load(dir.as_ref()).unwrap().history;
+    assert_eq!(invariants::check(&history), []);
+    for register in &mut history.registers {
+        register.operations.last_mut().unwrap().result = RegisterResult::Shown(Vec::new());
+    }
+    assert!(invariants::check(&history).iter().any(|violation| violation.invariant == Invariant::Registers));
 }

@@ -76,11 +76,14 @@ pub(crate) struct SoakArgs {
     /// [default: all]
     #[arg(long, value_name = "KINDS", value_parser = parse_faults)]
     faults: Option<Faults>,
+    /// Also send Redis commands through three gateways, and check that they are linearizable
+    #[arg(long)]
+    redis: bool,
     /// Directory for the cluster; the history and node logs are kept there
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Check the history saved in this directory again, instead of running a soak
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "minutes", "seconds", "faults", "dir"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "minutes", "seconds", "faults", "redis", "dir"])]
     judge: Option<PathBuf>,
     /// Print JSON: one object for the run's options, and one for its result
     #[arg(long)]
@@ -150,6 +153,7 @@ impl SoakArgs {
         }
         (options.nodes, options.clients, options.keys) = (self.nodes, self.clients, self.keys);
         options.value_size = self.value_size as usize;
+        options.redis = self.redis;
         if let Some(Faults(kinds)) = &self.faults {
             options.faults.clone_from(kinds);
         }
@@ -241,6 +245,15 @@ fn summary(report: &SoakReport) -> String {
         "keys read from all replicas at the end".to_owned(),
         evidence.history.final_reads.len().to_string(),
     ]);
+    if let Some(Counts { committed, unknown, not_applied, answered, unavailable }) =
+        Counts::of_redis(&evidence.history)
+    {
+        let (succeeded, failed) = (committed + answered, not_applied + unavailable);
+        rest.row([
+            "Redis commands".to_owned(),
+            format!("{succeeded} succeeded, {unknown} unknown, {failed} failed"),
+        ]);
+    }
     let judged: Vec<String> =
         invariants::CHECKERS.iter().map(|(invariant, _)| invariant.name().to_owned()).collect();
     let result = match report.violations.len() {
@@ -318,6 +331,8 @@ struct ResultJson {
     ok: bool,
     seconds: f64,
     operations: Counts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redis_commands: Option<Counts>,
     faults: std::collections::BTreeMap<&'static str, u64>,
     killed_while_starting: u64,
     majorities_lost: u64,
@@ -354,6 +369,7 @@ impl ResultJson {
             ok: report.is_ok(),
             seconds: report.loaded.as_secs_f64(),
             operations: report.counts,
+            redis_commands: Counts::of_redis(&report.evidence.history),
             faults: report
                 .nemesis_report
                 .faults

@@ -6,11 +6,14 @@
 //! {"what":"fault","at":3120448,"text":"kill n2, for 1.4s"}
 //! {"what":"operation","at":3200100,"until":3204250,"client":4,"key":"k17","asks":"put","write":812,"shown":[790],"level":"majority","ending":"committed","dot":"5f..:3a.."}
 //! {"what":"operation","at":3210000,"until":3212300,"client":1,"key":"k17","asks":"get","level":"all","ending":"answered","values":[[812,"5f..:3a.."]]}
+//! {"what":"redis_key","key":"redis4","commands":[{"at":510,"until":2950,"writes":"9c..","ending":"committed"}]}
 //! {"what":"remains","key":"k17","read":90211,"held":[["8c..",{"record":"base64"}],["11..","absent"]]}
 //! ```
 //!
 //! Times are in microseconds since the clients started. A `remains` line refers to the final read of a key by
 //! its zero-based index among the operations.
+
+mod redis_command;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -20,13 +23,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
+use starling_check::history::{
+    Action, Basis, Ending, FinalReads, History, Operation, REGISTER_OPERATIONS_MAX, Register, Seen, WriteId,
+};
 use starling_core::causality::Dot;
 use starling_core::codec;
 use starling_core::id::{Actor, NodeId};
 use starling_core::time::{Moment, Timestamp};
 use starling_core::wire::client::Level;
 
+use self::redis_command::RedisCommand;
 use super::history_recorder::ClusterEvent;
 use super::violation_timeline;
 
@@ -63,6 +69,10 @@ enum Line {
         text: String,
     },
     Operation(Box<OperationLine>),
+    RedisKey {
+        key: String,
+        commands: Vec<RedisCommand>,
+    },
     #[serde(rename = "remains")]
     FinalReads {
         key: String,
@@ -142,6 +152,12 @@ impl Evidence {
         for (key, final_reads) in &self.history.final_reads {
             write(&final_reads_line(key, final_reads))?;
         }
+        for Register { key, operations, .. } in &self.history.registers {
+            write(&Line::RedisKey {
+                key: text(key),
+                commands: operations.iter().map(RedisCommand::of).collect(),
+            })?;
+        }
         out.flush()
     }
 
@@ -177,6 +193,11 @@ impl Evidence {
             Line::LostDisk { at, machine } => self.history.lost_disks.push((Moment(at), machine)),
             Line::Fault { at, text } => self.events.push(ClusterEvent { at: Moment(at), what: text }),
             Line::Operation(line) => self.history.operations.push(line.into_operation()?),
+            Line::RedisKey { commands, .. } if commands.len() > REGISTER_OPERATIONS_MAX => return None,
+            Line::RedisKey { key, commands } => {
+                let operations = commands.into_iter().map(RedisCommand::into_operation).collect();
+                self.history.registers.push(Register { key: key.into(), is_unversioned: true, operations });
+            }
             Line::FinalReads { key, read, held } => {
                 let owners = held.into_iter().map(|(node, held)| {
                     let record = match held {

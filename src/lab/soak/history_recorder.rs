@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_check::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
+use starling_check::history::{
+    Action, Basis, Ending, FinalReads, History, Operation, RegisterAction, RegisterResult, Seen, WriteId,
+};
 use starling_client::{Client, Level, Put, Reading, Receipt, WriteError};
 use starling_core::time::Moment;
 
@@ -70,6 +72,22 @@ impl Counts {
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.committed + self.unknown + self.not_applied + self.answered + self.unavailable
+    }
+
+    /// Counts the commands of the Redis workload, if it ran.
+    #[must_use]
+    pub fn of_redis(history: &History) -> Option<Counts> {
+        let mut counts = Counts::default();
+        for operation in history.registers.iter().flat_map(|register| &register.operations) {
+            *match operation.result {
+                RegisterResult::Shown(_) => &mut counts.answered,
+                _ if operation.action == RegisterAction::Read => &mut counts.unavailable,
+                RegisterResult::Done(_) => &mut counts.committed,
+                RegisterResult::Unknown => &mut counts.unknown,
+                RegisterResult::NotApplied => &mut counts.not_applied,
+            } += 1;
+        }
+        (!history.registers.is_empty()).then_some(counts)
     }
 
     /// Counts the operations of a history.

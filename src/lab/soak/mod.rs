@@ -21,6 +21,7 @@ pub mod final_reads;
 pub mod history_recorder;
 pub mod nemesis;
 pub mod options;
+mod redis;
 pub mod report;
 pub mod violation_timeline;
 pub mod workload;
@@ -31,6 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_check::invariants::{Invariant, Violation};
 use starling_client::Client;
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
@@ -42,6 +44,7 @@ use fault::FaultKind;
 use history_recorder::HistoryRecorder;
 use nemesis::Nemesis;
 use options::SoakOptions;
+use redis::{RedisWorkload, RunningRedisWorkload};
 use report::SoakReport;
 use workload::{Connections, RunningWorkload};
 
@@ -57,6 +60,7 @@ pub struct Soak {
     options: SoakOptions,
     lab: Lab,
     connections: Connections,
+    redis: Option<RedisWorkload>,
     recorder: Arc<HistoryRecorder>,
 }
 
@@ -73,17 +77,23 @@ impl Soak {
         // interrupted soak must still heal the cluster and check the history.
         let interrupted = Arc::new(AtomicBool::new(false));
         let mut lab = Lab::open(dir, Some(options.nodes), Some(REPLICAS), interrupted)?;
-        let started =
-            lab.start(say).and_then(|()| Connections::open(&lab, options.clients).map_err(LabError::Process));
-        let connections = match started {
-            Ok(connections) => connections,
+        let started = lab.start(say).and_then(|()| {
+            let connections = Connections::open(&lab, options.clients).map_err(LabError::Process)?;
+            let redis = options.redis.then(|| RedisWorkload::open(&lab)).transpose();
+            Ok((
+                connections,
+                redis.map_err(|error| LabError::Process(format!("cannot start a gateway: {error}")))?,
+            ))
+        });
+        let (connections, redis) = match started {
+            Ok(clients) => clients,
             Err(error) => {
                 lab.shutdown();
                 return Err(error);
             }
         };
         let owners = usize::from(options.nodes).min(usize::from(REPLICAS));
-        Ok(Soak { options, lab, connections, recorder: HistoryRecorder::begin(owners) })
+        Ok(Soak { options, lab, connections, redis, recorder: HistoryRecorder::begin(owners) })
     }
 
     /// The options of this run.
@@ -101,10 +111,11 @@ impl Soak {
     /// Injects faults under client load until the duration has elapsed or `stop` is set. Then heals the
     /// cluster, reads every key from all of its replicas, stops the nodes and checks the history.
     pub fn run(self, stop: &AtomicBool) -> SoakReport {
-        let Soak { options, lab, connections, recorder } = self;
+        let Soak { options, lab, connections, redis, recorder } = self;
         let mut rng = Rng::from_number(options.seed);
         let (nemesis_rng, load_rng) = (rng.fork(), rng.fork());
         let load = RunningWorkload::start(&connections, &recorder, options.workload(), load_rng);
+        let redis = redis.map(|redis| redis.start(&recorder, &mut rng));
         let begun = Instant::now();
         let mut nemesis = Nemesis::new(lab, Arc::clone(&recorder), options.faults.clone(), nemesis_rng);
         nemesis.run(begun + options.duration, stop);
@@ -117,6 +128,7 @@ impl Soak {
         load.stop();
         recorder.set_status("reading every key from all replicas");
         let load_ended = recorder.now();
+        let redis = redis.map(RunningRedisWorkload::finish);
         block_on(final_reads::read_all(
             &recorder,
             &connections.unpinned[0],
@@ -125,7 +137,14 @@ impl Soak {
         recorder.set_status("checking the history");
         let (mut history, events) = recorder.close();
         history.owners_change = options.faults.contains(&FaultKind::Members);
-        let nemesis_report = nemesis.end();
+        let mut nemesis_report = nemesis.end();
+        if let Some((registers, result)) = redis {
+            history.registers = registers;
+            let violation = |error| {
+                Violation::general(Invariant::Liveness, format!("the Redis workload failed: {error}"))
+            };
+            nemesis_report.violations.extend(result.err().map(violation));
+        }
         block_on(connections.close());
         SoakReport::of(Evidence { options: options.to_string(), history, events }, nemesis_report, load_ended)
     }

@@ -23,6 +23,8 @@ pub struct SoakOptions {
     pub value_size: usize,
     /// The kinds of fault to inject.
     pub faults: Vec<FaultKind>,
+    /// Whether to run the Redis workload too.
+    pub redis: bool,
 }
 
 impl SoakOptions {
@@ -37,6 +39,7 @@ impl SoakOptions {
             keys: 200,
             value_size: 100,
             faults: FaultKind::ALL.to_vec(),
+            redis: false,
         }
     }
 
@@ -57,7 +60,7 @@ impl fmt::Display for SoakOptions {
         let kinds: Vec<&str> = self.faults.iter().map(|kind| kind.name()).collect();
         write!(
             f,
-            "starling soak --seed {} --seconds {} --nodes {} --clients {} --keys {} --value-size {} --faults {}",
+            "starling soak --seed {} --seconds {} --nodes {} --clients {} --keys {} --value-size {} --faults {}{}",
             self.seed,
             self.duration.as_secs(),
             self.nodes,
@@ -65,6 +68,7 @@ impl fmt::Display for SoakOptions {
             self.keys,
             self.value_size,
             if kinds.is_empty() { "none".to_owned() } else { kinds.join(",") },
+            if self.redis { " --redis" } else { "" },
         )
     }
 }
