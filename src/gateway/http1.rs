@@ -1,7 +1,7 @@
 //! HTTP/1.1 over TCP, with or without TLS.
 
 use std::convert::Infallible;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,10 @@ use hyper::body::{Body as _, Frame, Incoming};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use smol_hyper::rt::{FuturesIo, SmolTimer};
+use socket2::Socket;
 use starling_transport::admission::{Admission, Slot};
 use starling_transport::certificate::PeerCertificate;
+use starling_transport::listener::{self, Address};
 use starling_transport::tls;
 
 use super::access::{Carrier, Peer};
@@ -32,7 +34,7 @@ const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
 /// A listening TCP socket.
 pub(super) struct Listener {
-    socket: Async<TcpListener>,
+    socket: listener::Listener,
     has_tls: bool,
     pub(super) url: String,
 }
@@ -51,8 +53,8 @@ impl Listener {
         let failed = |error| {
             format!("cannot listen on TCP {address}: {error}; choose another address with --{scheme}")
         };
-        let socket = Async::<TcpListener>::bind(address).map_err(failed)?;
-        let url = format!("{scheme}://{}", socket.get_ref().local_addr().map_err(failed)?);
+        let socket = listener::Listener::bind(&Address::Tcp(address)).map_err(failed)?;
+        let url = socket.address().url(scheme);
         Ok(Listener { socket, has_tls, url })
     }
 
@@ -71,18 +73,18 @@ impl Listener {
             else {
                 return;
             };
-            let Ok((stream, address)) = accepted else {
+            let Ok((stream, source)) = accepted else {
                 // The process may be out of file descriptors for a while.
                 Timer::after(Duration::from_millis(100)).await;
                 continue;
             };
-            let slot = admission.admit(address.ip(), gateway.config().http.connections_max, usize::MAX);
+            let slot = admission.admit(source, gateway.config().http.connections_max, usize::MAX);
             let is_overflow = slot.is_none();
-            if let Some(slot) = slot.or_else(|| overflow.admit(address.ip(), OVERFLOW.0, usize::MAX)) {
+            if let Some(slot) = slot.or_else(|| overflow.admit(source, OVERFLOW.0, usize::MAX)) {
                 let open = gateway.sockets.take(usize::MAX);
                 let connection = Connection { gateway: Arc::clone(&gateway), slot, is_overflow };
                 async_std::task::spawn(async move {
-                    future::or(connection.aborted(), connection.open(stream, has_tls)).await;
+                    future::or(connection.aborted(), connection.open(&stream, has_tls)).await;
                     drop(open);
                 });
             }
@@ -104,12 +106,11 @@ impl Connection {
     }
 
     /// Serves the connection until it closes. Returns `None` on an error, which affects only this client.
-    async fn open(&self, stream: Async<TcpStream>, has_tls: bool) -> Option<()> {
-        stream.get_ref().set_nodelay(true).ok()?;
+    async fn open(&self, stream: &Async<Socket>, has_tls: bool) -> Option<()> {
         // `TCP_USER_TIMEOUT` limits how long sent data may stay unacknowledged. It also drops a connection
         // whose client has stopped reading; see tcp(7).
         #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(stream.get_ref()).set_tcp_user_timeout(Some(BODY_TIMEOUT));
+        let _ = stream.get_ref().set_tcp_user_timeout(Some(BODY_TIMEOUT));
         #[cfg(not(target_os = "linux"))]
         let stream = super::write_timeout::WriteTimeout::new(stream, BODY_TIMEOUT);
         if !has_tls {

@@ -37,10 +37,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use starling_client::Client;
+pub use starling_transport::listener::{Address, Listener};
 
 pub use self::access::{Access, Authenticator};
 use self::cursors::Cursors;
-pub use self::listener::{Address, Listener};
 use self::namespace::Namespace;
 use self::script::ScriptCache;
 
@@ -83,5 +83,5 @@ pub async fn serve(listener: Listener, client: Client, options: Options, stop: i
         cursors: Cursors::new(),
         started: Instant::now(),
     };
-    listener.serve(Arc::new(gateway), stop).await;
+    listener::serve(listener, Arc::new(gateway), stop).await;
 }

@@ -31,6 +31,7 @@ pub mod identity;
 mod key_file;
 pub mod latch;
 pub mod link;
+pub mod listener;
 mod outbox;
 pub mod pem;
 pub mod runtime;

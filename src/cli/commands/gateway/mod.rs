@@ -84,11 +84,11 @@ impl GatewayArgs {
         let listener = Listener::bind(&self.redis).map_err(|error| {
             Failure::Failed(format!(
                 "cannot listen on {}: {error}; choose another address with --redis",
-                self.redis
+                self.redis.url("redis")
             ))
         })?;
         let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
-        output::line(&format!("REDIS_URL={}", shell_words::quote(&listener.address().to_string())));
+        output::line(&format!("REDIS_URL={}", shell_words::quote(&listener.address().url("redis"))));
         block_on(async {
             starling_redis::serve(listener, client.clone(), options, signals.next()).await;
             client.close().await;

@@ -19,7 +19,7 @@ pub(super) fn start_gateway(client: Client) -> Result<String, String> {
     };
     let listener = Listener::bind(&Address::Tcp((Ipv4Addr::LOCALHOST, 0).into()))
         .map_err(|error| format!("cannot open a port for the gateway: {error}"))?;
-    let url = listener.address().to_string().replace("://", &format!("://default:{token}@"));
+    let url = listener.address().url("redis").replace("://", &format!("://default:{token}@"));
     async_std::task::spawn(starling_redis::serve(listener, client, options, std::future::pending()));
     Ok(url)
 }
