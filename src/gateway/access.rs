@@ -1,14 +1,17 @@
 //! Authentication and authorisation of HTTP requests.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use hyper::StatusCode;
+use hyper::http::uri::Authority;
 use starling_transport::certificate::PeerCertificate;
 use starling_transport::latch::Latch;
 use starling_transport::validity::Lifetime;
 use starling_transport::{Identity, Role};
 
+use super::backend::Backend;
 use super::error::HttpError;
 use super::message::Request;
 use super::query::Query;
@@ -23,6 +26,7 @@ const NEW_TOKEN_WAIT: Duration = Duration::from_millis(750);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Carrier {
     Tcp,
+    Unix,
     Tls,
     Quic,
 }
@@ -77,13 +81,13 @@ impl Peer {
 
     /// What the client certificate allows. It is verified again after a reload and when it expires.
     fn grant(&self, config: &Arc<GatewayConfig>) -> Option<Grant> {
-        let certificate = self.certificate.as_ref()?;
+        let (certificate, credentials) = (self.certificate.as_ref()?, config.credentials.as_ref()?);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let has_expired = verified.grant.as_ref().is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
         if has_expired || verified.config.as_ptr() != Arc::as_ptr(config) {
-            let role = config.credentials.identify(certificate).as_ref().map(Identity::role);
+            let role = credentials.identify(certificate).as_ref().map(Identity::role);
             let grant = role.zip(certificate.scope()).map(|(role, scope)| Grant::new(role, scope, None));
-            let grant = grant.zip(config.credentials.lifetime_of(certificate));
+            let grant = grant.zip(credentials.lifetime_of(certificate));
             if verified.grant.is_some() && grant.is_none() {
                 // A client can present a renewed certificate only on a new connection.
                 self.closing.set();
@@ -124,10 +128,10 @@ impl Caller {
         key: Option<&[u8]>,
         gateway: &Gateway,
     ) -> Result<(), HttpError> {
-        let mut grant = self.grant(&gateway.config());
+        let mut grant = self.grant(gateway);
         if grant.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
             async_io::Timer::after(NEW_TOKEN_WAIT).await;
-            grant = self.grant(&gateway.config());
+            grant = self.grant(gateway);
         }
         let Grant { role, scope, .. } = grant.map_err(unauthorized)?;
         self.peer.set_authenticated();
@@ -142,7 +146,15 @@ impl Caller {
         Ok(())
     }
 
-    fn grant(&self, config: &Arc<GatewayConfig>) -> Result<Grant, &'static str> {
+    fn grant(&self, gateway: &Gateway) -> Result<Grant, &'static str> {
+        if gateway.is_open() {
+            return match self.token {
+                None => Ok(Role::Writer.into()),
+                // Ignoring the token would let its holder believe that its role and scope are enforced.
+                Some(_) => Err("this gateway has no tokens: omit the token, or start it with --tokens FILE"),
+            };
+        }
+        let config = &gateway.config();
         match (&self.token, &self.peer.certificate) {
             (Some(_), _) if config.http.tokens.is_none() => Err(
                 "this node has no tokens configured: start it with --tokens FILE (see `starling token add`)",
@@ -170,12 +182,44 @@ pub(super) fn check_origin(
 ) -> Result<Option<String>, HttpError> {
     let Some(origin) = request.header("origin")? else { return Ok(None) };
     let host = request.head.uri.authority().map(|authority| authority.as_str()).or(request.header("host")?);
-    let scheme = if peer.carrier == Carrier::Tcp { "http" } else { "https" };
+    let scheme = if matches!(peer.carrier, Carrier::Tcp | Carrier::Unix) { "http" } else { "https" };
     let own = host.map(|host| format!("{scheme}://{host}"));
     if config.http.origins.iter().chain(&own).any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
         return Ok(Some(origin.to_owned()));
     }
     Err(forbidden(format!("the origin {origin} is not allowed: add it to http.origins")))
+}
+
+impl Gateway {
+    /// Whether requests need no credentials. This is never true of a node.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.backend, Backend::Cluster { .. }) && self.config().http.tokens.is_none()
+    }
+}
+
+/// Protects a gateway without tokens from the pages that a browser on the same machine has loaded.
+///
+/// A browser marks a page's requests with `Origin` or `Sec-Fetch-Site`. It may send neither if the page's own
+/// host name resolves to loopback (DNS rebinding), but then `Host` contains that name.
+pub(super) fn refuse_web_pages(request: &Request, peer: &Peer) -> Result<(), HttpError> {
+    if request.header("origin")?.is_some()
+        || request.header("sec-fetch-site")?.is_some_and(|site| site != "none")
+    {
+        return Err(forbidden("web pages cannot use a gateway without tokens".to_owned()));
+    }
+    // Browsers cannot reach a Unix socket, and its clients send arbitrary host names.
+    if peer.carrier != Carrier::Unix && !request.header("host")?.is_none_or(is_loopback) {
+        return Err(forbidden(
+            "without --tokens, the Host must be localhost or a loopback address".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+fn is_loopback(host: &str) -> bool {
+    let Ok(authority) = host.parse::<Authority>() else { return false };
+    let name = authority.host().trim_matches(['[', ']']);
+    name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 fn unauthorized(message: &str) -> HttpError {

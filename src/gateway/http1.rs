@@ -1,4 +1,4 @@
-//! HTTP/1.1 over TCP, with or without TLS.
+//! HTTP/1.1 over TCP, with or without TLS, and over Unix sockets.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,16 +26,17 @@ use starling_transport::tls;
 use super::access::{Carrier, Peer};
 use super::limits::{BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, READ_TIMEOUT};
 use super::message::{Body, Request, set_header};
+use super::write_timeout::WriteTimeout;
 use super::{Gateway, routes};
 
 /// When authenticated clients hold every connection slot, a few extra connections are accepted for a single
 /// response each. This is their maximum number, and the time limit for each.
 const OVERFLOW: (usize, Duration) = (32, Duration::from_secs(2));
 
-/// A listening TCP socket.
+/// A listening socket.
 pub(super) struct Listener {
     socket: listener::Listener,
-    has_tls: bool,
+    carrier: Carrier,
     pub(super) url: String,
 }
 
@@ -55,12 +56,20 @@ impl Listener {
         };
         let socket = listener::Listener::bind(&Address::Tcp(address)).map_err(failed)?;
         let url = socket.address().url(scheme);
-        Ok(Listener { socket, has_tls, url })
+        Ok(Listener { socket, carrier: if has_tls { Carrier::Tls } else { Carrier::Tcp }, url })
+    }
+
+    pub(super) fn plain(socket: listener::Listener) -> Listener {
+        let carrier = match socket.address() {
+            Address::Tcp(_) => Carrier::Tcp,
+            Address::Unix(_) => Carrier::Unix,
+        };
+        Listener { url: socket.address().url("http"), socket, carrier }
     }
 
     /// Accepts connections until the node begins to stop, and then closes the socket.
     pub(super) async fn accept(self, gateway: Arc<Gateway>) {
-        let (admission, overflow, has_tls) = (Admission::default(), Admission::default(), self.has_tls);
+        let (admission, overflow, carrier) = (Admission::default(), Admission::default(), self.carrier);
         let _listening = gateway.sockets.take(usize::MAX);
         loop {
             let draining = async {
@@ -71,6 +80,8 @@ impl Listener {
             // socket would reset any connections that are still in the backlog.
             let Some(accepted) = future::or(async { Some(self.socket.accept().await) }, draining).await
             else {
+                // Remove the file of a Unix socket before the drain can complete.
+                drop(self);
                 return;
             };
             let Ok((stream, source)) = accepted else {
@@ -84,7 +95,7 @@ impl Listener {
                 let open = gateway.sockets.take(usize::MAX);
                 let connection = Connection { gateway: Arc::clone(&gateway), slot, is_overflow };
                 async_std::task::spawn(async move {
-                    future::or(connection.aborted(), connection.open(&stream, has_tls)).await;
+                    future::or(connection.aborted(), connection.open(&stream, carrier)).await;
                     drop(open);
                 });
             }
@@ -106,17 +117,21 @@ impl Connection {
     }
 
     /// Serves the connection until it closes. Returns `None` on an error, which affects only this client.
-    async fn open(&self, stream: &Async<Socket>, has_tls: bool) -> Option<()> {
+    async fn open(&self, stream: &Async<Socket>, carrier: Carrier) -> Option<()> {
+        if carrier == Carrier::Unix {
+            return self.serve(WriteTimeout::new(stream, BODY_TIMEOUT), carrier, None).await;
+        }
         // `TCP_USER_TIMEOUT` limits how long sent data may stay unacknowledged. It also drops a connection
         // whose client has stopped reading; see tcp(7).
         #[cfg(target_os = "linux")]
         let _ = stream.get_ref().set_tcp_user_timeout(Some(BODY_TIMEOUT));
         #[cfg(not(target_os = "linux"))]
-        let stream = super::write_timeout::WriteTimeout::new(stream, BODY_TIMEOUT);
-        if !has_tls {
+        let stream = WriteTimeout::new(stream, BODY_TIMEOUT);
+        if carrier == Carrier::Tcp {
             return self.serve(stream, Carrier::Tcp, None).await;
         }
-        let acceptor = TlsAcceptor::from(tls::https_server(&self.gateway.config().credentials).ok()?);
+        let acceptor =
+            TlsAcceptor::from(tls::https_server(self.gateway.config().credentials.as_ref()?).ok()?);
         let stream = timeout(READ_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()?;
         let certificate = stream.get_ref().1.peer_certificates().map(|chain| PeerCertificate(chain.to_vec()));
         self.serve(stream, Carrier::Tls, certificate).await

@@ -34,8 +34,12 @@ pub struct ReadingJson {
 
 impl ReadingJson {
     pub fn of(reading: &Reading, base64: bool) -> ReadingJson {
+        ReadingJson::named(reading.key(), reading, base64)
+    }
+
+    pub(crate) fn named(name: &[u8], reading: &Reading, base64: bool) -> ReadingJson {
         ReadingJson {
-            key: Text::of(reading.key(), base64),
+            key: Text::of(name, base64),
             values: reading.values().iter().map(|value| Text::of(value, base64)).collect(),
             context: reading.context().token().map(text::context_text),
             version: reading.version().map(|version| version.to_string()),

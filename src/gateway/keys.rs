@@ -10,8 +10,8 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
 use starling_client::{
-    Client, Code, Condition, Context, ContextToken, Deadlines, Decided, Found, Get, Level, NodeId,
-    OperationId, Put, Reading, Receipt, WriteError,
+    Client, Code, Condition, Context, ContextToken, Decided, Found, Get, Level, NodeId, OperationId, Put,
+    Reading, Receipt, WriteError,
 };
 use starling_core::units::{self, Bare};
 
@@ -19,8 +19,9 @@ use super::Gateway;
 use super::error::HttpError;
 use super::limits::{DEADLINE_MAX, Permit, REQUESTS_MAX};
 use super::message::{Request, Response, TEXT, json, response, set_header};
+use super::namespace::Namespace;
 use super::query::Query;
-use crate::json::{ReadingJson, expires_at_ms};
+use crate::json::expires_at_ms;
 use crate::text::{self, Text};
 
 /// How long a request without an explicit deadline waits for unreachable replicas.
@@ -33,6 +34,7 @@ const CONTEXT_HEADER: &str = "starling-context";
 
 /// A key-value request that has been admitted under the concurrency limit.
 pub(super) struct KeyRequest<'a> {
+    gateway: &'a Gateway,
     client: Client,
     key: Bytes,
     query: &'a Query,
@@ -54,9 +56,9 @@ pub(super) enum Siblings {
 }
 
 impl Siblings {
-    fn response(self, reading: &Reading) -> Response {
+    fn response(self, reading: &Reading, namespace: &Namespace) -> Response {
         match self {
-            Siblings::MultipleChoices => json(StatusCode::MULTIPLE_CHOICES, &ReadingJson::of(reading, false)),
+            Siblings::MultipleChoices => json(StatusCode::MULTIPLE_CHOICES, &namespace.reading_json(reading)),
             Siblings::Conflict => {
                 let message = format!(
                     "the key has {} concurrent values: merge them and write the result with their context, \
@@ -104,7 +106,7 @@ struct NotDoneJson {
 
 impl KeyRequest<'_> {
     pub(super) async fn admit<'a>(
-        gateway: &Gateway,
+        gateway: &'a Gateway,
         key: Bytes,
         query: &'a Query,
         operation: Option<OperationId>,
@@ -127,11 +129,11 @@ impl KeyRequest<'_> {
                 "the Idempotency-Key's timestamp is in the future: check your clock",
             ));
         }
-        Ok(KeyRequest { client, key, query, deadline, started: Instant::now(), operation, _permit })
+        Ok(KeyRequest { gateway, client, key, query, deadline, started: Instant::now(), operation, _permit })
     }
 
     fn time_left(&self) -> Duration {
-        self.deadline.unwrap_or(Deadlines::default().request).saturating_sub(self.started.elapsed())
+        self.deadline.unwrap_or(self.gateway.default_deadline()).saturating_sub(self.started.elapsed())
     }
 
     fn wait_for_owners(&self) -> Duration {
@@ -166,8 +168,8 @@ impl KeyRequest<'_> {
         let reading = self.reading().await?;
         let response = match reading.values() {
             [] => not_found().into_response(),
-            _ if is_json => json(StatusCode::OK, &ReadingJson::of(&reading, false)),
-            [_, _, ..] if !takes_latest => siblings.response(&reading),
+            _ if is_json => json(StatusCode::OK, &self.gateway.namespace.reading_json(&reading)),
+            [_, _, ..] if !takes_latest => siblings.response(&reading, &self.gateway.namespace),
             [.., value] if str::from_utf8(value).is_ok() => response(StatusCode::OK, TEXT, value.clone()),
             [.., value] => response(StatusCode::OK, "application/octet-stream", value.clone()),
         };
@@ -177,7 +179,7 @@ impl KeyRequest<'_> {
     /// Returns the same JSON shape whether the key has zero, one or several values.
     pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
         let reading = self.reading().await?;
-        let mut entry = serde_json::json!(ReadingJson::of(&reading, false));
+        let mut entry = serde_json::json!(self.gateway.namespace.reading_json(&reading));
         // Never return null here. A client that passed a null context on to a write would omit the header,
         // and the write would then replace values that the client has not read.
         entry["context"] = context_text(reading.context()).into();

@@ -1,4 +1,4 @@
-//! A node's HTTP API.
+//! The HTTP API of a node, and of `starling gateway`.
 //!
 //! ```text
 //! http3 (the node's UDP port) ─┐                      ┌─▶ keys, watch ──▶ client library ══ loopback ══ this node
@@ -7,11 +7,12 @@
 //! ```
 //!
 //! Key-value requests go through the client library, so they inherit its retries, operation ids and outcome
-//! reporting.
+//! reporting. A [`Sidecar`] serves the same routes without a node, through a client of the whole cluster.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod access;
+mod backend;
 mod batch;
 mod error;
 mod http1;
@@ -22,19 +23,19 @@ mod keys;
 mod limits;
 mod message;
 mod monitoring;
+mod namespace;
 mod query;
 mod routes;
+mod sidecar;
 pub mod tokens;
 mod watch;
-#[cfg(any(test, not(target_os = "linux")))]
 mod write_timeout;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_std::channel::Sender;
 use futures_lite::future;
-use starling_client::{Client, Code, ConnectOptions, Name, Problem};
+use starling_client::{Code, Name, Problem};
 use starling_server::NodeHandle;
 use starling_server::config::HttpConfig;
 use starling_text as text;
@@ -43,30 +44,35 @@ use starling_transport::http3::Http3Connection;
 use starling_transport::latch::Latch;
 
 use self::access::Peer;
+use self::backend::Backend;
+pub use self::backend::local_address;
 use self::error::HttpError;
 use self::limits::Limiter;
 use self::monitoring::ResponseCounts;
+use self::namespace::Namespace;
+pub use self::sidecar::Sidecar;
 use self::tokens::Tokens;
 
 const OPENING: &str = "the node is opening its data directory";
 const STOPPING: &str = "the node is stopping";
 
 /// The gateway's settings and dependencies. They can be replaced while the node runs.
+#[derive(Clone)]
 pub struct GatewayConfig {
     pub http: HttpConfig,
-    pub credentials: Credentials,
+    /// `None` in a sidecar, which has no TLS.
+    pub credentials: Option<Credentials>,
     pub tokens: Tokens,
     pub value_bytes_max: usize,
-    /// `None` while the node is still opening its data.
+    /// `None` while the node is still opening its data, and in a sidecar.
     pub node: Option<NodeHandle>,
 }
 
-/// Serves HTTP requests for this process's node.
+/// Serves HTTP requests.
 pub struct Gateway {
-    name: Name,
+    backend: Backend,
+    namespace: Namespace,
     config: Mutex<Arc<GatewayConfig>>,
-    /// Connected lazily, by the first request that needs it.
-    client: async_std::sync::Mutex<Option<Client>>,
     requests: Limiter,
     bulk_requests: Limiter,
     watches: Limiter,
@@ -88,13 +94,23 @@ impl Gateway {
         let listeners =
             addresses.filter_map(|(address, has_tls)| Some(http1::Listener::bind(address?, has_tls)));
         let listeners: Vec<http1::Listener> = listeners.collect::<Result<_, _>>()?;
+        let backend = Backend::Node { name, client: async_std::sync::Mutex::default() };
+        Ok(Gateway::serve(listeners, backend, Namespace::default(), config))
+    }
+
+    fn serve(
+        listeners: Vec<http1::Listener>,
+        backend: Backend,
+        namespace: Namespace,
+        config: GatewayConfig,
+    ) -> Arc<Gateway> {
         let (sender, connections) = async_std::channel::bounded(limits::BACKLOG_MAX);
         let gateway = Arc::new(Gateway {
-            name,
+            backend,
+            namespace,
             urls: listeners.iter().map(|listener| listener.url.clone()).collect(),
             http3: config.http.http3.then_some(sender),
             config: Mutex::new(Arc::new(config)),
-            client: async_std::sync::Mutex::default(),
             requests: Limiter::default(),
             bulk_requests: Limiter::default(),
             watches: Limiter::default(),
@@ -107,17 +123,20 @@ impl Gateway {
             async_std::task::spawn(listener.accept(Arc::clone(&gateway)));
         }
         async_std::task::spawn(http3::accept(Arc::clone(&gateway), connections));
-        Ok(gateway)
+        gateway
     }
 
     /// Applies `config` to all later requests, including those on open connections.
     pub fn reconfigure(self: &Arc<Gateway>, config: GatewayConfig) {
         *self.lock() = Arc::new(config);
         let gateway = Arc::clone(self);
-        async_std::task::spawn(async move {
-            let mut client = gateway.client.lock().await;
-            client.take_if(|client| client.use_credentials(&gateway.config().credentials).is_err());
-        });
+        async_std::task::spawn(async move { gateway.renew_client().await });
+    }
+
+    /// Like [`reconfigure`](Gateway::reconfigure), for the tokens alone.
+    pub fn set_tokens(&self, tokens: Tokens) {
+        let mut config = self.lock();
+        *config = Arc::new(GatewayConfig { tokens, ..GatewayConfig::clone(&config) });
     }
 
     /// Stops accepting connections, ends the watches, and waits for the requests in flight. The node must
@@ -147,37 +166,6 @@ impl Gateway {
 
     fn lock(&self) -> MutexGuard<'_, Arc<GatewayConfig>> {
         self.config.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn node(&self) -> Result<NodeHandle, HttpError> {
-        self.config().node.clone().ok_or_else(|| not_ready(OPENING))
-    }
-
-    /// A client whose requests all go to this node.
-    async fn client(&self) -> Result<Client, HttpError> {
-        let waited = async_std::future::timeout(limits::READ_TIMEOUT, self.client.lock()).await;
-        let mut client = waited.map_err(|_| not_ready("the node is not responding"))?;
-        if let Some(client) = &*client {
-            return Ok(client.clone());
-        }
-        let mut address = self.node()?.address();
-        match address.ip() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(dual_stack_loopback()),
-            _ => {}
-        }
-        let options =
-            ConnectOptions::new([address], self.config().credentials.clone()).via(self.name.clone());
-        Ok(client.insert(Client::connect(options).await.map_err(not_ready)?).clone())
-    }
-}
-
-/// The loopback address at which a socket bound to `[::]` is reachable. Containers often support IPv6 sockets
-/// but have no `::1`.
-fn dual_stack_loopback() -> IpAddr {
-    match UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) {
-        Ok(_) => Ipv6Addr::LOCALHOST.into(),
-        Err(_) => Ipv4Addr::LOCALHOST.into(),
     }
 }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
+use starling_client::{Code, Problem};
 use starling_transport::Role;
 
-use super::access::{Caller, Carrier, Peer, check_origin};
+use super::access::{Caller, Carrier, Peer, check_origin, refuse_web_pages};
 use super::error::HttpError;
 use super::keys::{KeyRequest, Siblings};
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
@@ -144,7 +145,12 @@ pub(super) async fn respond(
     is_overflow: bool,
 ) -> Response {
     let config = gateway.config();
-    let (origin, result) = match check_origin(request, peer, &config) {
+    let allowed = if gateway.is_open() {
+        refuse_web_pages(request, peer).map(|()| None)
+    } else {
+        check_origin(request, peer, &config)
+    };
+    let (origin, result) = match allowed {
         Ok(origin) => (origin, dispatch(gateway, peer, request, is_overflow).await),
         Err(error) => (None, Err(error)),
     };
@@ -185,7 +191,7 @@ pub(super) async fn dispatch(
         return if route.action == Action::Watch { Ok(watch::retry_later(&error, None)) } else { Err(error) };
     }
     let query = &Query::parse(request.head.uri.query().unwrap_or_default(), route.parameters)?;
-    let key = route.subject(key, query);
+    let key = route.subject(key, query).map(|name| gateway.namespace.key(name));
     let is_public = route.action == Action::Metrics
         && peer.carrier != Carrier::Quic
         && gateway.config().http.public_metrics;
@@ -194,6 +200,10 @@ pub(super) async fn dispatch(
     }
     if key.is_none() && route.parameters.contains(&"key") {
         return Err(HttpError::bad_request("the key is missing: add ?key=KEY"));
+    }
+    let may_be_empty = matches!(route.action, Action::List | Action::Watch);
+    if !may_be_empty && key.as_ref().is_some_and(|key| gateway.namespace.is_bare_prefix(key)) {
+        return Err(Problem::new(Code::BadKey, "the key or prefix must not be empty").into());
     }
     let operation = match route.action {
         Action::Put | Action::Delete | Action::Increment => idempotency::operation_of(request)?,
@@ -236,7 +246,7 @@ pub(super) async fn dispatch(
             StatusCode::SERVICE_UNAVAILABLE,
             &serde_json::json!({"ready": false, "reason": STOPPING}),
         )),
-        Action::Ready => Ok(monitoring::ready(gateway)),
+        Action::Ready => Ok(monitoring::ready(gateway).await),
         Action::OpenApi => Ok(response(StatusCode::OK, JSON, OPENAPI)),
     }
 }

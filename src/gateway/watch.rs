@@ -23,6 +23,7 @@ use crate::text::to_line;
 /// When the stream has been idle for this long, a comment line is sent so that proxies keep the connection
 /// open.
 const KEEP_ALIVE: Duration = Duration::from_secs(6);
+const COMMENT: &str = ":\n\n";
 
 /// How long clients should wait before they reconnect.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -49,7 +50,7 @@ pub(super) async fn open(
     let start = async {
         let _permit =
             gateway.watches.take(WATCHES_MAX).ok_or_else(|| HttpError::too_many("watches", WATCHES_MAX))?;
-        let prefix = query.bytes("prefix").unwrap_or_default();
+        let prefix = gateway.namespace.key(query.bytes("prefix").unwrap_or_default());
         let watch = gateway.client().await?.watch(&prefix);
         let watch = cursor.into_iter().fold(watch, Watch::after);
         let changes = if with_existing { watch.with_existing() } else { watch }.await?;
@@ -102,9 +103,17 @@ impl EventStream {
             Ok(event) => event,
             Err(error) => return Some((waiting_event(&error).into(), None)),
         };
+        let namespace = &self.gateway.namespace;
         let text = match event {
+            // No name maps to this key.
+            Ok(Ok(WatchEvent::Changed(reading))) if namespace.name(reading.key()).is_empty() => {
+                COMMENT.to_owned()
+            }
             Ok(Ok(event)) => {
-                let data = to_line(&EventJson::of(&event, false));
+                let data = to_line(&match &event {
+                    WatchEvent::Changed(reading) => EventJson::Change(namespace.reading_json(reading)),
+                    other => EventJson::of(other, false),
+                });
                 match event {
                     WatchEvent::Changed(_) => format!("event: change\ndata: {data}\n\n"),
                     WatchEvent::Checkpoint(cursor) => {
@@ -114,7 +123,7 @@ impl EventStream {
                 }
             }
             Ok(Err(error)) => waiting_event(&error.into()),
-            Err(_) => ":\n\n".to_owned(),
+            Err(_) => COMMENT.to_owned(),
         };
         self.caller.authorize(Role::Reader, Some(&self.prefix), &self.gateway).await.ok()?;
         Some((text.into(), Some(self)))

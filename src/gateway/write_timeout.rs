@@ -1,4 +1,4 @@
-//! Drops a connection whose client has stopped reading, on systems without `TCP_USER_TIMEOUT`.
+//! Drops a connection whose client has stopped reading, where `TCP_USER_TIMEOUT` is not available.
 
 use std::io;
 use std::pin::Pin;

@@ -38,14 +38,18 @@ struct IncompleteJson {
 
 impl KeyRequest<'_> {
     pub(crate) async fn list(self) -> Result<Response, HttpError> {
-        let key = |name| self.query.bytes(name).unwrap_or_default();
+        let key = |name| self.gateway.namespace.key(self.query.bytes(name).unwrap_or_default());
         let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
-        let list = self.query.bytes("to").into_iter().fold(list, |list, end| list.to(end));
+        let list = self
+            .query
+            .bytes("to")
+            .into_iter()
+            .fold(list, |list, end| list.to(self.gateway.namespace.key(end)));
         let list = self.limit()?.into_iter().fold(list, |list, limit| list.limit(limit));
         let mut page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
         let entries =
             if self.query.flag("values")? { Some(self.read_values(&mut page).await?) } else { None };
-        let keys = page.keys.iter().map(|key| Text::of(key, false)).collect();
+        let keys = page.keys.iter().map(|key| Text::of(self.gateway.namespace.name(key), false)).collect();
         Ok(json(
             StatusCode::OK,
             &PageJson { keys, entries, next: page.next.map(|after| self.next_page(after)) },
@@ -68,7 +72,7 @@ impl KeyRequest<'_> {
                 if !reading.is_absent() {
                     bytes += reading.values().iter().map(Bytes::len).sum::<usize>();
                     page.keys.push(reading.key().clone());
-                    entries.push(ReadingJson::of(&reading, false));
+                    entries.push(self.gateway.namespace.reading_json(&reading));
                 }
             }
             last_read = keys.last().cloned();
@@ -80,7 +84,7 @@ impl KeyRequest<'_> {
         if !matches!(self.basis(request)?, Basis::Current) {
             return Err(HttpError::bad_request("a prefix deletion cannot have a condition or context"));
         }
-        let key = |name| self.query.bytes(name).unwrap_or_default();
+        let key = |name| self.gateway.namespace.key(self.query.bytes(name).unwrap_or_default());
         let deletion = self.client.delete_prefix(key("prefix")).after(key("after")).w(self.level("w")?);
         let deletion = deletion.limit(self.limit()?.unwrap_or(LISTED_KEYS_MAX) as u64);
         let deletion = deletion.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
@@ -120,6 +124,7 @@ impl KeyRequest<'_> {
 
     /// The path and query of the request that continues after this key.
     fn next_page(&self, after: Bytes) -> String {
+        let after = after.slice_ref(self.gateway.namespace.name(&after));
         let kept = ["prefix", "to", "limit", "values", "confirm", "w", "deadline"]
             .into_iter()
             .filter_map(|name| Some((name, self.query.bytes(name)?)));

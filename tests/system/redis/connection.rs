@@ -57,7 +57,7 @@ impl Connection {
             stream.set_read_timeout(Some(PATIENCE))?;
             Box::new(stream)
         } else {
-            let stream = TcpStream::connect(url.trim_start_matches("redis://"))?;
+            let stream = TcpStream::connect(url.split_once("://").map_or(url, |(_, address)| address))?;
             stream.set_read_timeout(Some(PATIENCE))?;
             Box::new(stream)
         };
@@ -83,6 +83,11 @@ impl Connection {
             ("%", Ok(count)) => Reply::Nested('%', (0..2 * count).map(|_| self.receive()).collect()),
             _ => Reply::Line(line.to_owned()),
         }
+    }
+
+    /// Skips to the next line that contains `part`.
+    pub(super) fn line_with(&mut self, part: &str) -> String {
+        self.0.by_ref().lines().map(Result::unwrap).take(100).find(|line| line.contains(part)).unwrap()
     }
 
     /// Reads until the other side closes the connection.

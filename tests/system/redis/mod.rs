@@ -5,6 +5,7 @@ mod connection;
 mod differential;
 mod faults;
 mod generator;
+mod http;
 mod libraries;
 mod serving;
 mod storage;
@@ -31,6 +32,7 @@ impl Drop for Process {
 struct Gateway {
     process: Process,
     url: String,
+    http_url: Option<String>,
     _place: Place,
 }
 
@@ -49,8 +51,12 @@ impl Gateway {
             }
         }
         let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
-        let line = BufReader::new(process.0.stdout.take().unwrap()).lines().next().expect("a URL").unwrap();
-        Gateway { process, url: line.strip_prefix("REDIS_URL=").unwrap().to_owned(), _place: place }
+        let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines();
+        let mut variable =
+            |name| lines.next().expect("a URL").unwrap().strip_prefix(name).unwrap().to_owned();
+        let url = variable("REDIS_URL=");
+        let http_url = flags.contains(&"--http").then(|| variable("HTTP_URL="));
+        Gateway { process, url, http_url, _place: place }
     }
 
     fn connect(&self) -> Connection {

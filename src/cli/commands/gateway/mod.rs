@@ -3,13 +3,17 @@
 mod reload;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use futures_lite::future::block_on;
+use bytes::Bytes;
+use futures_lite::future::{block_on, zip};
 use signal_hook::consts::{SIGINT, SIGTERM};
+use starling_gateway::Sidecar;
 use starling_gateway::tokens::Tokens;
 use starling_redis::{Access, Address, Listener, Options};
 use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
+use starling_transport::latch::Latch;
 
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
@@ -19,35 +23,43 @@ use crate::{log, open_files, output};
 /// File descriptors for everything other than clients' connections.
 const OTHER_OPEN_FILES: u64 = 64;
 
-/// Serve a cluster to Redis clients
+/// redis-py resends a command after 5 s, which could apply it twice. A gateway must reply before that.
+pub(super) const DEADLINE: Duration = Duration::from_secs(4);
+
+/// Serve a cluster to Redis and HTTP clients
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Run a gateway next to each application. It stores nothing, finds the cluster's nodes, and retries safely \
-when one fails. It prints REDIS_URL=... once it is ready. On SIGTERM or Ctrl-C, it answers the commands that \
-it has received and exits. The token file and the certificate are reloaded when they change.
+when one fails. It prints REDIS_URL=... once it is ready, and with --http also HTTP_URL=... On SIGTERM or \
+Ctrl-C, it answers the requests that it has received and exits. The token file and the certificate are \
+reloaded when they change.
 
 Strings, hashes, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys; \
 see docs/redis.md. Without --prefix, FLUSHDB also deletes the keys of the cluster's other clients.
 
 Examples:
   starling gateway --lab ./lab
+  starling gateway --lab ./lab --http 127.0.0.1:7480
   starling gateway --connect db1:7400,db2:7400 --prefix shop/ \\
       --redis /run/shop/redis.sock --ca ca.pem --cert shop.pem --key shop.key")]
-// redis-py resends a command after 5 s, which could apply it twice. The gateway must reply before that.
 #[command(mut_arg("deadline", |deadline| {
-    deadline.default_value("4s").help("Timeout for each request; keep it below the clients' timeout")
+    deadline.help("Timeout for each request; keep it below the clients' timeout [default: 4s]")
 }))]
 pub(crate) struct GatewayArgs {
-    /// Where to listen: a loopback HOST:PORT (port 0 picks a free one), or the path of a Unix socket
+    /// Where to serve Redis: a loopback HOST:PORT (port 0 picks a free one), or the path of a Unix socket
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6379")]
     redis: Address,
+    /// Also serve the HTTP API, on a loopback HOST:PORT or a Unix socket
+    #[arg(long, value_name = "ADDR")]
+    http: Option<Address>,
     /// Store every key under this prefix, and hide all other keys [default: none]
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Require a token from this file, written by `starling token`, as the password [default: no password]
+    /// Require a token from this file, written by `starling token`, as the password or bearer token
+    /// [default: none]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
-    /// Maximum number of client connections
+    /// Maximum number of client connections, per protocol
     #[arg(long, value_name = "N", default_value_t = Options::default().connections_max)]
     max_connections: usize,
     /// Format of the log, which goes to stderr: text or json
@@ -71,28 +83,49 @@ impl GatewayArgs {
         // harmless.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_thp_disable(true);
-        open_files::raise_limit(OTHER_OPEN_FILES.saturating_add(self.max_connections as u64));
+        let sockets = (self.max_connections as u64).saturating_mul(if self.http.is_some() { 2 } else { 1 });
+        open_files::raise_limit(OTHER_OPEN_FILES.saturating_add(sockets));
         let _log = log::start_log(&LogConfig { format: self.log_format, level: self.log_level })?;
-        let options = Options {
-            prefix: self.prefix.unwrap_or_default().into(),
-            authenticator: self.tokens.map(reload::tokens).transpose().map_err(Failure::Failed)?,
-            connections_max: self.max_connections,
-        };
-        let connection = self.connection.or_defaults()?;
+        let mut connection = self.connection.or_defaults()?;
+        let deadline = *connection.deadline.get_or_insert(DEADLINE);
         let client = Session::connect(&connection)?.client().clone();
         reload::credentials(connection, client.clone());
-        let listener = Listener::bind(&self.redis).map_err(|error| {
-            Failure::Failed(format!(
-                "cannot listen on {}: {error}; choose another address with --redis",
-                self.redis.url("redis")
-            ))
-        })?;
+        let redis = listen(&self.redis, "redis")?;
+        let http = self.http.map(|address| listen(&address, "http")).transpose()?;
+
+        let (prefix, connections_max) = (Bytes::from(self.prefix.unwrap_or_default()), self.max_connections);
+        let tokens = self.tokens.as_deref().map(Tokens::load).transpose().map_err(Failure::Failed)?;
+        let tokens = self.tokens.zip(tokens);
+        let sidecar = Sidecar { prefix: prefix.clone(), tokens: tokens.clone(), connections_max, deadline };
+        let http = http.map(|listener| sidecar.start(listener, client.clone()));
+        let authenticator = tokens.map(|(file, tokens)| reload::tokens(file, tokens, http.clone()));
+        let options = Options { prefix, authenticator, connections_max };
+
         let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
-        output::line(&format!("REDIS_URL={}", shell_words::quote(&listener.address().url("redis"))));
+        output::line(&format!("REDIS_URL={}", shell_words::quote(&redis.address().url("redis"))));
+        for url in http.iter().flat_map(|http| &http.urls) {
+            output::line(&format!("HTTP_URL={}", shell_words::quote(url)));
+        }
+        let stopping = Latch::default();
+        let stop_on_signal = async {
+            signals.next().await;
+            stopping.set();
+            if let Some(http) = http {
+                http.drain().await;
+            }
+        };
         block_on(async {
-            starling_redis::serve(listener, client.clone(), options, signals.next()).await;
+            zip(starling_redis::serve(redis, client.clone(), options, stopping.wait()), stop_on_signal).await;
             client.close().await;
         });
         Ok(())
     }
+}
+
+/// Binds an address. `scheme` is also the name of the flag that sets it.
+pub(super) fn listen(address: &Address, scheme: &str) -> Result<Listener, Failure> {
+    Listener::bind(address).map_err(|error| {
+        let url = address.url(scheme);
+        Failure::Failed(format!("cannot listen on {url}: {error}; choose another address with --{scheme}"))
+    })
 }

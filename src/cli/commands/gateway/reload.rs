@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use starling_client::{Client, Credentials};
+use starling_gateway::Gateway;
 use starling_gateway::tokens::Tokens;
 use starling_redis::Authenticator;
 
@@ -13,17 +14,21 @@ use crate::args::connection::ConnectionArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns an authenticator that follows a token file. As on a node, deleting the file revokes all tokens.
-pub(super) fn tokens(file: PathBuf) -> Result<Authenticator, String> {
-    let tokens = Arc::new(RwLock::new(Tokens::load(&file)?));
+/// Returns an authenticator that follows a token file, and passes changes on to the HTTP API. As on a node,
+/// deleting the file revokes all tokens.
+pub(super) fn tokens(file: PathBuf, initial: Tokens, http: Option<Arc<Gateway>>) -> Authenticator {
+    let tokens = Arc::new(RwLock::new(initial));
     let shared = Arc::clone(&tokens);
     on_change(vec![file.clone()], move || {
         let is_deleted = matches!(file.try_exists(), Ok(false));
         let loaded = if is_deleted { Tokens::default() } else { Tokens::load(&file)? };
+        if let Some(http) = &http {
+            http.set_tokens(loaded.clone());
+        }
         *shared.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         Ok(())
     });
-    Ok(Box::new(move |token| access_of(&tokens.read().unwrap_or_else(PoisonError::into_inner), token)))
+    Box::new(move |token| access_of(&tokens.read().unwrap_or_else(PoisonError::into_inner), token))
 }
 
 /// Keeps the client's credentials up to date, if they came from files.

@@ -55,7 +55,7 @@ impl Loaded {
     pub(super) fn for_gateway(&self, node: Option<NodeHandle>) -> GatewayConfig {
         GatewayConfig {
             http: self.config.http.clone(),
-            credentials: self.credentials.clone(),
+            credentials: Some(self.credentials.clone()),
             tokens: self.tokens.clone(),
             value_bytes_max: self.config.node.limits.value_bytes_max,
             node,
