@@ -153,7 +153,7 @@ impl Lab {
     fn has_lost_port(&mut self) -> bool {
         self.nodes.iter_mut().any(|node| {
             matches!(node.state(&mut self.supervisor), State::Failed(_))
-                && node.log_tail().contains("is in use")
+                && (node.log_tail().contains("is in use") || node.has_lost_http_port())
         })
     }
 
@@ -202,6 +202,7 @@ impl Lab {
                     State::Left => return Ok(()),
                     // Another process took the port meanwhile.
                     _ if !is_free(self.record.nodes[index].address) => break,
+                    _ if self.nodes[index].has_lost_http_port() => break,
                     State::Failed(how) => return Err(self.failed(index, &how)),
                     _ => return Err(self.failed(index, "was stopped during startup")),
                 }

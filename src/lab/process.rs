@@ -1,7 +1,7 @@
 //! A lab node's process, which can be stopped, killed, paused and restarted.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
@@ -61,6 +61,8 @@ pub struct NodeProcess {
     paused: bool,
     /// Whether to start the node with `--join manual`.
     waits_to_join: bool,
+    /// The TCP port of the last start, or 0 before the first.
+    http_port: u16,
     /// The state to report while there is no process.
     ended: State,
 }
@@ -69,6 +71,12 @@ pub struct NodeProcess {
 struct Running {
     child: Child,
     identity: Identity,
+}
+
+/// Returns `preferred` if that loopback port is free, and otherwise one that the system chooses.
+fn free_tcp_port(preferred: u16) -> std::io::Result<u16> {
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    Ok(bind(preferred).or_else(|_| bind(0))?.local_addr()?.port())
 }
 
 impl NodeProcess {
@@ -81,6 +89,7 @@ impl NodeProcess {
             running: None,
             paused: false,
             waits_to_join: false,
+            http_port: 0,
             ended: State::Down("not started".to_owned()),
         }
     }
@@ -183,7 +192,8 @@ impl NodeProcess {
         command.args(["--listen", &address.to_string(), "--replicas", &record.replicas.to_string()]);
         let tokens = self.directory.with_file_name(TOKENS_FILE);
         File::options().create(true).append(true).open(&tokens).map_err(failed)?;
-        command.args(["--http", "127.0.0.1:0", "--tokens"]).arg(tokens);
+        self.http_port = free_tcp_port(self.http_port).map_err(failed)?;
+        command.args(["--http", &format!("127.0.0.1:{}", self.http_port), "--tokens"]).arg(tokens);
         if record.nodes.iter().any(|node| node.name == self.name && !node.joined) {
             command.args(["--found", &record.founders().to_string()]);
         }
@@ -221,6 +231,12 @@ impl NodeProcess {
         self.running = Some(running);
         self.paused = false;
         watched
+    }
+
+    /// Whether the log says that another process took the HTTP port while the node was starting.
+    #[must_use]
+    pub fn has_lost_http_port(&self) -> bool {
+        self.log_tail().contains(&format!("cannot listen on TCP 127.0.0.1:{}:", self.http_port))
     }
 
     /// The current state.

@@ -180,7 +180,9 @@ impl CommandLine {
     /// Starts the node with a different data directory and port.
     pub(crate) fn start(&self, data: &Path, further: &[&str]) -> Child {
         let mut words: Vec<&str> = self.words.split('\0').filter(|word| !word.is_empty()).collect();
-        for (name, value) in [("--data", data.to_str().unwrap()), ("--listen", "127.0.0.1:0")] {
+        for (name, value) in
+            [("--data", data.to_str().unwrap()), ("--listen", "127.0.0.1:0"), ("--http", "127.0.0.1:0")]
+        {
             let at = words.iter().position(|word| *word == name).unwrap();
             words[at + 1] = value;
         }

@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
+use crate::lab::TestLab;
 use crate::program::{Place, Ran, eventually, runs, signal};
 
 /// A detached lab that is stopped when the test ends, even if it fails.
@@ -366,4 +367,22 @@ fn takes_a_port_of_a_starting_lab() -> bool {
     assert!(lab.status().iter().all(|node| node["serving"] == true));
     assert_eq!(address() != taken, socket.is_ok());
     socket.is_ok()
+}
+
+#[test]
+fn node_keeps_its_http_port_unless_another_process_takes_it() {
+    let lab = TestLab::start(1);
+    let address = || {
+        let printed = lab.command("http").ok().out;
+        printed.split_whitespace().find_map(|word| word.strip_prefix("N1=http://")).unwrap().to_owned()
+    };
+    let first = address();
+    lab.command("kill n1").ok();
+    lab.command("restart n1").ok();
+    assert_eq!(address(), first);
+
+    lab.command("kill n1").ok();
+    let _taken = std::net::TcpListener::bind(&first).unwrap();
+    lab.command("restart n1").ok();
+    assert_ne!(address(), first);
 }
