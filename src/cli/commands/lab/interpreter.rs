@@ -270,7 +270,7 @@ impl Interpreter {
             ("redis", []) => {
                 let url = match self.redis_url.take() {
                     Some(url) => url,
-                    None => redis::start_gateway(self.session()?.client().clone())?,
+                    None => redis::start_gateway(self.lab.connect_options(self.lab.record().addresses())?)?,
                 };
                 Ok(done("redis", &redis::describe(self.redis_url.insert(url)), shown))
             }

@@ -2,15 +2,18 @@
 
 use std::net::Ipv4Addr;
 
-use starling_client::{Client, Role};
+use futures_lite::future::block_on;
+use starling_client::{Client, ConnectOptions, Role};
 use starling_gateway::tokens::{self, Tokens};
 use starling_redis::{Address, Listener, Options};
 
-use crate::commands::gateway::access_of;
+use crate::commands::gateway::{DEADLINE, access_of};
 
 /// Starts a gateway that runs until the lab exits, and returns its URL. The URL contains a token, because
 /// every user of this machine can reach the port.
-pub(super) fn start_gateway(client: Client) -> Result<String, String> {
+pub(super) fn start_gateway(mut connection: ConnectOptions) -> Result<String, String> {
+    connection.deadlines.request = DEADLINE;
+    let client = block_on(Client::connect(connection)).map_err(|error| error.to_string())?;
     let (token, line) = tokens::generate("lab", &Role::Writer.into()).map_err(|error| error.to_string())?;
     let tokens = Tokens::parse(&line)?;
     let options = Options {
