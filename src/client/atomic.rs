@@ -6,6 +6,7 @@ mod idempotent;
 mod queue;
 
 use std::panic::{self, AssertUnwindSafe};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -56,6 +57,19 @@ impl Client {
     pub fn atomic(&self, key: impl AsRef<[u8]>) -> AtomicKey {
         let deadline = self.cluster.options.deadlines.request;
         AtomicKey { client: self.clone(), key: bytes_of(key), deadline, wait_for_owners: Duration::MAX }
+    }
+
+    /// Chooses the executor for the functions of later [atomic updates](AtomicKey::update), through this
+    /// client and its clones. By default they run on async-std's global executor, where a slow one delays
+    /// other tasks.
+    ///
+    /// `spawn` must start its task in the background and let it run to completion. If a task is dropped, all
+    /// further atomic operations on its key time out.
+    pub fn spawn_updates_with(
+        &self,
+        spawn: impl Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send + Sync + 'static,
+    ) {
+        self.cluster.atomic_queues.set_spawner(Box::new(spawn));
     }
 
     /// Returns the client's estimate of node time, the clock by which values expire. Sends no request.

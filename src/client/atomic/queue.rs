@@ -6,10 +6,11 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::future::Boxed;
 use starling_core::atomic::Updater;
 use starling_core::wire::client::{Code, Mutation, Replace};
 
@@ -22,19 +23,29 @@ use crate::{Put, WriteError, clock};
 /// reservation or the deadlines of the calls before them.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// For each key that has a task, the calls that the task has not picked up yet.
+type Spawner = Box<dyn Fn(Boxed<()>) + Send + Sync>;
+
 #[derive(Default)]
-pub(crate) struct Queues(Mutex<HashMap<Bytes, Vec<Call>>>);
+pub(crate) struct Queues {
+    /// For each key that has a task, the calls that the task has not picked up yet.
+    pending: Mutex<HashMap<Bytes, Vec<Call>>>,
+    /// `None` selects async-std's global executor.
+    spawner: RwLock<Option<Spawner>>,
+}
 
 impl Queues {
+    pub(super) fn set_spawner(&self, spawner: Spawner) {
+        *self.spawner.write().unwrap_or_else(PoisonError::into_inner) = Some(spawner);
+    }
+
     pub(super) fn is_busy(&self, key: &Bytes) -> bool {
-        lock(&self.0).contains_key(key)
+        lock(&self.pending).contains_key(key)
     }
 }
 
 /// Queues a call, and starts the key's task if there is none.
 pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
-    match lock(&cluster.atomic_queues.0).entry(key.clone()) {
+    match lock(&cluster.atomic_queues.pending).entry(key.clone()) {
         Entry::Occupied(mut queue) => return queue.get_mut().push(call),
         Entry::Vacant(place) => place.insert(Vec::new()),
     };
@@ -45,7 +56,10 @@ pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
         calls: VecDeque::from([Queued { call, precedes_snapshot: false }]),
         batch_max: usize::MAX,
     };
-    async_std::task::spawn(task.run());
+    match &*cluster.atomic_queues.spawner.read().unwrap_or_else(PoisonError::into_inner) {
+        Some(spawn) => spawn(Box::pin(task.run())),
+        None => drop(async_std::task::spawn(task.run())),
+    }
 }
 
 struct KeyTask {
@@ -78,7 +92,7 @@ impl KeyTask {
         let now = clock::now();
         loop {
             self.calls.retain(|Queued { call, .. }| now < call.deadline && !call.is_abandoned());
-            let mut queues = lock(&self.cluster.atomic_queues.0);
+            let mut queues = lock(&self.cluster.atomic_queues.pending);
             let new = queues.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
             if new.is_empty() {
                 if self.calls.is_empty() {
