@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
+use std::sync::Arc;
 use std::time::Duration;
 
-use async_io::Async;
-use async_std::channel::Receiver;
 use async_std::io::timeout;
 use bytes::{Buf, BytesMut};
 use futures_lite::future;
-use socket2::Socket;
+use starling_transport::admission::Slot;
+use starling_transport::latch::Latch;
 
 use crate::dispatch::Dispatcher;
 use crate::error::Error;
@@ -22,6 +22,7 @@ use crate::limits::{
 };
 use crate::resp::{Parser, ProtocolError, Reply, Request};
 use crate::session::Session;
+use crate::stream::Stream;
 
 const READ_BYTES: usize = 16 << 10;
 /// An output buffer that has grown beyond this is freed once it is empty.
@@ -30,20 +31,20 @@ const IDLE_OUTPUT_BYTES_MAX: usize = 8 << 10;
 const LINGER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Connection {
-    socket: Async<Socket>,
+    stream: Stream,
     parser: Parser,
     /// Requests that are parsed but not started.
     pipeline: VecDeque<Request>,
     dispatcher: Dispatcher,
     output: BytesMut,
-    /// Closed when the gateway stops.
-    stopping: Receiver<()>,
+    /// Set when the gateway stops.
+    stopping: Latch,
 }
 
 impl Connection {
-    pub(crate) fn new(socket: Async<Socket>, session: Session, stopping: Receiver<()>) -> Connection {
+    pub(crate) fn new(stream: Stream, session: Session, stopping: Latch) -> Connection {
         Connection {
-            socket,
+            stream,
             parser: Parser::default(),
             pipeline: VecDeque::new(),
             dispatcher: Dispatcher::new(session),
@@ -52,8 +53,25 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn run(mut self) -> io::Result<()> {
+    /// Until the client authenticates, the connection can be evicted to make room for another one.
+    pub(crate) async fn run(mut self, slot: Arc<Slot>) -> io::Result<()> {
+        let evicted = async {
+            slot.evicted().await;
+            Err(io::Error::other("evicted before it authenticated"))
+        };
+        if future::or(evicted, self.serve_while(Session::is_anonymous)).await? {
+            slot.authenticate();
+            self.serve_while(|_| true).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the connection is still open.
+    async fn serve_while(&mut self, condition: fn(&Session) -> bool) -> io::Result<bool> {
         while !self.dispatcher.has_quit {
+            if !condition(&self.dispatcher.session) {
+                return Ok(true);
+            }
             match self.next_request() {
                 Ok(Some(request)) => {
                     self.dispatcher.run(request, &mut self.pipeline, &mut self.output).await;
@@ -72,7 +90,7 @@ impl Connection {
                 }
             }
         }
-        self.close().await
+        self.close().await.map(|()| false)
     }
 
     fn request_bytes_max(&self) -> usize {
@@ -113,17 +131,19 @@ impl Connection {
     /// Waits for more input, and meanwhile sends buffered output. Returns `false` if the client has closed
     /// its side or the gateway is stopping.
     async fn receive(&mut self) -> io::Result<bool> {
-        while !self.stopping.is_closed() {
+        while !self.stopping.is_set() {
             match self.try_read() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 result => return Ok(result? > 0),
             }
-            let readable =
-                future::or(self.socket.readable(), async { self.stopping.recv().await.or(Ok(())) });
-            if self.output.is_empty() {
+            let readable = future::or(self.stream.socket.readable(), async {
+                self.stopping.wait().await;
+                Ok(())
+            });
+            if self.output.is_empty() && !self.stream.needs_flush() {
                 readable.await?;
             } else {
-                timeout(WRITE_TIMEOUT, future::or(readable, self.socket.writable())).await?;
+                timeout(WRITE_TIMEOUT, future::or(readable, self.stream.socket.writable())).await?;
                 self.try_write()?;
             }
         }
@@ -133,7 +153,7 @@ impl Connection {
     /// Not async, so that the buffer is on the stack rather than in every idle connection's task.
     fn try_read(&mut self) -> io::Result<usize> {
         let mut buffer = [0; READ_BYTES];
-        let count = self.socket.get_ref().read(&mut buffer)?;
+        let count = self.stream.read(&mut buffer)?;
         self.parser.feed(&buffer[..count]);
         Ok(count)
     }
@@ -141,7 +161,7 @@ impl Connection {
     /// Sends as much output as the socket accepts without blocking.
     fn try_write(&mut self) -> io::Result<()> {
         while !self.output.is_empty() {
-            match self.socket.get_ref().write(&self.output) {
+            match self.stream.write(&self.output) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 result => self.output.advance(result?),
             }
@@ -149,13 +169,16 @@ impl Connection {
         if self.output.try_reclaim(IDLE_OUTPUT_BYTES_MAX + 1) {
             self.output = BytesMut::new();
         }
-        Ok(())
+        match self.stream.flush() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
+            result => result,
+        }
     }
 
     async fn flush_down_to(&mut self, bytes: usize) -> io::Result<()> {
         self.try_write()?;
-        while self.output.len() > bytes {
-            timeout(WRITE_TIMEOUT, self.socket.writable()).await?;
+        while self.output.len() > bytes || (bytes == 0 && self.stream.needs_flush()) {
+            timeout(WRITE_TIMEOUT, self.stream.socket.writable()).await?;
             self.try_write()?;
         }
         Ok(())
@@ -165,9 +188,11 @@ impl Connection {
     /// discards input until the client closes too.
     async fn close(&mut self) -> io::Result<()> {
         self.flush_down_to(0).await?;
-        self.socket.get_ref().shutdown(Shutdown::Write)?;
+        self.stream.finish();
+        self.flush_down_to(0).await?;
+        self.stream.socket.get_ref().shutdown(Shutdown::Write)?;
         let discard = async {
-            while self.socket.read_with(|mut socket| socket.read(&mut [0; READ_BYTES])).await? > 0 {
+            while self.stream.socket.read_with(|mut socket| socket.read(&mut [0; READ_BYTES])).await? > 0 {
                 future::yield_now().await;
             }
             Ok(())

@@ -28,19 +28,23 @@ mod plan;
 mod resp;
 mod script;
 mod session;
+mod stream;
 mod transaction;
 mod value;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicI64, AtomicUsize};
 use std::time::Instant;
 
+use async_executor::Executor;
 use bytes::Bytes;
 use starling_client::Client;
+use starling_transport::admission::Admission;
 pub use starling_transport::listener::{Address, Listener};
 
 pub use self::access::{Access, Authenticator};
 use self::cursors::Cursors;
+pub use self::listener::Port;
 use self::namespace::Namespace;
 use self::script::ScriptCache;
 
@@ -64,6 +68,10 @@ struct Gateway {
     client: Client,
     namespace: Namespace,
     authenticator: Option<Authenticator>,
+    /// Runs the connections. `None` selects async-std's global executor.
+    executor: Option<Arc<Executor<'static>>>,
+    admission: Admission,
+    next_id: AtomicI64,
     connections: AtomicUsize,
     connections_max: usize,
     scripts: ScriptCache,
@@ -71,17 +79,45 @@ struct Gateway {
     started: Instant,
 }
 
+impl Gateway {
+    fn new(client: Client, options: Options, executor: Option<Arc<Executor<'static>>>) -> Arc<Gateway> {
+        Arc::new(Gateway {
+            client,
+            namespace: Namespace::new(options.prefix),
+            authenticator: options.authenticator,
+            executor,
+            admission: Admission::default(),
+            next_id: AtomicI64::new(1),
+            connections: AtomicUsize::new(0),
+            connections_max: options.connections_max,
+            scripts: ScriptCache::default(),
+            cursors: Cursors::new(),
+            started: Instant::now(),
+        })
+    }
+}
+
 /// Serves Redis clients until `stop` resolves, then answers the commands that were already received.
 pub async fn serve(listener: Listener, client: Client, options: Options, stop: impl Future<Output = ()>) {
-    let gateway = Gateway {
-        client,
-        namespace: Namespace::new(options.prefix),
-        authenticator: options.authenticator,
-        connections: AtomicUsize::new(0),
-        connections_max: options.connections_max,
-        scripts: ScriptCache::default(),
-        cursors: Cursors::new(),
-        started: Instant::now(),
-    };
-    listener::serve(listener, Arc::new(gateway), stop).await;
+    let ports = vec![Port { listener, credentials: None }];
+    listener::serve(ports, Gateway::new(client, options, None), stop).await;
+}
+
+/// Like [`serve`], but blocks, and runs all connections and scripts on the calling thread, so that they
+/// cannot stall async-std's global executor. It takes over `client`, and closes it at the end.
+pub fn serve_on_this_thread(
+    ports: Vec<Port>,
+    client: Client,
+    options: Options,
+    stop: impl Future<Output = ()>,
+) {
+    let executor = Arc::new(Executor::new());
+    let for_updates = Arc::clone(&executor);
+    client.spawn_updates_with(move |task| for_updates.spawn(task).detach());
+    let gateway = Gateway::new(client.clone(), options, Some(Arc::clone(&executor)));
+    // Unlike the `block_on` of async-io or async-std, this one never takes over the process's I/O reactor.
+    futures_lite::future::block_on(executor.run(async {
+        listener::serve(ports, gateway, stop).await;
+        client.close().await;
+    }));
 }

@@ -6,32 +6,36 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_io::Timer;
-use async_std::channel::{Receiver, bounded};
-use futures_lite::future;
+use futures_lite::{FutureExt, future};
+use starling_transport::Credentials;
+use starling_transport::latch::Latch;
 use starling_transport::listener::Listener;
 
 use crate::Gateway;
 use crate::connection::Connection;
 use crate::limits::DRAIN_TIMEOUT;
 use crate::session::Session;
+use crate::stream::Stream;
 
 /// The pause after a failed `accept`, which usually means that the process has run out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(250);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) async fn serve(listener: Listener, gateway: Arc<Gateway>, stop: impl Future<Output = ()>) {
-    let (running, stopping) = bounded(1);
-    let accept_all = async {
-        for id in 1.. {
-            if let Err(error) = accept(&listener, &gateway, id, &stopping).await {
-                tracing::warn!(%error, "cannot accept a Redis connection");
-                Timer::after(ACCEPT_RETRY_DELAY).await;
-            }
-        }
-    };
-    future::or(stop, accept_all).await;
-    drop(listener);
-    running.close();
+/// A listener and its TLS settings.
+pub struct Port {
+    pub listener: Listener,
+    /// Returns the certificate for a new connection. `None` disables TLS.
+    pub credentials: Option<Box<dyn Fn() -> Credentials + Send + Sync>>,
+}
+
+pub(crate) async fn serve(ports: Vec<Port>, gateway: Arc<Gateway>, stop: impl Future<Output = ()>) {
+    let stopping = Latch::default();
+    let mut accepting = future::pending().boxed();
+    for port in ports {
+        accepting = accepting.or(port.accept_all(Arc::clone(&gateway), stopping.clone())).boxed();
+    }
+    future::or(stop, accepting).await;
+    stopping.set();
     let drained = async {
         while gateway.connections.load(Ordering::Relaxed) > 0 {
             Timer::after(DRAIN_POLL_INTERVAL).await;
@@ -42,40 +46,61 @@ pub(crate) async fn serve(listener: Listener, gateway: Arc<Gateway>, stop: impl 
     }
 }
 
-async fn accept(
-    listener: &Listener,
-    gateway: &Arc<Gateway>,
-    id: i64,
-    stopping: &Receiver<()>,
-) -> io::Result<()> {
-    let (socket, _) = listener.accept().await?;
-    let Some(permit) = Permit::acquire(gateway) else {
-        // The connection is closed whether or not the client receives this.
-        let _ = socket.get_ref().send(b"-ERR max number of clients reached\r\n");
-        return Ok(());
-    };
-    let connection = Connection::new(socket, Session::new(Arc::clone(gateway), id), stopping.clone());
-    async_std::task::spawn(async move {
-        if let Err(error) = connection.run().await {
-            tracing::debug!(id, %error, "a Redis connection did not close cleanly");
+impl Port {
+    async fn accept_all(self, gateway: Arc<Gateway>, stopping: Latch) {
+        loop {
+            if let Err(error) = self.accept(&gateway, &stopping).await {
+                tracing::warn!(%error, "cannot accept a Redis connection");
+                Timer::after(ACCEPT_RETRY_DELAY).await;
+            }
+            // Let an evicted connection close before the next one takes a file descriptor.
+            future::yield_now().await;
         }
-        drop(permit);
-    });
-    Ok(())
-}
+    }
 
-/// Counts one connection against the limit until it is dropped.
-struct Permit(Arc<Gateway>);
-
-impl Permit {
-    fn acquire(gateway: &Arc<Gateway>) -> Option<Permit> {
-        let increment = |count| (count < gateway.connections_max).then_some(count + 1);
-        gateway.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
-        Some(Permit(Arc::clone(gateway)))
+    async fn accept(&self, gateway: &Arc<Gateway>, stopping: &Latch) -> io::Result<()> {
+        let (socket, source) = self.listener.accept().await?;
+        let Some(slot) = gateway.admission.admit(source, gateway.connections_max, usize::MAX) else {
+            if self.credentials.is_none() {
+                // The connection is closed whether or not the client receives this.
+                let _ = socket.get_ref().send(b"-ERR max number of clients reached\r\n");
+            }
+            return Ok(());
+        };
+        if gateway.authenticator.is_none() {
+            slot.authenticate();
+        }
+        let stream = match &self.credentials {
+            Some(credentials) => Stream::encrypted(socket, &credentials())?,
+            None => Stream::plain(socket),
+        };
+        let (id, open) = (gateway.next_id.fetch_add(1, Ordering::Relaxed), OpenConnection::count(gateway));
+        let connection = Connection::new(stream, Session::new(Arc::clone(gateway), id), stopping.clone());
+        let task = async move {
+            if let Err(error) = connection.run(slot).await {
+                tracing::debug!(id, %error, "a Redis connection did not close cleanly");
+            }
+            drop(open);
+        };
+        match &gateway.executor {
+            Some(executor) => executor.spawn(task).detach(),
+            None => drop(async_std::task::spawn(task)),
+        }
+        Ok(())
     }
 }
 
-impl Drop for Permit {
+/// Counts one connection until it is dropped.
+struct OpenConnection(Arc<Gateway>);
+
+impl OpenConnection {
+    fn count(gateway: &Arc<Gateway>) -> OpenConnection {
+        gateway.connections.fetch_add(1, Ordering::Relaxed);
+        OpenConnection(Arc::clone(gateway))
+    }
+}
+
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -88,7 +88,6 @@ impl State {
 
 impl Slot {
     /// Protects the connection from eviction.
-    #[cfg(any(test, feature = "http3"))]
     pub fn authenticate(&self) {
         let mut state = self.admission.lock();
         if state.remove_anonymous(self.source, self.id).is_some() {

@@ -114,6 +114,11 @@ pub fn https_server(credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsE
     Ok(Arc::new(config))
 }
 
+/// The TLS configuration for Redis clients, which do not use ALPN. Client certificates are optional.
+pub fn redis_server(credentials: &Credentials) -> Result<Arc<ServerConfig>, TlsError> {
+    accepting(credentials, false).map(Arc::new)
+}
+
 fn accepting(credentials: &Credentials, requires_certificate: bool) -> Result<ServerConfig, TlsError> {
     let mut verifier = credentials.authorities.clone();
     verifier.requires_certificate = requires_certificate;

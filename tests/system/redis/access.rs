@@ -116,3 +116,15 @@ fn replaced_certificate_takes_effect_without_a_restart() {
     }
     eventually("the gateway may write", || redis.run("SET k 1").to_string() == "+OK");
 }
+
+#[test]
+fn anonymous_connections_cannot_lock_out_clients_with_tokens() {
+    let (lab, place) = (TestLab::start(1), Place::new());
+    let file = place.text("tokens");
+    let auth = format!("AUTH {}; PING", place.run(&["token", "add", "app", "--file", &file]).ok().out.trim());
+    let gateway = Gateway::start(&lab, &["--tokens", &file, "--max-connections", "1"]);
+    let [mut stranger, mut client] = [(); 2].map(|()| gateway.connect());
+    client.check(&auth, "+PONG");
+    assert_eq!(stranger.rest(), "");
+    assert_eq!(gateway.connect().rest(), "-ERR max number of clients reached\r\n");
+}
