@@ -10,3 +10,8 @@ pub(crate) fn raise_limit(wanted: u64) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(wanted), hard);
     }
 }
+
+/// The current soft limit.
+pub(crate) fn limit() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft)
+}

@@ -54,6 +54,21 @@ pub struct ServerConfig {
     pub disk: DiskOptions,
     pub log: LogConfig,
     pub http: HttpConfig,
+    /// The listeners for Redis clients.
+    pub redis: RedisConfig,
+}
+
+/// The settings of the Redis gateway in a node's process. It accepts the tokens in [`HttpConfig::tokens`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisConfig {
+    /// The TCP address without TLS.
+    pub listen: Option<SocketAddr>,
+    /// The TCP address with TLS.
+    pub listen_tls: Option<SocketAddr>,
+    /// Prepended to every key.
+    pub prefix: String,
+    /// Maximum number of open connections, on both addresses together.
+    pub connections_max: usize,
 }
 
 /// Options of the HTTP interface.
@@ -186,6 +201,9 @@ pub struct Settings {
     /// The HTTP interface.
     #[serde(default)]
     pub http: HttpSettings,
+    /// The table `[redis]`.
+    #[serde(default)]
+    pub redis: RedisSettings,
 }
 
 /// The configuration is invalid. Nothing was started.
@@ -246,6 +264,7 @@ impl Settings {
             key: self.key.or(other.key),
             secrets: self.secrets.or(other.secrets),
             http: self.http.or(other.http),
+            redis: self.redis.or(other.redis),
             log: self.log.or(other.log),
             disk: self.disk.or(other.disk),
             limits: self.limits.or(other.limits),
@@ -323,6 +342,7 @@ impl Settings {
             faults: self.faults.unwrap_or(false),
             recover: self.recover.unwrap_or(false),
             http: self.http.resolve()?,
+            redis: self.redis.resolve()?,
             disk: self.disk.resolve()?,
             log: LogConfig {
                 format: self.log.format.unwrap_or(log.format),

@@ -67,6 +67,8 @@ impl ServerConfig {
         let ServerConfig { node: NodeConfig { membership, exchange, .. }, disk, log, .. } = self;
         by_name(&[
             ("http.http3", &self.http.http3),
+            ("redis.prefix", &format!("{:?}", self.redis.prefix)),
+            ("redis.connections_max", &self.redis.connections_max),
             ("faults", &self.faults),
             ("log.format", &format!("{:?}", log.format).to_lowercase()),
             ("disk.segment_bytes", &disk.segment_bytes),
@@ -91,6 +93,8 @@ impl Settings {
         [
             ("http.listen", self.http.listen != started.http.listen),
             ("http.listen_tls", self.http.listen_tls != started.http.listen_tls),
+            ("redis.listen", self.redis.listen != started.redis.listen),
+            ("redis.listen_tls", self.redis.listen_tls != started.redis.listen_tls),
             ("data", self.data != started.data),
             ("listen", self.listen != started.listen),
             ("advertise", self.advertise != started.advertise),

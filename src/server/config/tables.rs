@@ -7,7 +7,7 @@ use serde::Deserialize;
 use starling_core::config::{ExchangeConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
 use starling_store::DiskOptions;
 
-use super::{ConfigError, HttpConfig, LogFormat, listen_address};
+use super::{ConfigError, HttpConfig, LogFormat, RedisConfig, listen_address};
 
 macro_rules! settings_table {
     ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty),+ $(,)? }) => {
@@ -184,6 +184,38 @@ impl HttpSettings {
             public_metrics: self.public_metrics.unwrap_or(true),
             origins: self.origins.into_iter().flatten().map(origin).collect::<Result<_, _>>()?,
             connections_max: self.connections_max.unwrap_or(400),
+        })
+    }
+}
+
+settings_table! {
+    /// The table `[redis]`; see [`RedisConfig`].
+    RedisSettings {
+        /// `HOST:PORT` without TLS.
+        listen: String,
+        /// `HOST:PORT` with TLS.
+        listen_tls: String,
+        /// Prepended to every key.
+        prefix: String,
+        /// Maximum number of open connections.
+        connections_max: usize,
+    }
+}
+
+impl RedisSettings {
+    pub(super) fn resolve(self) -> Result<RedisConfig, ConfigError> {
+        let wrong = |reason: &str| ConfigError::Setting { setting: "redis", reason: reason.to_owned() };
+        if self.connections_max == Some(0) {
+            return Err(wrong("connections_max must be at least 1"));
+        }
+        if self.prefix.as_deref() == Some("") {
+            return Err(wrong("prefix must not be empty; omit it to serve all keys"));
+        }
+        Ok(RedisConfig {
+            listen: self.listen.map(|text| listen_address("redis.listen", &text)).transpose()?,
+            listen_tls: self.listen_tls.map(|text| listen_address("redis.listen_tls", &text)).transpose()?,
+            prefix: self.prefix.unwrap_or_default(),
+            connections_max: self.connections_max.unwrap_or(1_000),
         })
     }
 }

@@ -4,6 +4,11 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::program::PATIENCE;
 
@@ -62,6 +67,18 @@ impl Connection {
             Box::new(stream)
         };
         Ok(Connection(BufReader::new(stream)))
+    }
+
+    /// Fails unless the server has a certificate for `host` from the CA in `ca_pem`.
+    pub(super) fn open_tls(address: &str, host: &'static str, ca_pem: &str) -> io::Result<Connection> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(ca_pem.as_bytes()).unwrap()).unwrap();
+        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let mut tls = ClientConnection::new(Arc::new(config), host.try_into().unwrap()).unwrap();
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        tls.complete_io(&mut stream)?;
+        Ok(Connection(BufReader::new(Box::new(StreamOwned::new(tls, stream)))))
     }
 
     pub(super) fn send(&mut self, bytes: impl AsRef<[u8]>) {

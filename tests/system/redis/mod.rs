@@ -6,6 +6,7 @@ mod differential;
 mod faults;
 mod generator;
 mod http;
+mod in_node;
 mod libraries;
 mod serving;
 mod storage;

@@ -3,18 +3,20 @@
 mod expiry;
 mod loading;
 mod recovery;
+mod redis;
 mod reload;
 
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures_lite::future::block_on;
+use futures_lite::future::{block_on, zip};
 use starling_gateway::Gateway;
-use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, Settings};
+use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, Settings};
 use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
 
 use self::loading::{Loaded, Sources};
+use self::redis::RedisService;
 use self::reload::Reloader;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files};
@@ -102,7 +104,13 @@ pub(crate) struct NodeArgs {
     /// Serve HTTP/1.1 with TLS on this TCP address [file: http.listen_tls]
     #[arg(long, value_name = "HOST:PORT")]
     https: Option<String>,
-    /// File of bearer tokens for HTTP clients, written by `starling token` [file: http.tokens]
+    /// Serve Redis clients without TLS on this TCP address; requires --tokens [file: redis.listen]
+    #[arg(long, value_name = "HOST:PORT")]
+    redis: Option<String>,
+    /// Serve Redis clients with TLS on this TCP address; requires --tokens [file: redis.listen_tls]
+    #[arg(long, value_name = "HOST:PORT")]
+    rediss: Option<String>,
+    /// File of tokens for HTTP and Redis clients, written by `starling token` [file: http.tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
     /// File of secrets for signing causal contexts, from `starling cert secret` [default: the secret
@@ -157,9 +165,10 @@ impl NodeArgs {
         let loaded = Loaded::new(settings, config).map_err(Failure::Failed)?;
         let gateway = Gateway::start(loaded.config.node.name.clone(), loaded.for_gateway(None))
             .map_err(Failure::Failed)?;
+        let redis = RedisService::start(&loaded)?;
         let launch = launch(loaded.clone(), &gateway);
-        let reloader =
-            Reloader::start(sources, loaded, log_filter, Arc::clone(&gateway)).map_err(Failure::failed)?;
+        let reloader = Reloader::start(sources, loaded, log_filter, Arc::clone(&gateway), redis.clone())
+            .map_err(Failure::failed)?;
         let until = async move {
             if exit_with_stdin {
                 stdin_ended().await;
@@ -167,7 +176,7 @@ impl NodeArgs {
                 std::future::pending().await
             }
         };
-        block_on(recovery::run(launch, Services { reloader, gateway }, until))
+        block_on(recovery::run(launch, Services { reloader, gateway, redis }, until))
     }
 
     fn sources(self) -> Sources {
@@ -198,6 +207,7 @@ impl NodeArgs {
                 tokens: self.tokens,
                 ..HttpSettings::default()
             },
+            redis: RedisSettings { listen: self.redis, listen_tls: self.rediss, ..RedisSettings::default() },
             ..Settings::default()
         };
         Sources { flags, file: self.config }
@@ -209,6 +219,7 @@ impl NodeArgs {
 struct Services {
     reloader: Reloader,
     gateway: Arc<Gateway>,
+    redis: Option<Arc<RedisService>>,
 }
 
 impl Observer for Services {
@@ -217,7 +228,12 @@ impl Observer for Services {
     }
 
     async fn drain(&mut self) {
-        self.gateway.drain().await;
+        let redis = async {
+            if let Some(redis) = &self.redis {
+                redis.drain().await;
+            }
+        };
+        zip(self.gateway.drain(), redis).await;
     }
 }
 

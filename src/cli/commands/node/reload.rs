@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::ExpiryWarnings;
 use super::loading::{self, Loaded, Sources};
+use super::redis::RedisService;
 use crate::log::{FilterHandle, log_filter};
 
 /// How often the files are polled. A change is applied only after two polls in a row have seen the same
@@ -39,6 +40,7 @@ struct State {
     /// The last valid contents of each file.
     current: Loaded,
     gateway: Arc<Gateway>,
+    redis: Option<Arc<RedisService>>,
     errors: Vec<String>,
     log_filter: FilterHandle,
     node: Option<NodeHandle>,
@@ -51,9 +53,11 @@ impl Reloader {
         current: Loaded,
         log_filter: FilterHandle,
         gateway: Arc<Gateway>,
+        redis: Option<Arc<RedisService>>,
     ) -> io::Result<Reloader> {
         let at_start = current.clone();
-        let state = State { sources, at_start, current, gateway, errors: Vec::new(), log_filter, node: None };
+        let state =
+            State { sources, at_start, current, gateway, redis, errors: Vec::new(), log_filter, node: None };
         let loaded = state.file_hashes();
         // On a terminal, SIGHUP means that the terminal has closed, so it keeps its default action and
         // terminates the node.
@@ -186,6 +190,9 @@ impl State {
 
     fn apply(&mut self) {
         self.gateway.reconfigure(self.current.for_gateway(self.node.clone()));
+        if let Some(redis) = &self.redis {
+            redis.reconfigure(&self.current, self.node.as_ref());
+        }
         let Some(node) = &self.node else { return };
         self.errors
             .extend(node.set_credentials(&self.current.credentials).err().map(|error| error.to_string()));
