@@ -49,7 +49,13 @@ impl Dispatcher {
     }
 
     async fn dispatch(&mut self, request: Request, pipeline: &mut VecDeque<Request>) -> Result<Vec<Reply>> {
-        let command = self.check(&request)?;
+        let command = Command::find(&request)?;
+        if let Err(error) = access::authorize(&self.session, command, &request.arguments) {
+            if let Kind::Control(Control::Watch) = command.kind {
+                self.transaction.fail_watch();
+            }
+            return Err(error);
+        }
         let Dispatcher { session, transaction, has_quit } = self;
         // The rarer futures are boxed to keep each connection's task small.
         let reply = match command.kind {

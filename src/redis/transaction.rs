@@ -78,6 +78,11 @@ impl Transaction {
         }
     }
 
+    /// Makes the next `EXEC` fail, because a `WATCH` was refused.
+    pub(crate) fn fail_watch(&mut self) {
+        self.watch = Watch::Failed;
+    }
+
     pub(crate) fn discard(&mut self) -> Result<Reply> {
         self.queue.take().ok_or(Error::fixed("ERR DISCARD without MULTI"))?;
         self.unwatch()

@@ -72,6 +72,7 @@ fn limited_token_reads_lists_and_flushes_only_its_prefixes() {
     ] {
         tenant.check(command, "-NOPERM");
     }
+    tenant.check("WATCH a:1; MULTI; DEL b:1; EXEC", "-EXECABORT");
     tenant.check("MULTI; DEL a:1; EXEC", "-EXECABORT");
     tenant.check(&format!("MULTI; {unlimited}; EXEC"), "-EXECABORT");
     assert_eq!(tenant.scan("COUNT 1"), ["b:1", "b:2", "d:"]);
