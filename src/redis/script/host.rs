@@ -81,7 +81,7 @@ pub(super) fn functions(lua: &Lua) -> mlua::Result<Table> {
         ("search_plain", lua.create_function(search_plain)?),
         ("random", lua.create_function(random)?),
         ("randomseed", lua.create_function(randomseed)?),
-        ("sha1hex", lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?),
+        ("sha1hex", lua.create_function(sha1hex)?),
         (
             "json_encode",
             lua.create_function(|lua, value: Value| json::encode(&value, &Run::current(lua).budget))?,
@@ -165,6 +165,12 @@ fn random(lua: &Lua, (): ()) -> mlua::Result<f64> {
 fn randomseed(lua: &Lua, seed: f64) -> mlua::Result<()> {
     Run::current(lua).random_state.set(seed.to_bits());
     Ok(())
+}
+
+fn sha1hex(lua: &Lua, text: LuaString) -> mlua::Result<String> {
+    let text = text.as_bytes();
+    Run::current(lua).budget.charge_bytes(text.len())?;
+    Ok(sha1_hex(&text))
 }
 
 fn json_decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {

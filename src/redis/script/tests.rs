@@ -32,6 +32,7 @@ fn is_error(reply: &Reply, part: &str) -> bool {
 fn runaway_scripts_are_stopped_and_rolled_back() {
     for source in [
         "while true do end",
+        "local s = ('a'):rep(1e6) for i = 1, 41 do redis.sha1hex(s) end",
         "while true do pcall(function() while true do end end) end",
         "local function spin() while true do end end xpcall(spin, spin)",
         "error(setmetatable({}, {__tostring = function() while true do end end}))",
