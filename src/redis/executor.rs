@@ -2,13 +2,14 @@
 //! read-modify-write.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use starling_client::{AtomicEntry, Client, Revision};
 
 use crate::commands::Action;
 use crate::error::{Error, Result};
-use crate::limits::REPLY_BYTES_MAX;
+use crate::limits::{REPLY_BYTES_MAX, UPDATE_TIME_MAX};
 use crate::resp::Reply;
 use crate::script::Invocation;
 
@@ -20,6 +21,13 @@ pub(crate) enum Step {
 }
 
 impl Step {
+    fn apply(&self, entry: &mut AtomicEntry) -> Result<Reply> {
+        match self {
+            Step::Command(action, arguments) => action.apply(entry, arguments),
+            Step::Script(invocation) => invocation.run(entry),
+        }
+    }
+
     fn may_write(&self) -> bool {
         match self {
             Step::Command(action, _) => action.writes(),
@@ -41,13 +49,24 @@ impl ReplyBudget {
     }
 }
 
+/// Applies all steps, or none if they would keep the gateway's other clients waiting for too long.
 fn apply(steps: &[Step], entry: &mut AtomicEntry) -> Vec<Result<Reply>> {
+    const TOO_SLOW: Error =
+        Error::fixed("ERR the commands on this key exceeded the time limit and changed nothing");
     let budget = ReplyBudget::default();
-    let results = steps.iter().map(|step| match step {
-        Step::Command(action, arguments) => action.apply(entry, arguments),
-        Step::Script(invocation) => invocation.run(entry),
-    });
-    results.map(|result| budget.admit(result)).collect()
+    if let [step] = steps {
+        return vec![budget.admit(step.apply(entry))];
+    }
+    let (mut draft, started) = (entry.clone(), Instant::now());
+    let mut results = Vec::with_capacity(steps.len());
+    for step in steps {
+        if started.elapsed() > UPDATE_TIME_MAX {
+            return vec![Err(TOO_SLOW); steps.len()];
+        }
+        results.push(budget.admit(step.apply(&mut draft)));
+    }
+    *entry = draft;
+    results
 }
 
 /// Returns the result of each step, or an error if the request to the cluster failed.

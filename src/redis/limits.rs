@@ -15,6 +15,8 @@ pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const QUEUED_COMMANDS_MAX: usize = 10_000;
 /// How many pipelined commands are parsed ahead, and so how many can share one update.
 pub(crate) const PIPELINE_WINDOW: usize = 32;
+/// How long the commands that share one update may compute. Checked between commands.
+pub(crate) const UPDATE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A stored value; the nodes' default limit. The gateway checks it first, so that an oversized value fails
 /// only its own command and not the others in the same update.

@@ -1,6 +1,7 @@
 //! `MULTI`, `EXEC` and `WATCH`: commands are queued in the gateway, and then run as one [`Plan`].
 
 use bytes::Bytes;
+use futures_lite::future;
 use starling_client::Revision;
 
 use crate::commands::{Command, Kind};
@@ -127,6 +128,10 @@ impl Transaction {
         let (mut plan, mut updated) = (Plan::default(), session.clone());
         for (command, arguments) in queue.commands {
             plan.add(&mut updated, command, arguments);
+            // A script without a key has just run, so give other connections a turn.
+            if let Kind::Script { .. } = command.kind {
+                future::yield_now().await;
+            }
         }
         let client = &session.gateway.client;
         let replies = match watched {

@@ -48,3 +48,14 @@ fn requests_that_cannot_be_atomic_are_refused_and_change_nothing() {
     }
     assert_eq!(lab.run(&["list"]).ok().out, "");
 }
+
+#[test]
+fn transaction_that_computes_for_too_long_changes_nothing() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let mut redis = gateway.connect();
+    let script = "; EVAL \"local s = ('a'):rep(1e5) while true do s:upper() end\" 1 k";
+    redis.check(&format!("MULTI; SET k 1{}", script.repeat(5)), "+QUEUED");
+    assert!(redis.run("EXEC").items()[0].to_string().contains("exceeded the time limit"));
+    redis.check("EXISTS k", ":0");
+}
