@@ -17,12 +17,11 @@ use starling_transport::latch::Latch;
 
 use crate::dispatch::Dispatcher;
 use crate::error::Error;
-use crate::limits::{
-    OUTPUT_BYTES_MAX, PIPELINE_WINDOW, REQUEST_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX, WRITE_TIMEOUT,
-};
+use crate::limits::{PIPELINE_WINDOW, REQUEST_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX, WRITE_TIMEOUT};
 use crate::resp::{Parser, ProtocolError, Reply, Request};
 use crate::session::Session;
 use crate::stream::Stream;
+use crate::unsent::Unsent;
 
 const READ_BYTES: usize = 16 << 10;
 /// An output buffer that has grown beyond this is freed once it is empty.
@@ -37,6 +36,7 @@ pub(crate) struct Connection {
     pipeline: VecDeque<Request>,
     dispatcher: Dispatcher,
     output: BytesMut,
+    unsent: Unsent,
     /// Set when the gateway stops.
     stopping: Latch,
 }
@@ -47,6 +47,7 @@ impl Connection {
             stream,
             parser: Parser::default(),
             pipeline: VecDeque::new(),
+            unsent: Unsent::new(&session.gateway.unsent_bytes),
             dispatcher: Dispatcher::new(session),
             output: BytesMut::new(),
             stopping,
@@ -75,7 +76,7 @@ impl Connection {
             match self.next_request() {
                 Ok(Some(request)) => {
                     self.dispatcher.run(request, &mut self.pipeline, &mut self.output).await;
-                    self.flush_down_to(OUTPUT_BYTES_MAX).await?;
+                    self.flush_while(|connection| connection.unsent.is_over_limit()).await?;
                     // Commands that never wait, such as `PING`, must not starve other connections.
                     future::yield_now().await;
                 }
@@ -140,7 +141,7 @@ impl Connection {
                 self.stopping.wait().await;
                 Ok(())
             });
-            if self.output.is_empty() && !self.stream.needs_flush() {
+            if !self.has_output() {
                 readable.await?;
             } else {
                 timeout(WRITE_TIMEOUT, future::or(readable, self.stream.socket.writable())).await?;
@@ -158,26 +159,31 @@ impl Connection {
         Ok(count)
     }
 
+    fn has_output(&self) -> bool {
+        !self.output.is_empty() || self.stream.needs_flush()
+    }
+
     /// Sends as much output as the socket accepts without blocking.
     fn try_write(&mut self) -> io::Result<()> {
+        let result = self.write_all();
+        self.unsent.set(self.output.len());
+        result.or_else(|error| if error.kind() == ErrorKind::WouldBlock { Ok(()) } else { Err(error) })
+    }
+
+    fn write_all(&mut self) -> io::Result<()> {
         while !self.output.is_empty() {
-            match self.stream.write(&self.output) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-                result => self.output.advance(result?),
-            }
+            let count = self.stream.write(&self.output)?;
+            self.output.advance(count);
         }
         if self.output.try_reclaim(IDLE_OUTPUT_BYTES_MAX + 1) {
             self.output = BytesMut::new();
         }
-        match self.stream.flush() {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
-            result => result,
-        }
+        self.stream.flush()
     }
 
-    async fn flush_down_to(&mut self, bytes: usize) -> io::Result<()> {
+    async fn flush_while(&mut self, condition: impl Fn(&Connection) -> bool) -> io::Result<()> {
         self.try_write()?;
-        while self.output.len() > bytes || (bytes == 0 && self.stream.needs_flush()) {
+        while condition(self) {
             timeout(WRITE_TIMEOUT, self.stream.socket.writable()).await?;
             self.try_write()?;
         }
@@ -187,9 +193,9 @@ impl Connection {
     /// Closing a socket with unread input resets the connection, which can destroy the last replies. So this
     /// discards input until the client closes too.
     async fn close(&mut self) -> io::Result<()> {
-        self.flush_down_to(0).await?;
+        self.flush_while(Connection::has_output).await?;
         self.stream.finish();
-        self.flush_down_to(0).await?;
+        self.flush_while(Connection::has_output).await?;
         self.stream.socket.get_ref().shutdown(Shutdown::Write)?;
         let discard = async {
             while self.stream.socket.read_with(|mut socket| socket.read(&mut [0; READ_BYTES])).await? > 0 {

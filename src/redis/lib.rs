@@ -30,6 +30,7 @@ mod script;
 mod session;
 mod stream;
 mod transaction;
+mod unsent;
 mod value;
 
 use std::sync::Arc;
@@ -74,6 +75,7 @@ struct Gateway {
     next_id: AtomicI64,
     connections: AtomicUsize,
     connections_max: usize,
+    unsent_bytes: Arc<AtomicUsize>,
     scripts: ScriptCache,
     cursors: Cursors,
     started: Instant,
@@ -90,6 +92,7 @@ impl Gateway {
             next_id: AtomicI64::new(1),
             connections: AtomicUsize::new(0),
             connections_max: options.connections_max,
+            unsent_bytes: Arc::default(),
             scripts: ScriptCache::default(),
             cursors: Cursors::new(),
             started: Instant::now(),

@@ -25,6 +25,8 @@ pub(crate) const VALUE_BYTES_MAX: usize = 1 << 20;
 pub(crate) const REPLY_BYTES_MAX: usize = 64 << 20;
 /// A connection runs no further commands while it has this much unsent output.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 64 << 20;
+/// While all connections together have this much unsent output, those that have any run no further commands.
+pub(crate) const TOTAL_OUTPUT_BYTES_MAX: usize = 256 << 20;
 /// A connection is closed if it has unsent output and makes no progress for this long.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

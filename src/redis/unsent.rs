@@ -1,0 +1,54 @@
+//! Counts the unsent replies of all connections, so that many slow readers cannot each fill a large buffer.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::limits::{OUTPUT_BYTES_MAX, TOTAL_OUTPUT_BYTES_MAX};
+
+/// One connection's part of the total. Released on drop.
+pub(crate) struct Unsent {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Unsent {
+    pub(crate) fn new(total: &Arc<AtomicUsize>) -> Unsent {
+        Unsent { bytes: 0, total: Arc::clone(total) }
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.total.fetch_add(bytes, Ordering::Relaxed);
+            self.total.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the connection must wait for its client before it runs another command. A client that has
+    /// received all its replies never waits for the others.
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.bytes > OUTPUT_BYTES_MAX
+            || (self.bytes > 0 && self.total.load(Ordering::Relaxed) > TOTAL_OUTPUT_BYTES_MAX)
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn total_holds_back_only_connections_with_unsent_replies() {
+        let total = Arc::default();
+        let [mut stalled, mut slow, fast] = [(); 3].map(|()| Unsent::new(&total));
+        stalled.set(TOTAL_OUTPUT_BYTES_MAX);
+        slow.set(1);
+        assert!(slow.is_over_limit() && !fast.is_over_limit());
+        drop(stalled);
+        assert!(!slow.is_over_limit());
+    }
+}
