@@ -16,6 +16,9 @@ impl AtomicKey {
     /// A register does not store results, so a repetition returns the key's *current* value, or `None` if it
     /// no longer has a number. After 60 s, or 64 other such operations on the key, a repetition changes
     /// nothing and fails with [`WriteError::Unknown`].
+    ///
+    /// [`WriteError::NotApplied`] describes only this attempt. For example, a repetition fails that way if
+    /// `amount` can no longer be added to the current value, even if the first attempt has counted.
     pub async fn increment_once(
         &self,
         operation: OperationId,
