@@ -23,7 +23,7 @@ WORKLOADS = {
     "SET, random keys": f"-t set -c 64 -r {KEYS} -d {VALUE_BYTES}",
     "GET, random keys": f"-t get -c 64 -r {KEYS}",
     "INCR, one key": "-t incr -c 64",
-    "SET, one key, one connection": "-t set -c 1",
+    "INCR, one key, one connection": "-t incr -c 1",
 }
 SESSIONS_PER_TICK = 50
 TICKS_PER_SECOND = 20
@@ -143,7 +143,7 @@ def main():
     )
     parser.add_argument("mode", choices=["bench", "churn"])
     parser.add_argument("--starling", default="target/release/starling", help="the binary to measure")
-    parser.add_argument("--seconds", type=int, default=20, help="bench: the length of each window")
+    parser.add_argument("--seconds", type=int, default=15, help="bench: the length of each window")
     parser.add_argument("--rounds", type=int, default=3, help="bench: windows per store and workload")
     parser.add_argument("--minutes", type=int, default=15, help="churn: the time with all nodes up")
     parser.add_argument("--outage", type=int, default=5, help="churn: minutes without n3, and again with it")
