@@ -417,6 +417,6 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn prefers_first_owner(&self) -> bool {
-        self.write.mutation.is_conditional()
+        self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite()
     }
 }

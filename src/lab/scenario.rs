@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_check::scenario::command::{Command, WAIT_DEFAULT};
-use starling_check::scenario::script::SimFault;
+use starling_check::scenario::script::{AtomicChange, AtomicUpdates, SimFault};
 use starling_check::scenario::target::{
     ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
 };
@@ -190,8 +190,8 @@ impl ScenarioTarget for LabTarget<'_> {
     }
 }
 
-/// Repeats an atomic increment, and stops at the first failure.
-async fn increment(key: AtomicKey, by: i64, times: u32) -> Answer {
+/// Repeats an atomic update, and stops at the first failure.
+async fn update(key: AtomicKey, updates: AtomicUpdates) -> Answer {
     let written = |outcome, problem| {
         Answer::Written(Written {
             outcome,
@@ -204,9 +204,13 @@ async fn increment(key: AtomicKey, by: i64, times: u32) -> Answer {
             found: None,
         })
     };
-    for _ in 0..times {
-        match key.increment(by, None).await {
-            Ok(_) => {}
+    for _ in 0..updates.times {
+        let result = match &updates.change {
+            AtomicChange::Add(by) => key.increment(*by, None).await.map(drop),
+            AtomicChange::Overwrite(value) => key.set(value.clone(), None).await,
+        };
+        match result {
+            Ok(()) => {}
             Err(WriteError::NotApplied { problem }) => return Answer::Refused(problem),
             Err(WriteError::Unknown(unknown)) => return written(Verdict::Unknown, Some(unknown.problem)),
         }
@@ -262,11 +266,11 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                 }),
             }
         }
-        TargetOperation::AtomicIncrements { once: Some(_), .. } => {
+        TargetOperation::AtomicUpdates { updates, .. } if updates.once.is_some() => {
             Answer::Refused(Problem::new(Code::BadRequest, "the option `once` needs `only in sim`"))
         }
-        TargetOperation::AtomicIncrements { key, by, times, once: None } => {
-            increment(client.atomic(key).deadline(deadline), by, times).await
+        TargetOperation::AtomicUpdates { key, updates } => {
+            update(client.atomic(key).deadline(deadline), updates).await
         }
         TargetOperation::Insert { key, value, w } => {
             Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })

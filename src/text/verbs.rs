@@ -28,7 +28,7 @@ pub const VERBS: &[Verb] = &[
         arguments: 2,
         shared: &["w", "sloppy", "strict", "ttl"],
         prompt_only: &[],
-        scenario_only: &["size"],
+        scenario_only: &["size", "atomic", "times"],
         usage: "set KEY VALUE|--file FILE [w=one|majority|all|NUMBER] [sloppy|strict] [ttl=10m] [via=NAME] \
                 [deadline=2s]",
     },

@@ -219,8 +219,8 @@ impl Clients {
                     }
                 }
             }
-            ClientOperation::Increment { number, atomic_times: Some(times), once, .. } => {
-                TargetOperation::AtomicIncrements { key, by: *number, times: *times, once: once.clone() }
+            ClientOperation::Atomic { updates, .. } => {
+                TargetOperation::AtomicUpdates { key, updates: updates.clone() }
             }
             ClientOperation::Increment { number, w, .. } => {
                 let mutation = Mutation::Increment { by: *number };
@@ -352,6 +352,7 @@ impl Clients {
                     ClientOperation::Put { .. }
                         | ClientOperation::Delete { .. }
                         | ClientOperation::Increment { .. }
+                        | ClientOperation::Atomic { .. }
                 );
                 self.end(index, if is_write { Ending::NotApplied } else { Ending::Unavailable }, reply);
                 let problem = match other {

@@ -280,7 +280,7 @@ fn verb_of(action: &StepAction) -> &'static str {
         StepAction::Request(request) => match request.operation {
             ClientOperation::Put { .. } => "put",
             ClientOperation::Delete { .. } => "delete",
-            ClientOperation::Increment { .. } => "increment",
+            ClientOperation::Increment { .. } | ClientOperation::Atomic { .. } => "increment",
             ClientOperation::Get { .. } => "get",
             ClientOperation::Explain { .. } => "explain",
             ClientOperation::Members => "members",

@@ -143,14 +143,14 @@ pub enum ClientOperation {
         /// The write's precondition.
         condition: Option<Condition>,
     },
+    Atomic {
+        key: String,
+        updates: AtomicUpdates,
+    },
     Increment {
         key: String,
         /// The amount to add.
         number: i64,
-        /// If the increment is an atomic update, how many times it is repeated.
-        atomic_times: Option<u32>,
-        /// The idempotency key of an atomic update.
-        once: Option<String>,
         /// Hints count towards `w`, unless it is `all`.
         w: Level,
     },
@@ -163,13 +163,34 @@ pub enum ClientOperation {
         from: Vec<String>,
     },
     /// Fetches each replica's record.
-    Explain { key: String },
+    Explain {
+        key: String,
+    },
     /// Fetches a node's membership view.
     Members,
     /// Polls for the changes since the client's last `watch`.
-    Watch { prefix: String },
+    Watch {
+        prefix: String,
+    },
     /// Lists the keys with this prefix.
-    List { prefix: String },
+    List {
+        prefix: String,
+    },
+}
+
+/// One client's atomic updates of a key, one after the other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AtomicUpdates {
+    pub change: AtomicChange,
+    pub times: u32,
+    /// The idempotency key.
+    pub once: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AtomicChange {
+    Add(i64),
+    Overwrite(String),
 }
 
 impl Scenario {
@@ -224,6 +245,7 @@ impl Scenario {
             matches!(
                 operation,
                 ClientOperation::Increment { .. }
+                    | ClientOperation::Atomic { .. }
                     | ClientOperation::Put { condition: Some(_), .. }
                     | ClientOperation::Delete { condition: Some(_), .. }
             )
@@ -258,6 +280,7 @@ impl ClientOperation {
             ClientOperation::Put { key, .. }
             | ClientOperation::Delete { key, .. }
             | ClientOperation::Increment { key, .. }
+            | ClientOperation::Atomic { key, .. }
             | ClientOperation::Get { key, .. }
             | ClientOperation::Explain { key } => Some(key),
             ClientOperation::Members | ClientOperation::List { .. } | ClientOperation::Watch { .. } => None,

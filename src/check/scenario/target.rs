@@ -8,7 +8,7 @@ use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, PollChanges, Problem, ReadAnswer};
 
 use super::command::Command;
-use super::script::SimFault;
+use super::script::{AtomicUpdates, SimFault};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetKind {
@@ -46,9 +46,8 @@ pub enum TargetOperation {
         /// Whether hints count towards `w`.
         sloppy: bool,
     },
-    /// Atomic increments by one client, one after the other. The response is that of the last one, or of the
-    /// first that fails.
-    AtomicIncrements { key: Bytes, by: i64, times: u32, once: Option<String> },
+    /// The response is that of the last update, or of the first that fails.
+    AtomicUpdates { key: Bytes, updates: AtomicUpdates },
     /// A bulk insert of one key.
     Insert { key: Bytes, value: Bytes, w: Level },
     Read {

@@ -196,6 +196,12 @@ impl Mutation {
         if let Mutation::Replace(replace) = self { Some(replace) } else { None }
     }
 
+    /// Whether this is an unconditional step of an atomic update.
+    #[must_use]
+    pub fn is_overwrite(&self) -> bool {
+        self.as_replace().is_some_and(|replace| replace.expected == Expected::Anything)
+    }
+
     /// Whether the write bypasses throttling and admission control. Lease renewals are compare-and-sets, and
     /// must not queue behind other writes.
     #[must_use]

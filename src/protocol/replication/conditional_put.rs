@@ -8,15 +8,19 @@
 //! The steps of an [atomic update](starling_core::atomic) are conditional writes too. They accept any key,
 //! even a counter or one with concurrent values, and their writes always turn it into a register.
 
+use std::time::Duration;
+
 use starling_core::atomic::RESERVATION_MAX;
 use starling_core::causality::{ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
-use starling_core::time::Moment;
+use starling_core::time::{Moment, Timestamp};
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, ReadAnswer, Write, Written};
 
-use super::coordinator::{Event, Operation, Progress};
+use super::coordinator::{Event, Operation, Progress, boxed};
 use super::env::{Origin, ReplicationEnv};
+use super::forward::{Forward, has_queue_elsewhere};
 use super::get;
+use super::key_request::KeyRequest;
 use super::put::{check, uncommitted};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
@@ -29,6 +33,9 @@ use crate::local_node::RecordAtEpoch;
 /// How many times to retry repairing replicas that are missing a plain value. Other conditional writes to the
 /// key wait meanwhile.
 const REPAIRS_MAX: u32 = 12;
+
+/// A key counts as busy for this long after the start of a ballot.
+const BUSY_FOR: Duration = Duration::from_millis(250);
 
 /// The precondition of a request that only fetches the state for an atomic update.
 const FETCH: Guard = Guard::Atomic(Expected::Nothing);
@@ -63,8 +70,8 @@ pub(super) struct ConditionalPut {
     asked: Moment,
     /// The final state, to pass to the next queued write to the key.
     left: Option<ChosenState>,
-    /// Takes over the key's turn after a refusal.
-    reservation: Option<Box<Reservation>>,
+    /// The reservation or forwarded request that takes over from this write.
+    successor: Option<Box<dyn Operation>>,
 }
 
 #[derive(Debug)]
@@ -117,7 +124,7 @@ impl ConditionalPut {
             arrived: now,
             asked: now,
             left: None,
-            reservation: None,
+            successor: None,
         };
         if is_its_turn && put.begin(env) == Progress::Done {
             return None;
@@ -128,6 +135,9 @@ impl ConditionalPut {
     /// Starts the write now that the earlier writes to the key have finished.
     fn on_turn(&mut self, state: Option<ChosenState>, env: &mut ReplicationEnv<'_>) -> Progress {
         let Some(ChosenState { record, after }) = state else { return self.begin(env) };
+        if let Some(progress) = self.forward_if_busy(&record, env) {
+            return progress;
+        }
         let is_known = record.operations().find(self.write.operation).is_some();
         if is_known || self.change.guard.holds(&record.shown_at(env.node.node_time())) {
             return self.propose(&record, env);
@@ -146,7 +156,7 @@ impl ConditionalPut {
     }
 
     fn begin(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        if self.change.guard == Guard::Atomic(Expected::Anything) {
+        if self.write.mutation.is_overwrite() && !self.bypasses_queue(env) {
             return self.propose(&Record::default(), env);
         }
         if self.change.guard == FETCH || !env.node.slots.is_readable(&self.write.key) {
@@ -165,6 +175,9 @@ impl ConditionalPut {
     /// replicas, and a Paxos round would turn it back into a register.
     fn on_local_read(&mut self, record: Option<Record>, env: &mut ReplicationEnv<'_>) -> Progress {
         let record = record.unwrap_or_default();
+        if let Some(progress) = self.forward_if_busy(&record, env) {
+            return progress;
+        }
         let shown = record.shown_at(env.node.node_time());
         let may_skip_read = self.is_atomic() || (record.is_settled() && !shown.values().is_empty());
         if may_skip_read && self.change.guard.holds(&shown) {
@@ -172,6 +185,23 @@ impl ConditionalPut {
         } else {
             self.read(env)
         }
+    }
+
+    /// Whether this is a client's overwrite, which has not been forwarded to the key's queue.
+    fn bypasses_queue(&self, env: &ReplicationEnv<'_>) -> bool {
+        matches!(self.origin, Origin::Client { .. }) && has_queue_elsewhere(&self.write, env)
+    }
+
+    /// Any replica may overwrite an idle key, so that a client's writes share one coordinator and its syncs.
+    /// On a busy key, the ballot would pre-empt the writes in the first replica's queue.
+    fn forward_if_busy(&mut self, record: &Record, env: &mut ReplicationEnv<'_>) -> Option<Progress> {
+        let busy_until = Timestamp(record.promised()?.round).millis().plus(BUSY_FOR);
+        if busy_until < env.node.node_time() || !self.bypasses_queue(env) {
+            return None;
+        }
+        let write = KeyRequest::Write(self.write.clone());
+        self.successor = boxed(Forward::start(self.request, self.origin, write, self.deadline, env));
+        Some(Progress::Replaced)
     }
 
     fn read(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -368,7 +398,7 @@ impl ConditionalPut {
             return Progress::Done;
         };
         let (refused, until) = (self.write.operation, now + replace.reserve.min(RESERVATION_MAX));
-        self.reservation = Some(Box::new(Reservation { refused, until, state: self.left.take() }));
+        self.successor = Some(Box::new(Reservation { refused, until, state: self.left.take() }));
         Progress::Replaced
     }
 
@@ -471,7 +501,7 @@ impl Operation for ConditionalPut {
     }
 
     fn replacement(&mut self) -> Option<Box<dyn Operation>> {
-        Some(self.reservation.take()?)
+        self.successor.take()
     }
 
     fn chosen_state(&mut self) -> Option<ChosenState> {

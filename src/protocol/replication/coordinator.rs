@@ -14,7 +14,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp};
-use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write};
+use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
 use starling_core::wire::history::HistoryReply;
 use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
@@ -25,7 +25,7 @@ use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_w
 use super::conditional_put::ConditionalPut;
 use super::env::{Origin, ReplicationEnv};
 use super::explain::Explain;
-use super::forward::Forward;
+use super::forward::{Forward, should_forward};
 use super::get::{Get, check_key};
 use super::insert::{self, BulkInsert};
 use super::key_request::KeyRequest;
@@ -163,6 +163,11 @@ pub(super) trait Operation: Debug + Send {
     /// The register state that a finished operation passes to the [next one](Event::Turn).
     fn chosen_state(&mut self) -> Option<ChosenState> {
         None
+    }
+
+    /// Whether this operation, when it replaces a conditional write, keeps that write's [turn](Turns).
+    fn keeps_turn(&self) -> bool {
+        false
     }
 
     /// Whether this is a [reservation](super::reservation) that the given write may claim.
@@ -483,7 +488,9 @@ impl Coordinator {
             running.due = due;
             self.due.insert((due, request));
         }
-        None
+        let key =
+            running.turn.take_if(|_| progress == Progress::Replaced && !running.operation.keeps_turn())?;
+        Some((self.turns.leave(&key, request)?, None))
     }
 
     /// Delivers [`Event::Deadline`] to every operation that is due.
@@ -587,21 +594,7 @@ fn check_disk_queue(env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     Err(Problem::new(Code::Overloaded, message))
 }
 
-/// Whether a replica should forward a write instead of coordinating it.
-fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
-    let replicas = || env.node.slots.of_key(&write.key).read_set().iter().copied();
-    let is_other = |node: &NodeId| *node != env.node.id;
-    // A clock that is too far from the others would give the write's dot a wrong timestamp.
-    if env.is_clock_off() && !write.mutation.is_increment() {
-        return replicas().filter(is_other).any(|node| env.node.can_reach(node));
-    }
-    // Atomic updates take turns fairly only if they meet in one queue, on the first reachable replica. A
-    // retry stays here, because that replica may be what made the earlier attempt fail.
-    write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
-        && replicas().take_while(is_other).any(|node| env.node.can_reach(node))
-}
-
-fn boxed<T: Operation + 'static>(operation: Option<T>) -> Option<Box<dyn Operation>> {
+pub(super) fn boxed<T: Operation + 'static>(operation: Option<T>) -> Option<Box<dyn Operation>> {
     operation.map(|operation| Box::new(operation) as Box<dyn Operation>)
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
 use starling_core::wire::peer::PeerMessage;
 
 use super::additions::Memory;
@@ -212,6 +212,25 @@ impl Operation for Forward {
     fn due(&self) -> Moment {
         self.next_send_at.min(self.deadline)
     }
+}
+
+/// Whether a replica should forward a client's write instead of coordinating it.
+pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
+    // A clock that is too far from the others would give the write's dot a wrong timestamp.
+    if env.is_clock_off() && !write.mutation.is_increment() {
+        let mut replicas = env.node.slots.of_key(&write.key).read_set().iter();
+        return replicas.any(|node| *node != env.node.id && env.node.can_reach(*node));
+    }
+    // `ConditionalPut` forwards an overwrite later, and only if the key turns out to be busy.
+    !write.mutation.is_overwrite() && has_queue_elsewhere(write, env)
+}
+
+/// Whether the write belongs in another replica's queue. Atomic updates take turns fairly only if they all
+/// meet on the first reachable replica. A retry is exempt, because that replica may be the reason for it.
+pub(super) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bool {
+    let replicas = || env.node.slots.of_key(&write.key).read_set().iter();
+    write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
+        && replicas().take_while(|node| **node != env.node.id).any(|node| env.node.can_reach(*node))
 }
 
 /// Whether a request that was refused with this code might succeed on another replica.

@@ -36,6 +36,10 @@ impl Operation for Reservation {
         self.state.take()
     }
 
+    fn keeps_turn(&self) -> bool {
+        true
+    }
+
     fn is_reserved_for(&self, operation: OperationId) -> bool {
         is_same_session(self.refused, operation) && self.refused <= operation
     }

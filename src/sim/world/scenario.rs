@@ -1,12 +1,12 @@
 //! Runs scenarios on a simulated cluster, without random faults or clients.
 
 mod calls;
-mod increments;
 mod members;
 #[cfg(test)]
 mod planted_bugs;
 #[cfg(test)]
 mod restarts;
+mod updates;
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ use crate::faults::FaultKind;
 use crate::host;
 use crate::options::{Options, Recording};
 pub(super) use calls::Calls;
-use increments::Increments;
+use updates::Updates;
 
 /// The extra latency of a slow disk, in thousandths of its normal latency.
 const SLOWNESS: u64 = 100_000;
@@ -338,11 +338,10 @@ impl ScenarioTarget for SimTarget {
                 let write = Write { key: key.clone(), mutation, operation, attempt: 1, w, sloppy };
                 (key, Request::Write(write))
             }
-            TargetOperation::AtomicIncrements { key, by, times, once } => {
+            TargetOperation::AtomicUpdates { key, updates } => {
                 if let Some(calls) = &mut self.world.clients.calls {
-                    let increments =
-                        Increments::new(once, by, times, self.world.cluster.now(), target_request.deadline);
-                    calls.increments.insert(number, increments);
+                    let updates = Updates::new(updates, self.world.cluster.now(), target_request.deadline);
+                    calls.updates.insert(number, updates);
                 }
                 let mutation = Mutation::Replace(Replace::FETCH);
                 let operation = TargetOperation::Write { key, mutation, w: Level::Majority, sloppy: false };

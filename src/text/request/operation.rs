@@ -98,7 +98,7 @@ pub struct ScenarioOptions {
     pub size: u64,
     /// Whether a put is sent as a bulk insert.
     pub is_bulk: bool,
-    /// How many times an atomic increment is repeated.
+    /// How many times an atomic update is repeated.
     pub times: Option<u32>,
     /// The idempotency key of an atomic increment.
     pub once: Option<String>,

@@ -7,7 +7,7 @@ use starling_core::wire::client::Level;
 use starling_text::request::{Action, ContextSource, Operation, Options, parse_scenario_step};
 use starling_text::verbs::{VERBS, Verb};
 
-use super::super::script::{ClientOperation, ClientRequest};
+use super::super::script::{AtomicChange, AtomicUpdates, ClientOperation, ClientRequest};
 use super::{Parsed, Word, Words, limit_span};
 
 /// The default request deadline, the same as in the client library.
@@ -53,16 +53,25 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     let Options { r, w, atomic, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
     let (key, sloppy, context) = (text(&key), sloppy == Some(true), scenario.context);
     let reads_first = matches!(action, Action::Set(_));
+    let updates = |change| AtomicUpdates { change, times: scenario.times.unwrap_or(1), once: scenario.once };
     let operation = match action {
+        Action::Set(_)
+            if atomic && (sloppy || w != Level::Majority || ttl.is_some() || scenario.size > 0) =>
+        {
+            return Err(invalid("an atomic set cannot be combined with w, sloppy, ttl or size"));
+        }
+        Action::Set(value) if atomic => {
+            ClientOperation::Atomic { key, updates: updates(AtomicChange::Overwrite(text(&value))) }
+        }
+        Action::Increment(number) if atomic => {
+            ClientOperation::Atomic { key, updates: updates(AtomicChange::Add(number)) }
+        }
         Action::Set(value) | Action::Put(value) => {
             let (value, is_bulk, size) = (text(&value), scenario.is_bulk, scenario.size as usize);
             ClientOperation::Put { key, value, is_bulk, size, w, sloppy, context, ttl: span(ttl)?, condition }
         }
         Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
-        Action::Increment(number) => {
-            let atomic_times = atomic.then(|| scenario.times.unwrap_or(1));
-            ClientOperation::Increment { key, number, atomic_times, once: scenario.once, w }
-        }
+        Action::Increment(number) => ClientOperation::Increment { key, number, w },
         Action::Expire(_) => return Err(invalid("expire is not available in a scenario")),
         Action::Get => {
             let from: Vec<String> = scenario.from.iter().map(|name| node(name)).collect::<Parsed<_>>()?;
@@ -95,7 +104,7 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
         return Err("a direct read has no coordinator or consistency level, and cannot be atomic");
     }
     if (scenario.times.is_some() || scenario.once.is_some()) && !atomic {
-        return Err("times and once apply only to atomic increments");
+        return Err("times and once apply only to atomic updates");
     }
     if scenario.size > SIZE_MAX {
         return Err("the size is too large for a value: the maximum is 16MiB");

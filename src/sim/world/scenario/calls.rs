@@ -14,7 +14,7 @@ use starling_core::wire::client::{
 use starling_core::wire::direct_read::agreed;
 
 use super::super::cluster::Cluster;
-use super::increments::Increments;
+use super::updates::Updates;
 use crate::workload::ClientAction;
 
 /// An attempt with no response after this time is retried, although it may still succeed. The client library
@@ -30,8 +30,8 @@ pub(in super::super) struct Calls {
     open: BTreeMap<usize, Call>,
     /// For each direct read, the number of nodes asked and their replies so far.
     direct: BTreeMap<usize, (usize, Vec<Answer>)>,
-    /// The atomic increments that the open requests are steps of.
-    pub(super) increments: BTreeMap<usize, Increments>,
+    /// The atomic updates that the open requests are steps of.
+    pub(super) updates: BTreeMap<usize, Updates>,
     /// The operation id of each idempotency key.
     named_operations: BTreeMap<String, OperationId>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
@@ -142,11 +142,11 @@ impl Calls {
             write.attempt = call.attempts - 1 + write.mutation.as_replace().map_or(1, Replace::first_attempt);
             if call.attempts == 1 {
                 let started = cluster.hosts[host].client_time(now);
-                write.operation = match self.increments.get_mut(&number) {
-                    Some(Increments { once: Some(name), .. }) => {
+                write.operation = match self.updates.get_mut(&number) {
+                    Some(Updates { once: Some(name), .. }) => {
                         *self.named_operations.entry(name.clone()).or_insert(OperationId { started, nonce })
                     }
-                    Some(increments) => increments.session.next_operation(started, &mut cluster.rng),
+                    Some(updates) => updates.session.next_operation(started, &mut cluster.rng),
                     None => OperationId { started, nonce },
                 };
             }
@@ -189,8 +189,8 @@ impl Calls {
             written.outcome == Written::Committed || (written.found.is_some() && is_only_attempt)
         };
         let problem = match answer {
-            Answer::Written(written) if self.increments.contains_key(&number) && is_final(&written) => {
-                return self.continue_increments(number, written, now, actions);
+            Answer::Written(written) if self.updates.contains_key(&number) && is_final(&written) => {
+                return self.continue_updates(number, written, now, actions);
             }
             Answer::Written(written) if written.outcome != Written::Committed => {
                 call.in_doubt |= written.outcome == Written::Unknown;
@@ -222,24 +222,23 @@ impl Calls {
         actions.push(ClientAction::Wake { client: number, at });
     }
 
-    /// Handles the final response to a step of an atomic increment.
-    fn continue_increments(
+    /// Handles the final response to a step of an atomic update.
+    fn continue_updates(
         &mut self,
         number: usize,
         response: WriteAnswer,
         now: Moment,
         actions: &mut Vec<ClientAction>,
     ) {
-        let (Some(call), Some(increments)) = (self.open.remove(&number), self.increments.get_mut(&number))
-        else {
+        let (Some(call), Some(updates)) = (self.open.remove(&number), self.updates.get_mut(&number)) else {
             return;
         };
         let Request::Write(write) = call.request else { return };
         let Mutation::Replace(step) = write.mutation else { return };
-        let answer = match increments.next(step, &response, now) {
+        let answer = match updates.next(step, &response, now) {
             Ok(Some(next)) => {
                 let request = Request::Write(Write { mutation: Mutation::Replace(next), ..write });
-                self.open.insert(number, Call::new(call.hosts, request, now, increments.until));
+                self.open.insert(number, Call::new(call.hosts, request, now, updates.until));
                 return actions.push(ClientAction::Wake { client: number, at: now });
             }
             Ok(None) => Answer::Written(WriteAnswer { found: None, ..response }),
