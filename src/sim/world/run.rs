@@ -77,6 +77,11 @@ fn liveness_phase(world: &mut World) {
     if checks_anti_entropy {
         liveness::await_idle_anti_entropy(world);
     }
+    // A stale node exits only once healing has exposed it, so it may not have had its time to settle yet.
+    let last_start = world.cluster.hosts.iter().map(|host| host.started_at).max().unwrap_or_default();
+    if last_start + SETTLING > world.cluster.now() {
+        world.run_to(last_start + SETTLING, |_| false);
+    }
     liveness::check_slots_rebuilt(&mut world.cluster);
     liveness::await_equal_views(world);
     liveness::await_hints(world);
