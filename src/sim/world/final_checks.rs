@@ -74,11 +74,15 @@ fn unknown_hints(hosts: &mut Hosts) -> Vec<(String, Vec<Bytes>)> {
 }
 
 fn check_zones(hosts: &Hosts, keys: &BTreeSet<Bytes>) -> Vec<Violation> {
-    let Some(view) = hosts.first_view() else { return Vec::new() };
-    // The last node of a zone may have left the ring.
-    let zones = view.members().filter_map(|node| hosts.zone_of(node)).collect::<BTreeSet<_>>().len();
+    let mut rings = hosts.nodes().filter_map(|node| node.ring().zip(node.ring_view()));
+    let Some((ring, view)) = rings.find(|(ring, view)| ring.version() == view.version()) else {
+        return Vec::new();
+    };
+    // The last node of a zone may have left the ring, or may still be joining it.
+    let zones = ring.members().ids().filter_map(|node| hosts.zone_of(node)).collect::<BTreeSet<_>>().len();
     let zones_of = |key| {
-        view.slot(Slot::of_key(key)).read_set().iter().filter_map(|node| hosts.zone_of(*node)).collect()
+        let current_replicas = view.slot(Slot::of_key(key)).quorum_sets().next().unwrap_or_default();
+        current_replicas.iter().filter_map(|node| hosts.zone_of(*node)).collect()
     };
     Vec::from_iter(zones_spread::check(zones, keys.iter().map(|key| (key, zones_of(key)))))
 }
