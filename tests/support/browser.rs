@@ -29,6 +29,21 @@ pub(crate) struct Browser {
     _profile: Place,
 }
 
+/// Returns ChromeDriver's process and port, or `None` if it has exited.
+fn start_driver() -> Option<(Child, String)> {
+    let mut driver = Command::new("chromedriver");
+    let mut driver = driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let Some(port) =
+        lines.find_map(|line| Some(line.split_once("successfully on port ")?.1.replace('.', "")))
+    else {
+        println!("ChromeDriver exited: {:?}", driver.wait());
+        return None;
+    };
+    std::thread::spawn(move || lines.count());
+    Some((driver, port))
+}
+
 impl Browser {
     /// Returns `None` if ChromeDriver is not installed.
     pub(crate) fn start() -> Option<Browser> {
@@ -40,13 +55,8 @@ impl Browser {
         if !is_installed(&["chromedriver", "--version"], "apt install chromium chromium-driver") {
             return None;
         }
-        let mut driver = Command::new("chromedriver");
-        let mut driver = driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let port = lines
-            .find_map(|line| Some(line.split_once("successfully on port ")?.1.replace('.', "")))
-            .unwrap();
-        std::thread::spawn(move || lines.count());
+        // ChromeDriver needs the same port for IPv4 and IPv6, and exits if one of them is taken.
+        let (driver, port) = (0..5).find_map(|_| start_driver()).expect("ChromeDriver starts");
         let profile = Place::new();
         let directory = format!("--user-data-dir={}", profile.text("chromium"));
         let mut args = vec![
