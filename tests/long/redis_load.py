@@ -115,10 +115,10 @@ def bench(starling, valkey_port, seconds, rounds):
     print(f"gateway memory with 1,000 busy connections: {resident_mib(starling.gateway.pid)} MiB")
 
 
-def churn(starling, minutes, outage_minutes):
+def churn(starling, minutes, outage_minutes, recovery_minutes):
     connections = [connect(starling.port) for _ in range(SESSIONS_PER_TICK)]
     print("| minute | keys/s | errors | n1 records | n1 memory, MiB | n1 disk, MiB | gateway memory, MiB |")
-    for minute in range(minutes + 2 * outage_minutes):
+    for minute in range(minutes + outage_minutes + recovery_minutes):
         if minute in (minutes, minutes + outage_minutes):
             print(starling.lab("kill" if minute == minutes else "restart", "n3"), end="")
         started, replies = time.monotonic(), []
@@ -146,7 +146,8 @@ def main():
     parser.add_argument("--seconds", type=int, default=15, help="bench: the length of each window")
     parser.add_argument("--rounds", type=int, default=3, help="bench: windows per store and workload")
     parser.add_argument("--minutes", type=int, default=15, help="churn: the time with all nodes up")
-    parser.add_argument("--outage", type=int, default=5, help="churn: minutes without n3, and again with it")
+    parser.add_argument("--outage", type=int, default=5, help="churn: minutes without n3")
+    parser.add_argument("--recovery", type=int, default=5, help="churn: minutes after n3 has returned")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, ExitStack() as cleanup:
         starling = Starling(cleanup, options.starling, Path(directory))
@@ -155,7 +156,7 @@ def main():
                 starling, start_replicated_valkey(cleanup, Path(directory)), options.seconds, options.rounds
             )
         else:
-            churn(starling, options.minutes, options.outage)
+            churn(starling, options.minutes, options.outage, options.recovery)
 
 
 if __name__ == "__main__":
