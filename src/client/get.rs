@@ -239,6 +239,10 @@ impl Operation for ReadOperation<'_> {
             .map_or(self.cluster.options.deadlines.patience, |after| hedge_within_limits(after, self.cluster))
     }
 
+    fn is_atomic_read(&self) -> bool {
+        self.options.atomic
+    }
+
     fn slow_nodes(&self) -> &[NodeId] {
         self.slow_nodes
     }

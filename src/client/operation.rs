@@ -73,6 +73,12 @@ pub(super) trait Operation {
         false
     }
 
+    /// Whether this is an atomic read. These cannot be direct, so they gain most from sharing a coordinator
+    /// and its datagrams.
+    fn is_atomic_read(&self) -> bool {
+        false
+    }
+
     /// Whether to prefer the key's first replica as the coordinator. This is for operations that contend with
     /// each other if different nodes coordinate them for the same key.
     fn prefers_first_owner(&self) -> bool {
@@ -346,7 +352,7 @@ impl Run<'_> {
             () if operation.prefers_first_owner() => Preference::First,
             // While writes are in flight, send reads to the same coordinator too. Callers then get their
             // responses together and issue their next writes together, which keeps the batches large.
-            () if writes > 0 && !operation.is_large() => Preference::Together,
+            () if (writes > 0 || operation.is_atomic_read()) && !operation.is_large() => Preference::Together,
             () => Preference::LeastBusy,
         };
         self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))
