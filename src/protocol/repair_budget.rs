@@ -24,6 +24,10 @@ const EASE_MIN: u64 = 50;
 /// How much the rate recovers with each on-time timer, in thousandths of the configured rate.
 const EASE_STEP: u64 = 25;
 
+/// A lowered rate ends once no timer has measured the load for this long. Only anti-entropy and rebuilds
+/// report their timers, so tombstone GC would otherwise be left with whatever rate they ended on.
+const EASE_LASTS: Duration = Duration::from_secs(5);
+
 /// An adaptive rate limiter shared by all repair work: hint replay, read repair, anti-entropy, rebuilds,
 /// tombstone GC and scrubbing. It has two token buckets, one for bytes and one for keys, and backs off in
 /// favour of clients.
@@ -38,6 +42,7 @@ pub struct RepairBudget {
     keys: TokenBucket,
     at: Moment,
     ease_per_mille: u64,
+    last_wakeup: Moment,
     read_repairs: ReadRepairs,
     bytes_charged: u64,
 }
@@ -93,6 +98,7 @@ impl RepairBudget {
             keys: TokenBucket::new(config.keys_per_second),
             at: Moment::default(),
             ease_per_mille: 1_000,
+            last_wakeup: Moment::default(),
             read_repairs: ReadRepairs::default(),
             bytes_charged: 0,
         }
@@ -164,6 +170,7 @@ impl RepairBudget {
     /// Adjusts the rate after a timer that was due at `due` has fired.
     pub fn on_wakeup(&mut self, now: Moment, due: Moment) {
         self.settle(now);
+        self.last_wakeup = now;
         let late = now.since(due);
         if late > LATE {
             self.ease_per_mille = (self.ease_per_mille / 2).max(EASE_MIN);
@@ -183,6 +190,9 @@ impl RepairBudget {
         self.at = self.at.max(now);
         self.bytes.earn(span, self.ease_per_mille);
         self.keys.earn(span, self.ease_per_mille);
+        if now.since(self.last_wakeup) > EASE_LASTS {
+            self.ease_per_mille = 1_000;
+        }
     }
 }
 
@@ -257,5 +267,17 @@ mod tests {
         assert!(wait(&ledger) > before * 15);
         (0..100).for_each(|_| ledger.on_wakeup(late, late));
         assert_eq!(ledger.ease_per_mille(), 1_000);
+    }
+
+    #[test]
+    fn lowered_rate_does_not_outlive_the_work_that_measured_it() {
+        let mut budget = RepairBudget::new(&ExchangeConfig::default());
+        let late = Moment::default() + 2 * LATE;
+        budget.on_wakeup(late, Moment::default());
+        let eases = [EASE_LASTS / 2, 2 * EASE_LASTS].map(|after| {
+            budget.charge(late + after, 1, 0);
+            budget.ease_per_mille()
+        });
+        assert_eq!(eases, [500, 1_000]);
     }
 }

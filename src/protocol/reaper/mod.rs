@@ -58,7 +58,7 @@ const RETRY_MIN: Duration = Duration::from_secs(5);
 /// The maximum backoff.
 const RETRY_MAX: Duration = Duration::from_secs(120);
 
-/// The delay before checking an unreachable replica again.
+/// The delay before checking an unreachable replica, or an overdrawn repair budget, again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// A context is compacted only if the number of entries removed would exceed this constant plus the number of
@@ -315,7 +315,8 @@ impl Reaper {
                 self.step(slot, step, env);
             }
         }
-        self.available_at = env.available_at;
+        // The rate may rise in the meantime, so do not sleep through a long debt.
+        self.available_at = env.available_at.min(env.now + RECHECK_AFTER);
         if self.available_at > env.now {
             return;
         }
