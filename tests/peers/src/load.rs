@@ -1,120 +1,190 @@
-//! A closed-loop load generator: each worker sends its next operation when the previous one completes.
+//! The load generator. Each worker has its own range of keys, so writes never conflict.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use async_io::Timer;
 use hdrhistogram::Histogram;
 
 use crate::Error;
-use crate::stores::Connection;
+use crate::stores::{Connection, Dataset, Operation};
 
-/// The workload.
+const PRELOAD_WORKERS: u32 = 8;
+const PRELOAD_BATCH_BYTES: usize = 256 << 10;
+/// etcd's default limit on the operations in a transaction.
+const PRELOAD_BATCH_KEYS: usize = 128;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Work {
-    /// Write every key once.
-    #[value(skip)]
-    Preload,
+    /// Overwrite a random key
     Put,
+    /// Read a random key
     Get,
-    /// As many puts as gets.
+    /// As many puts as gets
     Half,
+    /// A get followed by a put of the same key, at a fixed rate
+    Update,
+    /// Compare-and-set on the key's version; always runs last, and not on Valkey
+    Cas,
+}
+
+impl Work {
+    /// The requests that make up a worker's operation number `turn`.
+    fn steps(self, turn: u32) -> &'static [Operation] {
+        match self {
+            Work::Put => &[Operation::Put],
+            Work::Half if turn.is_multiple_of(2) => &[Operation::Put],
+            Work::Get | Work::Half => &[Operation::Get],
+            Work::Update => &[Operation::Get, Operation::Put],
+            Work::Cas => &[Operation::Cas],
+        }
+    }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Work::Preload => "preload",
-            Work::Put => "put",
-            Work::Get => "get",
-            Work::Half => "half and half",
-        })
+        f.pad(&format!("{self:?}").to_lowercase())
     }
 }
 
-/// The load, which is the same for all stores.
-#[derive(Clone, Copy, Debug)]
+// The load, which is the same for all stores.
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Load {
+    /// The duration of each workload that writes
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+    /// The duration of the get workload; at most --seconds
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
+    read_seconds: u32,
+    /// Operations per second in the update workload
+    #[arg(long, default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// Operations in flight
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) in_flight: u32,
-    pub(crate) keys: u32,
-    pub(crate) value_size: usize,
-    pub(crate) window: Duration,
+    /// How many pipelined connections share Valkey's writes in flight
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
+    valkey_writers: u32,
+    /// How many pipelined connections share Valkey's reads in flight
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
+    valkey_readers: u32,
 }
 
-/// The measurements of one window, or of several combined.
-#[derive(Debug)]
+/// The generator's measurements of one workload.
 pub(crate) struct Window {
-    pub(crate) seconds: f64,
+    pub(crate) elapsed: Duration,
     /// In microseconds.
     pub(crate) latencies: Histogram<u64>,
+    pub(crate) writes: u64,
 }
 
 impl Window {
-    pub(crate) fn empty() -> Result<Window, Error> {
-        Ok(Window { seconds: 0.0, latencies: Histogram::new(3)? })
-    }
-
-    pub(crate) fn add(&mut self, other: Window) -> Result<(), Error> {
-        self.seconds += other.seconds;
-        Ok(self.latencies.add(other.latencies)?)
+    fn empty() -> Result<Window, Error> {
+        Ok(Window { elapsed: Duration::ZERO, latencies: Histogram::new(3)?, writes: 0 })
     }
 }
 
 impl Load {
-    /// Runs one window. Worker N uses the keys N, N + workers, and so on.
-    pub(crate) async fn run(&self, work: Work, connections: &mut Vec<Connection>) -> Result<Window, Error> {
-        let begun = Instant::now();
-        let workers = std::mem::take(connections).into_iter().zip(0..);
-        // Run each worker on its client library's executor. Otherwise every request and response would wake
-        // another thread.
-        let spawn = |(connection, number)| match connection {
-            Connection::Starling { .. } => {
-                tokio::spawn(async_global_executor::spawn(self.work(work, connection, number)))
-            }
-            _ => tokio::spawn(self.work(work, connection, number)),
+    pub(crate) async fn run(self, work: Work, store: &Connection, data: Dataset) -> Result<Window, Error> {
+        let workers = match (store, work) {
+            (Connection::Valkey(_), Work::Get) => self.valkey_readers.min(self.in_flight),
+            (Connection::Valkey(_), Work::Put | Work::Half) => self.valkey_writers.min(self.in_flight),
+            _ => self.in_flight,
         };
-        let workers: Vec<_> = workers.map(spawn).collect();
-        let mut measured = Vec::new();
-        for worker in workers {
-            let (connection, latencies) = worker.await??;
-            connections.push(connection);
-            measured.push(latencies);
+        let mut total = Window::empty()?;
+        for window in run_workers(store, workers, |worker| self.generate(work, data, worker)).await? {
+            total.elapsed = total.elapsed.max(window.elapsed);
+            total.latencies.add(window.latencies)?;
+            total.writes += window.writes;
         }
-        let mut window = Window { seconds: begun.elapsed().as_secs_f64(), ..Window::empty()? };
-        measured.iter().flatten().try_for_each(|micros| window.latencies.record(*micros))?;
-        Ok(window)
+        Ok(total)
     }
 
-    fn work(
-        &self,
-        work: Work,
-        mut connection: Connection,
-        number: u32,
-    ) -> impl Future<Output = Result<(Connection, Vec<u64>), Error>> + Send + 'static {
-        let load = *self;
-        async move {
-            let own: Vec<u32> = (number..load.keys).step_by(load.in_flight as usize).collect();
-            let mut latencies = Vec::new();
-            let mut value = vec![0; load.value_size];
-            if work == Work::Preload {
-                for key in own {
-                    fastrand::fill(&mut value);
-                    connection.put(key, &value).await?;
-                }
-                return Ok((connection, latencies));
+    /// Sends each operation when the previous one completes. Updates also wait for their scheduled time, and
+    /// their latency counts from that time, which avoids coordinated omission.
+    async fn generate(self, work: Work, data: Dataset, mut worker: Worker) -> Result<Window, Error> {
+        let seconds = if work == Work::Get { self.read_seconds.min(self.seconds) } else { self.seconds };
+        let length = Duration::from_secs(seconds.into());
+        let (keys, mut pipeline) = (worker.share(data.keys), vec![0; worker.share(self.in_flight).len()]);
+        let mut window = Window::empty()?;
+        for turn in 0.. {
+            let due = match work {
+                Work::Update => Duration::from_secs(1) * (turn * worker.count + worker.number) / self.rate,
+                _ => worker.start.elapsed(),
+            };
+            // The second limit ends the run of a store that falls far behind the schedule.
+            if due >= length || window.elapsed >= 2 * length {
+                break;
             }
-            let until = Instant::now() + load.window;
-            for turn in 0_u64.. {
-                let begun = Instant::now();
-                let Some(key) = fastrand::choice(&own).filter(|_| begun < until) else { break };
-                if work == Work::Put || work == Work::Half && turn.is_multiple_of(2) {
-                    fastrand::fill(&mut value);
-                    connection.put(*key, &value).await?;
-                } else {
-                    connection.get(*key).await?;
-                }
-                latencies.push(begun.elapsed().as_micros().max(1) as u64);
+            if work == Work::Update {
+                // Tokio's timer would round up to a millisecond, and so inflate the median.
+                Timer::at(worker.start + due).await;
             }
-            Ok((connection, latencies))
+            pipeline.fill_with(|| fastrand::u32(keys.clone()));
+            for &step in work.steps(turn) {
+                worker.connection.run(step, &pipeline).await?;
+                window.writes += if step == Operation::Get { 0 } else { pipeline.len() as u64 };
+            }
+            window.elapsed = worker.start.elapsed();
+            let latency = window.elapsed.saturating_sub(due);
+            window.latencies.record_n(latency.as_micros() as u64, pipeline.len() as u64)?;
         }
+        Ok(window)
     }
+}
+
+/// Writes every key once, in batches.
+pub(crate) async fn preload(store: &Connection, data: Dataset) -> Result<(), Error> {
+    let batch_size = (PRELOAD_BATCH_BYTES / data.value_size.max(1)).clamp(1, PRELOAD_BATCH_KEYS);
+    let insert = |mut worker: Worker| async move {
+        for batch in Vec::from_iter(worker.share(data.keys)).chunks(batch_size) {
+            worker.connection.run(Operation::Insert, batch).await?;
+        }
+        Ok(())
+    };
+    run_workers(store, PRELOAD_WORKERS, insert).await.map(drop)
+}
+
+/// One of `count` workers that start at the same time.
+struct Worker {
+    connection: Connection,
+    number: u32,
+    count: u32,
+    start: Instant,
+}
+
+impl Worker {
+    /// This worker's part of `0..total`.
+    fn share(&self, total: u32) -> Range<u32> {
+        let bound = |number| (u64::from(total) * u64::from(number) / u64::from(self.count)) as u32;
+        bound(self.number)..bound(self.number + 1)
+    }
+}
+
+/// Runs `count` workers to completion. The first error cancels the other workers.
+async fn run_workers<T, F>(store: &Connection, count: u32, job: impl Fn(Worker) -> F) -> Result<Vec<T>, Error>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Error>> + Send + 'static,
+{
+    let mut connections = Vec::new();
+    for _ in 0..count {
+        connections.push(store.for_worker().await?);
+    }
+    let (start, mut tasks) = (Instant::now(), tokio::task::JoinSet::new());
+    for (connection, number) in connections.into_iter().zip(0..) {
+        let task = job(Worker { connection, number, count, start });
+        // Run each worker on its client library's executor. Otherwise every request and response would wake
+        // another thread.
+        match store {
+            Connection::Starling(_) => tasks.spawn(async_global_executor::spawn(task)),
+            _ => tasks.spawn(task),
+        };
+    }
+    let mut results = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        results.push(result??);
+    }
+    Ok(results)
 }

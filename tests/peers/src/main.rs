@@ -1,5 +1,5 @@
-//! Benchmarks Starling against etcd and Redis: three local nodes of each, the same workload from one
-//! generator, in alternating rounds. See `docs/performance.md` for how to run it and read the results.
+//! Benchmarks Starling against etcd and Valkey: three local nodes of each, the same workload from one
+//! generator, one store at a time. See `docs/performance.md` for how to run it and read the results.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 #![allow(clippy::disallowed_types, reason = "nothing here depends on the order of a hash map")]
@@ -10,35 +10,35 @@ mod servers;
 mod steal;
 mod stores;
 mod table;
+mod usage;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Parser;
 
-use load::{Load, Window, Work};
+use load::{Load, Work};
 use servers::{Cluster, Program};
 use steal::StealMeter;
-use stores::Connection;
-use table::Row;
+use stores::Dataset;
+use table::{Row, Table};
+use usage::Usage;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The stores count as idle when together they use less than this much CPU time within [`IDLE_SPAN`].
-const IDLE_CPU_MAX: Duration = Duration::from_millis(100);
-const IDLE_SPAN: Duration = Duration::from_millis(300);
-
-/// How long to wait for the stores to become idle.
-const IDLE_WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Benchmarks Starling against etcd and Redis, with three local nodes of each
+/// Benchmarks Starling against etcd and Valkey, with three local nodes of each
 #[derive(Debug, Parser)]
 #[command(after_help = "\
-etcd and redis-server come from your distribution, such as `apt install etcd-server redis-server`. A store whose program \
-is not there is left out. Starling is built from this directory.")]
+etcd and valkey-server must be on PATH; a missing store is skipped. Starling is built from this directory.
+
+Columns:
+  CPU/op      CPU time of all nodes per operation
+  write amp.  bytes that a node writes to disk per byte of value written
+  peak RSS    the largest resident memory of any node during the workload
+  first/this  the throughput of the workload's first row, divided by this row's")]
 struct Arguments {
     /// The stores to measure
-    #[arg(long, value_delimiter = ',', default_value = "starling,etcd,redis")]
+    #[arg(long, value_delimiter = ',', default_value = "starling,etcd,valkey")]
     stores: Vec<Program>,
     /// The Starling binary, for example an earlier release [default: built from this directory]
     #[arg(long, value_name = "FILE", global = true)]
@@ -47,23 +47,16 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     beside: Vec<PathBuf>,
     /// The workloads to run
-    #[arg(long, value_delimiter = ',', default_value = "put,get,half")]
+    #[arg(long, value_delimiter = ',', default_value = "put,get,update,cas")]
     work: Vec<Work>,
-    /// How many times each store runs each workload, taking turns with the others
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// The length of each run
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
-    seconds: u64,
-    /// Operations in flight
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
-    in_flight: u32,
-    /// Number of keys
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
-    keys: u32,
+    /// The numbers of keys; each gets fresh clusters and its own table
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
+    keys: Vec<u32>,
     /// Value size in bytes
     #[arg(long, default_value_t = 1024)]
     value_size: usize,
+    #[command(flatten)]
+    load: Load,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -82,90 +75,87 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 async fn main() -> Result<(), Error> {
     let threads = async_global_executor::GlobalExecutorConfig::default();
     async_global_executor::init_with_config(threads.with_min_threads(1).with_max_threads(1));
-    let arguments = Arguments::parse();
+    let mut arguments = Arguments::parse();
     if let Some(Command::Growth(growth)) = arguments.command {
         let program = arguments.starling.map_or_else(|| Program::Starling.find(), |path| Ok(Some(path)))?;
         return growth.run(&program.ok_or("Starling is not built")?);
     }
-    let load = Load {
-        in_flight: arguments.in_flight,
-        keys: arguments.keys,
-        value_size: arguments.value_size,
-        window: Duration::from_secs(arguments.seconds),
-    };
-    let mut programs = Vec::new();
-    for program in arguments.stores {
-        let given = arguments.starling.clone().filter(|_| program == Program::Starling);
-        match given.map_or_else(|| program.find(), |path| Ok(Some(path.canonicalize()?)))? {
-            Some(path) => programs.push((program.to_string(), program, path)),
+    if arguments.keys.iter().any(|keys| *keys < arguments.load.in_flight) {
+        return Err("--keys must be at least --in-flight, because workers do not share keys".into());
+    }
+    // CAS turns Starling's keys into registers, which would slow down later puts and gets.
+    arguments.work.sort_by_key(|work| *work == Work::Cas);
+    let stores = find_stores(&arguments)?;
+    for store in &stores {
+        println!("{}: {}", store.name, servers::version(&store.path)?);
+    }
+    let mut result = Ok(());
+    for &keys in &arguments.keys {
+        let data = Dataset { keys, value_size: arguments.value_size };
+        let mut table = Table::start(data);
+        for store in &stores {
+            if let Err(error) = measure(store, data, &arguments, &mut table).await {
+                eprintln!("{}: {error}; skipping its remaining workloads", store.name);
+                result = Err("the results are incomplete".into());
+            }
+        }
+    }
+    result
+}
+
+struct Store {
+    name: String,
+    program: Program,
+    path: PathBuf,
+}
+
+fn find_stores(arguments: &Arguments) -> Result<Vec<Store>, Error> {
+    let resolve =
+        |path: &PathBuf| path.canonicalize().map_err(|error| format!("{}: {error}", path.display()));
+    let mut stores = Vec::new();
+    for &program in &arguments.stores {
+        let given = arguments.starling.as_ref().filter(|_| program == Program::Starling);
+        match given.map_or_else(|| program.find(), |path| Ok(Some(resolve(path)?)))? {
+            Some(path) => stores.push(Store { name: program.to_string(), program, path }),
             None => eprintln!("skipping {program}: {} not found", program.name()),
         }
     }
-    for path in arguments.beside {
+    for path in &arguments.beside {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
-        programs.push((name, Program::Starling, path));
+        stores.push(Store { name, program: Program::Starling, path: resolve(path)? });
     }
-    let mut stores = Vec::new();
-    for (name, program, path) in programs {
-        eprintln!("{name}: starting three nodes, writing {} keys", load.keys);
-        let cluster = Cluster::start(program, &path).await?;
-        let mut connections = cluster.connect(load.in_flight).await?;
-        load.run(Work::Preload, &mut connections).await?;
-        stores.push(Store { name, cluster, connections });
-    }
-    wait_until_idle(&stores).await?;
-    let (mut results, mut stolen) = (Vec::new(), Vec::new());
-    for work in arguments.work {
-        let steal = StealMeter::start()?;
-        results.push((work, measure(&mut stores, load, work, arguments.rounds).await?));
-        stolen.push(format!("{work} {} %", steal.percent()?));
-    }
-    println!("{}\nsteal time: {}", table::text(&results), stolen.join(", "));
-    Ok(())
+    // Measure the Starling binaries back to back, since the machine's speed drifts.
+    stores.sort_by_key(|store| store.program != Program::Starling);
+    Ok(stores)
 }
 
-/// A running store, with the connections of all workers.
-struct Store {
-    name: String,
-    cluster: Cluster,
-    connections: Vec<Connection>,
-}
-
-/// Runs one workload against each store in turn. The result sums all measurement windows, and includes the
-/// CPU time between them: stores defer work such as checkpoints, which a median would hide.
-async fn measure(stores: &mut [Store], load: Load, work: Work, rounds: u32) -> Result<Vec<Row>, Error> {
-    let mut rows = Vec::new();
-    for Store { name, cluster, .. } in stores.iter() {
-        rows.push(Row { name: name.clone(), window: Window::empty()?, cpu: cluster.cpu_time()? });
+/// Runs all workloads on a fresh cluster, and prints a row after each.
+async fn measure(
+    store: &Store,
+    data: Dataset,
+    arguments: &Arguments,
+    table: &mut Table,
+) -> Result<(), Error> {
+    let mut workloads = arguments.work.clone();
+    // Valkey's conditional writes involve no consensus, so they are not comparable.
+    workloads.retain(|work| (store.program, *work) != (Program::Valkey, Work::Cas));
+    if workloads.is_empty() {
+        return Ok(());
     }
-    for round in 0..rounds as usize {
-        eprintln!("{work}: round {} of {rounds}", round + 1);
-        for turn in 0..stores.len() {
-            // Rotate which store goes first.
-            let next = (round + turn) % stores.len();
-            rows[next].window.add(load.run(work, &mut stores[next].connections).await?)?;
-            wait_until_idle(stores).await?;
-        }
+    let start = Instant::now();
+    let cluster = Cluster::start(store.program, &store.path)?;
+    let (connection, nodes) = (cluster.connect(data).await?, cluster.pids());
+    load::preload(&connection, data).await?;
+    usage::wait_until_idle(&nodes).await?;
+    eprintln!("{}: started and preloaded in {:.1?}", store.name, start.elapsed());
+    for work in workloads {
+        usage::reset_peak_memory(&nodes)?;
+        let (before, steal) = (Usage::of(&nodes)?, StealMeter::start()?);
+        let window = arguments.load.run(work, &connection, data).await?;
+        let steal_percent = steal.percent()?;
+        usage::wait_until_idle(&nodes).await?;
+        let (used, peak_memory) = (Usage::of(&nodes)?.since(before), usage::peak_memory(&nodes)?);
+        table.print(&store.name, Row { work, window, used, peak_memory, steal_percent });
     }
-    for (row, store) in rows.iter_mut().zip(stores) {
-        row.cpu = store.cluster.cpu_time()? - row.cpu;
-    }
-    Ok(rows)
-}
-
-/// Lets the stores finish deferred work, such as a log rewrite, which would otherwise slow down the next
-/// store's window.
-async fn wait_until_idle(stores: &[Store]) -> Result<(), Error> {
-    let cpu_time = || stores.iter().map(|store| store.cluster.cpu_time()).sum::<Result<Duration, _>>();
-    let begun = Instant::now();
-    while begun.elapsed() < IDLE_WAIT_MAX {
-        let before = cpu_time()?;
-        tokio::time::sleep(IDLE_SPAN).await;
-        if cpu_time()?.saturating_sub(before) < IDLE_CPU_MAX {
-            return Ok(());
-        }
-    }
-    eprintln!("the stores are still busy after {IDLE_WAIT_MAX:?} without load, which slows the next window");
     Ok(())
 }

@@ -7,10 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::Error;
-use crate::stores::Connection;
+use crate::stores::{Connection, Dataset};
+use crate::usage::children;
+
+pub(crate) const NODES: usize = 3;
 
 /// How long a cluster may take to start serving.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -20,7 +24,8 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) enum Program {
     Starling,
     Etcd,
-    Redis,
+    #[value(alias = "redis")]
+    Valkey,
 }
 
 impl fmt::Display for Program {
@@ -28,7 +33,7 @@ impl fmt::Display for Program {
         f.pad(match self {
             Program::Starling => "Starling",
             Program::Etcd => "etcd",
-            Program::Redis => "Redis",
+            Program::Valkey => "Valkey",
         })
     }
 }
@@ -39,7 +44,7 @@ impl Program {
         match self {
             Program::Starling => "starling",
             Program::Etcd => "etcd",
-            Program::Redis => "redis-server",
+            Program::Valkey => "valkey-server",
         }
     }
 
@@ -75,79 +80,59 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn start(program: Program, path: &Path) -> Result<Cluster, Error> {
+    pub(crate) fn start(program: Program, path: &Path) -> Result<Cluster, Error> {
         let data = data_folder()?;
         let [a, b, c, d, e, f] = free_ports()?;
         let (ports, peer_ports) = ([a, b, c], [d, e, f]);
         let mut cluster = Cluster { program, nodes: Vec::new(), ports, _data: data };
-        for node in 0..3 {
+        for node in 0..NODES {
             let folder = cluster._data.path().join(format!("n{}", node + 1));
             fs::create_dir(&folder)?;
             let mut command = Command::new(path);
             match program {
                 Program::Starling => starling(&mut command, node, &ports),
                 Program::Etcd => etcd(&mut command, node, &ports, &peer_ports),
-                Program::Redis => redis(&mut command, node, &ports),
+                Program::Valkey => valkey(&mut command, node, &ports),
             }
             let log = File::create(folder.join("output"))?;
             command.current_dir(&folder).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
             cluster.nodes.push(command.spawn()?);
         }
-        let begun = Instant::now();
-        while let Err(error) = cluster.write_once().await {
-            if begun.elapsed() > START_LIMIT {
-                return Err(format!("{program} does not serve: {error}").into());
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
         Ok(cluster)
     }
 
-    async fn write_once(&self) -> Result<(), Error> {
-        Connection::open(self.program, self.ports, 0).await?.prove_ready().await
+    /// Waits until the cluster serves requests.
+    pub(crate) async fn connect(&self, data: Dataset) -> Result<Connection, Error> {
+        let start = Instant::now();
+        loop {
+            match Connection::open(self.program, self.ports, data).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) if start.elapsed() > START_LIMIT => {
+                    return Err(format!("not serving after {START_LIMIT:?}: {error}").into());
+                }
+                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
     }
 
-    /// One connection per worker. As in a real application, workers share connections where they can.
-    pub(crate) async fn connect(&self, workers: u32) -> Result<Vec<Connection>, Error> {
-        // A Starling client connects to every node, whereas an etcd channel connects to just one.
-        let clients = if self.program == Program::Starling { 1 } else { 3 };
-        let mut connections: Vec<Connection> = Vec::new();
-        for worker in 0..workers as usize {
-            let shared = worker.checked_sub(clients).and_then(|earlier| connections[earlier].share());
-            connections.push(match shared {
-                Some(shared) => shared,
-                None => Connection::open(self.program, self.ports, worker).await?,
-            });
-        }
-        Ok(connections)
-    }
-
-    /// The user and system CPU time of all nodes since they started. Includes child processes, because Redis
-    /// forks to rewrite its log.
-    pub(crate) fn cpu_time(&self) -> Result<Duration, Error> {
-        let mut ticks = 0;
-        for node in self.nodes.iter().map(Child::id) {
-            ticks += cpu_ticks(&node.to_string())?;
-            let children =
-                fs::read_to_string(format!("/proc/{node}/task/{node}/children")).unwrap_or_default();
-            // A child may have just exited.
-            ticks += children.split_whitespace().filter_map(|child| cpu_ticks(child).ok()).sum::<u64>();
-        }
-        Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.nodes.iter().map(Child::id).collect()
     }
 }
 
-/// The CPU time of a process and its exited children: fields 14 to 17 in `proc_pid_stat(5)`.
-fn cpu_ticks(pid: &str) -> Result<u64, Error> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The second field, a name in parentheses, may contain spaces.
-    let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
-    Ok(fields.skip(11).take(4).map(str::parse::<u64>).sum::<Result<u64, _>>()?)
+/// The first line of the executable's `--version`.
+pub(crate) fn version(path: &Path) -> Result<String, Error> {
+    let output = Command::new(path).arg("--version").output()?;
+    Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().into())
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
+            // An orphaned log rewrite would compete with the next store.
+            for child in children(node.id()).into_iter().filter_map(|pid| Pid::from_raw(pid as i32)) {
+                let _ = kill_process(child, Signal::KILL);
+            }
             // It may already have exited.
             let _ = node.kill();
             let _ = node.wait();
@@ -179,6 +164,13 @@ fn etcd(command: &mut Command, node: usize, ports: &[u16; 3], peer_ports: &[u16;
         .args(["--data-dir", "data", "--initial-cluster-state", "new", "--initial-cluster"])
         .arg(members.join(","));
     command.arg("--name").arg(format!("n{}", node + 1));
+    // The largest recommended quota, and the compaction interval that Kubernetes uses.
+    command.arg("--quota-backend-bytes").arg((8_u64 << 30).to_string());
+    command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "5m"]);
+    // Drop the preload's large entries from the in-memory Raft log early.
+    command.args(["--snapshot-count", "10000"]);
+    // Saturated cores must not trigger an election.
+    command.args(["--election-timeout", "5000"]);
     for flag in ["--listen-client-urls", "--advertise-client-urls"] {
         command.arg(flag).arg(url(ports[node]));
     }
@@ -187,18 +179,13 @@ fn etcd(command: &mut Command, node: usize, ports: &[u16; 3], peer_ports: &[u16;
     }
 }
 
-/// The first node is the primary and the others are its replicas. All sync their log before responding.
-fn redis(command: &mut Command, node: usize, ports: &[u16; 3]) {
-    command.args([
-        "--save",
-        "",
-        "--appendonly",
-        "yes",
-        "--appendfsync",
-        "always",
-        "--repl-diskless-sync-delay",
-        "0",
-    ]);
+/// The first node is the primary and the others are its replicas. Each syncs its log on every write.
+fn valkey(command: &mut Command, node: usize, ports: &[u16; 3]) {
+    command.args(["--save", "", "--appendonly", "yes", "--appendfsync", "always"]);
+    // By default Valkey would rewrite a small log every few seconds, and try to compress the random values.
+    command.args(["--auto-aof-rewrite-min-size", "1gb", "--rdbcompression", "no"]);
+    // Attach the replicas at once, and never disconnect one that lags.
+    command.args(["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0"]);
     command.args(["--bind", "127.0.0.1", "--port"]).arg(ports[node].to_string());
     if node > 0 {
         command.arg("--replicaof").arg("127.0.0.1").arg(ports[0].to_string());

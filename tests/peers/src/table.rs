@@ -1,54 +1,61 @@
-//! The results table, which compares the first store with each of the others.
-
-use std::time::Duration;
+//! The results for one dataset, as a Markdown table that compares the first store with each of the others.
 
 use crate::load::{Window, Work};
+use crate::servers::NODES;
+use crate::stores::Dataset;
+use crate::usage::Usage;
 
-/// One store's results for one workload, across all windows.
+const COLUMNS: [&str; 10] =
+    ["store", "workload", "ops/s", "CPU/op", "p50", "p99", "write amp.", "peak RSS", "steal", "first/this"];
+
+/// One store's results for one workload.
 pub(crate) struct Row {
-    pub(crate) name: String,
+    pub(crate) work: Work,
     pub(crate) window: Window,
-    /// CPU time of the servers.
-    pub(crate) cpu: Duration,
+    pub(crate) used: Usage,
+    pub(crate) peak_memory: u64,
+    pub(crate) steal_percent: u64,
 }
 
-impl Row {
-    fn per_second(&self) -> f64 {
-        self.window.latencies.len() as f64 / self.window.seconds
+pub(crate) struct Table {
+    data: Dataset,
+    /// The throughput of each row printed so far.
+    rates: Vec<(Work, f64)>,
+}
+
+impl Table {
+    /// Prints the header.
+    pub(crate) fn start(data: Dataset) -> Table {
+        println!("\n{} keys, {}-byte values\n", data.keys, data.value_size);
+        print_cells(COLUMNS.map(String::from));
+        print_cells(COLUMNS.map(|_| "---".into()));
+        Table { data, rates: Vec::new() }
     }
 
-    fn cpu_micros_per_operation(&self) -> f64 {
-        self.cpu.as_secs_f64() * 1e6 / self.window.latencies.len().max(1) as f64
-    }
-
-    fn millis_at(&self, quantile: f64) -> f64 {
-        self.window.latencies.value_at_quantile(quantile) as f64 / 1e3
+    pub(crate) fn print(&mut self, store: &str, row: Row) {
+        let Row { work, window, used, peak_memory, steal_percent } = row;
+        let operations = window.latencies.len() as f64;
+        let rate = operations / window.elapsed.as_secs_f64();
+        let latency =
+            |quantile| format!("{:.2} ms", window.latencies.value_at_quantile(quantile) as f64 / 1e3);
+        let stored = window.writes * (self.data.value_size * NODES) as u64;
+        let first = self.rates.iter().find(|(earlier, _)| *earlier == work && work != Work::Update);
+        print_cells([
+            store.into(),
+            work.to_string(),
+            format!("{rate:.0}"),
+            format!("{:.1} µs", used.cpu.as_secs_f64() * 1e6 / operations),
+            latency(0.5),
+            latency(0.99),
+            if stored == 0 { String::new() } else { format!("{:.2}", used.written as f64 / stored as f64) },
+            format!("{} MiB", peak_memory >> 20),
+            format!("{steal_percent} %"),
+            first.map(|(_, first)| format!("{:.2}", first / rate)).unwrap_or_default(),
+        ]);
+        self.rates.push((work, rate));
     }
 }
 
-/// One line per workload and store.
-pub(crate) fn text(results: &[(Work, Vec<Row>)]) -> String {
-    let mut lines = vec![format!(
-        "{:<24}{:>10}{:>12}{:>10}{:>10}   the first has",
-        "", "per second", "CPU per op", "p50", "p99"
-    )];
-    for (work, rows) in results {
-        for (place, row) in rows.iter().enumerate() {
-            let beside = (place > 0).then(|| {
-                let rate = rows[0].per_second() / row.per_second();
-                let cpu = rows[0].cpu_micros_per_operation() / row.cpu_micros_per_operation();
-                format!("   {rate:.2} x the rate, {cpu:.2} x the CPU per operation")
-            });
-            lines.push(format!(
-                "{work:<14}{:<10}{:>10.0}{:>9.1} µs{:>7.2} ms{:>7.2} ms{}",
-                row.name,
-                row.per_second(),
-                row.cpu_micros_per_operation(),
-                row.millis_at(0.5),
-                row.millis_at(0.99),
-                beside.unwrap_or_default()
-            ));
-        }
-    }
-    lines.join("\n")
+fn print_cells(cells: [String; COLUMNS.len()]) {
+    println!("| {} |", cells.map(|cell| format!("{cell:>10}")).join(" | "));
 }

@@ -1,0 +1,94 @@
+//! A gRPC client for etcd. A write is acknowledged once a majority has synced it, and a get is linearizable.
+
+mod messages;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::time::Duration;
+
+use prost::Message;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::transport::Channel;
+use tonic_prost::ProstCodec;
+
+use self::messages::*;
+use super::{Dataset, key_name};
+use crate::Error;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub(crate) struct Etcd {
+    leader: Grpc<Channel>,
+    data: Dataset,
+    /// Each key's `mod_revision`.
+    revisions: Arc<[AtomicI64]>,
+}
+
+impl Etcd {
+    /// Connects to the leader, because a follower would have to forward every request.
+    pub(super) async fn open(ports: [u16; 3], data: Dataset) -> Result<Etcd, Error> {
+        let mut leader = None;
+        for port in ports {
+            let endpoint = Channel::from_shared(format!("http://127.0.0.1:{port}"))?.timeout(TIMEOUT);
+            let mut node = Grpc::new(endpoint.connect().await?);
+            let status: StatusResponse = call(&mut node, "/etcdserverpb.Maintenance/Status", ()).await?;
+            if status.leader == status.header.member_id {
+                leader = Some(node);
+            }
+        }
+        let leader = leader.ok_or("no leader has been elected")?;
+        Ok(Etcd { leader, data, revisions: (0..data.keys).map(|_| AtomicI64::new(0)).collect() })
+    }
+
+    pub(super) async fn insert(&mut self, keys: &[u32]) -> Result<(), Error> {
+        self.put_if(Vec::new(), keys).await
+    }
+
+    pub(super) async fn put(&mut self, key: u32) -> Result<(), Error> {
+        let request = self.put_request(key);
+        let response: PutResponse = call(&mut self.leader, "/etcdserverpb.KV/Put", request).await?;
+        self.revisions[key as usize].store(response.header.revision, Relaxed);
+        Ok(())
+    }
+
+    pub(super) async fn get(&mut self, key: u32) -> Result<(), Error> {
+        let request = RangeRequest { key: key_name(key) };
+        let response: RangeResponse = call(&mut self.leader, "/etcdserverpb.KV/Range", request).await?;
+        if response.count == 1 { Ok(()) } else { Err(format!("key {key} is missing").into()) }
+    }
+
+    pub(super) async fn cas(&mut self, key: u32) -> Result<(), Error> {
+        let mod_revision = self.revisions[key as usize].load(Relaxed);
+        self.put_if(vec![Compare { target: TARGET_MOD, key: key_name(key), mod_revision }], &[key]).await
+    }
+
+    /// Writes all keys in one transaction.
+    async fn put_if(&mut self, compare: Vec<Compare>, keys: &[u32]) -> Result<(), Error> {
+        let success = keys.iter().map(|key| RequestOp { request_put: self.put_request(*key) }).collect();
+        let request = TxnRequest { compare, success };
+        let response: TxnResponse = call(&mut self.leader, "/etcdserverpb.KV/Txn", request).await?;
+        if !response.succeeded {
+            return Err(format!("CAS failed: unexpected revision of keys {keys:?}").into());
+        }
+        for key in keys {
+            self.revisions[*key as usize].store(response.header.revision, Relaxed);
+        }
+        Ok(())
+    }
+
+    fn put_request(&self, key: u32) -> PutRequest {
+        PutRequest { key: key_name(key), value: self.data.random_value() }
+    }
+}
+
+async fn call<Response: Message + Default + 'static>(
+    node: &mut Grpc<Channel>,
+    method: &'static str,
+    request: impl Message + 'static,
+) -> Result<Response, Error> {
+    node.ready().await?;
+    let path = PathAndQuery::from_static(method);
+    Ok(node.unary(tonic::Request::new(request), path, ProstCodec::default()).await?.into_inner())
+}
