@@ -88,6 +88,13 @@ impl Put {
         Put { repeats: Some(operation), ..self }
     }
 
+    /// Like [`repeating`](Put::repeating), but if the key may have forgotten `operation`, the write changes
+    /// nothing and its outcome is unknown.
+    #[doc(hidden)]
+    pub fn idempotency_key(self, operation: OperationId) -> Put {
+        Put { mutation: self.mutation.at_most_once(), repeats: Some(operation), ..self }
+    }
+
     /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
     ///
     /// [`Level::All`], or a count of at least the number of replicas, implies a [strict](Put::strict) quorum

@@ -235,7 +235,7 @@ impl KeyRequest<'_> {
             Some(false) => put.strict(),
             None => put,
         };
-        Ok(match self.operation.into_iter().fold(put, Put::repeating).decide().await? {
+        Ok(match self.operation.into_iter().fold(put, Put::idempotency_key).decide().await? {
             Decided::Done(receipt) => committed(&self.client, &receipt),
             Decided::NotDone(found) => {
                 let message = "the key uses conditional writes, and this write is not based on its current \

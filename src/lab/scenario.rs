@@ -233,6 +233,7 @@ async fn run(client: &Client, target_request: TargetRequest) -> Answer {
                 Mutation::PutIf { condition, value, .. } => {
                     return decide(client.put_if(key, condition, value), ttl, deadline).await;
                 }
+                Mutation::Once { .. } => unreachable!("the option `once` needs `only in sim`"),
                 Mutation::Replace(_) => {
                     unreachable!("scenarios leave the steps of atomic updates to the client")
                 }

@@ -314,8 +314,10 @@ pub(super) fn show_request(request: &Request) -> String {
         Request::Write(write) => format!(
             "{} {}{} {}, w={}{}{}",
             match write.mutation {
-                Mutation::Put { .. } | Mutation::PutIf { .. } => "put",
-                Mutation::Delete { .. } | Mutation::DeleteIf { .. } => "delete",
+                Mutation::Put { .. } | Mutation::PutIf { .. } | Mutation::Once { value: Some(_), .. } =>
+                    "put",
+                Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } =>
+                    "delete",
                 Mutation::Increment { .. } => "increment",
                 Mutation::Replace(ref replace) =>
                     if replace.is_fetch() {
@@ -326,9 +328,11 @@ pub(super) fn show_request(request: &Request) -> String {
             },
             show_key(&write.key),
             match &write.mutation {
-                Mutation::Put { value, .. } | Mutation::PutIf { value, .. } =>
-                    format!(" {}", show_key(value)),
-                Mutation::Delete { .. } | Mutation::DeleteIf { .. } => String::new(),
+                Mutation::Put { value, .. }
+                | Mutation::PutIf { value, .. }
+                | Mutation::Once { value: Some(value), .. } => format!(" {}", show_key(value)),
+                Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } =>
+                    String::new(),
                 Mutation::Increment { by } => format!(" {by}"),
                 Mutation::Replace(replace) =>
                     replace.value.iter().map(|value| format!(" {}", show_key(value))).collect(),

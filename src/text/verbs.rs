@@ -37,7 +37,7 @@ pub const VERBS: &[Verb] = &[
         arguments: 2,
         shared: &["w", "sloppy", "strict", "ttl", "if-absent", "if-value"],
         prompt_only: &["context", "if-version"],
-        scenario_only: &["blind", "with", "size", "bulk"],
+        scenario_only: &["blind", "with", "size", "bulk", "once"],
         usage: "put KEY VALUE|--file FILE [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] [ttl=10m] \
                 [if-absent|if-value=OLD|if-version=NUMBER] [via=NAME] [deadline=2s]",
     },
@@ -54,7 +54,7 @@ pub const VERBS: &[Verb] = &[
         arguments: 1,
         shared: &["w", "sloppy", "strict", "if-value"],
         prompt_only: &["context", "if-version"],
-        scenario_only: &["blind", "with"],
+        scenario_only: &["blind", "with", "times", "once"],
         usage: "delete KEY [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] \
                 [if-value=OLD|if-version=NUMBER] [via=NAME] [deadline=2s]",
     },

@@ -65,6 +65,7 @@ impl Load {
             limits: Limits::default(),
             expires: None,
             adds: None,
+            at_most_once: false,
         };
         let key = Bytes::from(key);
         let slot = Slot::of_key(&key);

@@ -129,6 +129,7 @@ impl Churn {
             limits: Limits::default(),
             expires: None,
             adds: None,
+            at_most_once: false,
         };
         let (ticket, slot) = (Ticket(self.version), Slot::of_key(&key));
         let request = DiskRequest::Update { slot, key, change: Change::Put(put) };

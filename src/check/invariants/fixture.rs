@@ -181,6 +181,7 @@ pub fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u64]) -> 
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     }
 }
 

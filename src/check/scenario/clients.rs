@@ -243,8 +243,9 @@ impl Clients {
         };
         let client_request = client_request.clone();
         let (via, deadline) = (client_request.via.clone(), client_request.deadline);
+        let repeat = client_request.repeat.clone();
         self.pending.insert(number, PendingRequest { index, client_request, sent });
-        TargetRequest { via, deadline, operation: request }
+        TargetRequest { via, deadline, repeat, operation: request }
     }
 
     /// If the request that was just answered was the get of a `set`, removes and returns the put to send

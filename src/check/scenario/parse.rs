@@ -220,8 +220,17 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
             }
         }
     };
-    if let StepAction::Request(ClientRequest { operation: ClientOperation::Put { key, value, .. }, .. }) =
-        &action
+    if matches!(action, StepAction::Request(ClientRequest { repeat: Some(_), .. }))
+        && scenario.only_in_sim.is_none()
+    {
+        let what = "with times or once works only in the simulator: add `only in sim` at the top";
+        return Err(words.wrong(&verb, what));
+    }
+    if let StepAction::Request(ClientRequest {
+        operation: ClientOperation::Put { key, value, .. },
+        repeat: None,
+        ..
+    }) = &action
     {
         let is_again = |step: &Step| matches!(&step.action, StepAction::Request(ClientRequest { operation: ClientOperation::Put { key: k, value: v, .. }, .. }) if k == key && v == value);
         if let Some(twice) = scenario.steps.iter().find(|step| is_again(step)) {

@@ -326,7 +326,7 @@ impl ScenarioRun<'_> {
     fn request_and_wait(&mut self, request: TargetOperation) -> Option<Reply> {
         self.target.send(
             FINAL_REQUEST_NUMBER,
-            TargetRequest { via: None, deadline: FINAL_READ_DEADLINE, operation: request },
+            TargetRequest { via: None, deadline: FINAL_READ_DEADLINE, repeat: None, operation: request },
         );
         self.target.next_reply(None).map(|(_, reply)| reply)
     }

@@ -113,7 +113,17 @@ pub struct ClientRequest {
     pub deadline: Duration,
     /// Whether the request is a `set`: a get, and then this put with the context of the get.
     pub reads_first: bool,
+    pub repeat: Option<Repeat>,
     pub operation: ClientOperation,
+}
+
+/// How a put or delete is repeated. Only the simulator supports this.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Repeat {
+    /// All steps with this idempotency key are attempts of one operation.
+    Once(String),
+    /// The step runs this many separate operations, one after the other.
+    Times(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -236,19 +246,22 @@ impl Scenario {
         self.replicas.get().min(usize::from(self.nodes))
     }
 
-    /// The names of the keys that a step increments or writes conditionally. The checkers skip these keys,
-    /// because they track only plain puts and who has read them.
+    /// The names of the keys that a step increments, or writes conditionally or repeatedly. The checkers skip
+    /// these keys, because they track only plain puts and who has read them.
     #[must_use]
     pub fn unchecked_keys(&self) -> BTreeSet<&str> {
         let is_special = |step: &&Step| {
-            let StepAction::Request(ClientRequest { operation, .. }) = &step.action else { return false };
-            matches!(
-                operation,
-                ClientOperation::Increment { .. }
-                    | ClientOperation::Atomic { .. }
-                    | ClientOperation::Put { condition: Some(_), .. }
-                    | ClientOperation::Delete { condition: Some(_), .. }
-            )
+            let StepAction::Request(ClientRequest { operation, repeat, .. }) = &step.action else {
+                return false;
+            };
+            repeat.is_some()
+                || matches!(
+                    operation,
+                    ClientOperation::Increment { .. }
+                        | ClientOperation::Atomic { .. }
+                        | ClientOperation::Put { condition: Some(_), .. }
+                        | ClientOperation::Delete { condition: Some(_), .. }
+                )
         };
         self.steps.iter().filter(is_special).filter_map(|step| step.action.key()).collect()
     }

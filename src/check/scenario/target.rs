@@ -8,7 +8,7 @@ use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, PollChanges, Problem, ReadAnswer};
 
 use super::command::Command;
-use super::script::{AtomicUpdates, SimFault};
+use super::script::{AtomicUpdates, Repeat, SimFault};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetKind {
@@ -33,6 +33,7 @@ pub struct TargetRequest {
     pub via: Option<String>,
     /// How long the client waits, across all attempts.
     pub deadline: Duration,
+    pub repeat: Option<Repeat>,
     pub operation: TargetOperation,
 }
 

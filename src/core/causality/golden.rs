@@ -55,6 +55,7 @@ fn put(context: &[Dot], dot: Dot, value: Option<&'static str>, number: u64) -> P
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     }
 }
 

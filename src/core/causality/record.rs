@@ -147,6 +147,9 @@ pub struct Put {
     /// If set, increments the key by this amount instead of writing a value. Increments leave no operation
     /// mark; the coordinator deduplicates them.
     pub adds: Option<i64>,
+    /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
+    /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
+    pub at_most_once: bool,
 }
 
 /// The result of a [`Change`].
@@ -329,6 +332,9 @@ impl Record {
         // refusals below: an operation that was already applied must not be reported as refused.
         if let Some(dot) = record.operations().find(put.operation) {
             return Applied::Adopted { record, dot, changed, amnesia };
+        }
+        if put.at_most_once && record.operations().may_have_forgotten(put.operation) {
+            return Applied::Refused(Refusal::Forgotten);
         }
         // The client's context may cover writes that the record is missing. That is no proof of data loss
         // ("amnesia"), because tombstone GC may have removed those writes from this replica. But the context

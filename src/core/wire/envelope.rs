@@ -93,6 +93,8 @@ impl Kind {
     pub const DIRECT_READ: Kind = Kind(16);
     /// A version 1 write whose extension holds the other fields of a [`Replace`](super::write::Replace).
     pub const REPLACING: Kind = Kind(17);
+    /// A version 1 write that is applied [at most once](super::write::Mutation::Once), with its TTL.
+    pub const ONCE: Kind = Kind(18);
 }
 
 /// A frame with its envelope parsed.

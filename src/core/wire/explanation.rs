@@ -119,6 +119,7 @@ mod tests {
             limits: Default::default(),
             expires: None,
             adds: None,
+            at_most_once: false,
         };
         match Record::apply(&Change::Put(put), None) {
             Applied::Changed { record, .. } => record,

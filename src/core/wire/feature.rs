@@ -47,6 +47,7 @@ pub enum Feature {
     BulkInserts,
     RingChanges,
     AtomicUpdates,
+    IdempotencyKeys,
 }
 
 impl Feature {
@@ -59,7 +60,7 @@ impl Feature {
             | Feature::ConditionalWrites
             | Feature::BulkInserts
             | Feature::RingChanges => Release::V0_2,
-            Feature::AtomicUpdates => Release::V0_3,
+            Feature::AtomicUpdates | Feature::IdempotencyKeys => Release::V0_3,
         }
     }
 
@@ -72,6 +73,7 @@ impl Feature {
             Feature::BulkInserts => "does not support bulk inserts",
             Feature::RingChanges => "does not support ring changes",
             Feature::AtomicUpdates => "does not support atomic updates",
+            Feature::IdempotencyKeys => "does not support idempotency keys",
         }
     }
 }

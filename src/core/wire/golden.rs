@@ -92,6 +92,8 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("put-with-ttl", write(put(context()).with_ttl(TTL))),
         ("delete", write(delete(context()))),
         ("blind-delete", write(delete(None))),
+        ("put-once-with-ttl", write(put(context()).at_most_once().with_ttl(TTL))),
+        ("blind-delete-once", write(delete(None).at_most_once())),
         ("increment", write(Mutation::Increment { by: -7 })),
         ("put-if-absent", write(put_if(Condition::Absent, None))),
         ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),

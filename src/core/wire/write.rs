@@ -54,6 +54,9 @@ pub enum Mutation {
     DeleteIf { condition: Condition },
     /// One step of an [atomic update](crate::atomic).
     Replace(Replace),
+    /// A put, or a delete if `value` is `None`, whose operation id is an idempotency key. If the record may
+    /// have forgotten an earlier attempt, nothing changes and the outcome is *unknown*.
+    Once { value: Option<Bytes>, context: Option<ContextToken>, ttl: Option<Duration> },
 }
 
 /// Replaces all of a key's values. The write's operation id must come from a
@@ -121,12 +124,25 @@ impl Mutation {
         }
     }
 
+    /// Turns a put or delete into [`Mutation::Once`]. Other mutations are never applied twice anyway.
+    #[must_use]
+    pub fn at_most_once(self) -> Mutation {
+        match self {
+            Mutation::Put { value, context, ttl } => Mutation::Once { value: Some(value), context, ttl },
+            Mutation::Delete { context } => Mutation::Once { value: None, context, ttl: None },
+            other => other,
+        }
+    }
+
     /// Sets the value's time to live. Affects only puts.
     #[must_use]
     pub fn with_ttl(mut self, new_ttl: Option<Duration>) -> Mutation {
         match &mut self {
-            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl = new_ttl,
-            Mutation::Delete { .. }
+            Mutation::Put { ttl, .. }
+            | Mutation::PutIf { ttl, .. }
+            | Mutation::Once { value: Some(_), ttl, .. } => *ttl = new_ttl,
+            Mutation::Once { value: None, .. }
+            | Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
             | Mutation::Replace(_) => {}
@@ -139,6 +155,7 @@ impl Mutation {
         match self {
             Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
             Mutation::Replace(replace) => replace.value.as_ref(),
+            Mutation::Once { value, .. } => value.as_ref(),
             Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
         }
     }
@@ -146,7 +163,9 @@ impl Mutation {
     #[must_use]
     pub fn context(&self) -> Option<&ContextToken> {
         match self {
-            Mutation::Put { context, .. } | Mutation::Delete { context } => context.as_ref(),
+            Mutation::Put { context, .. } | Mutation::Delete { context } | Mutation::Once { context, .. } => {
+                context.as_ref()
+            }
             Mutation::Increment { .. }
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
@@ -157,7 +176,7 @@ impl Mutation {
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
         match self {
-            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } => *ttl,
+            Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } | Mutation::Once { ttl, .. } => *ttl,
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
@@ -169,7 +188,10 @@ impl Mutation {
     pub fn is_conditional(&self) -> bool {
         match self {
             Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => true,
-            Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => false,
+            Mutation::Put { .. }
+            | Mutation::Delete { .. }
+            | Mutation::Increment { .. }
+            | Mutation::Once { .. } => false,
         }
     }
 
@@ -186,7 +208,10 @@ impl Mutation {
                 Some(Guard::Condition(condition.clone()))
             }
             Mutation::Replace(replace) => Some(Guard::Atomic(replace.expected)),
-            Mutation::Put { .. } | Mutation::Delete { .. } | Mutation::Increment { .. } => None,
+            Mutation::Put { .. }
+            | Mutation::Delete { .. }
+            | Mutation::Increment { .. }
+            | Mutation::Once { .. } => None,
         }
     }
 
@@ -212,7 +237,7 @@ impl Mutation {
     /// Whether this is a delete without a context.
     #[must_use]
     pub fn is_blind_delete(&self) -> bool {
-        matches!(self, Mutation::Delete { context: None })
+        matches!(self, Mutation::Delete { context: None } | Mutation::Once { value: None, context: None, .. })
     }
 
     /// The feature that all nodes must support, if any.
@@ -224,6 +249,7 @@ impl Mutation {
             Mutation::Increment { .. } => Some(Feature::Counters),
             Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Some(Feature::ConditionalWrites),
             Mutation::Replace(_) => Some(Feature::AtomicUpdates),
+            Mutation::Once { .. } => Some(Feature::IdempotencyKeys),
         }
     }
 }

@@ -58,6 +58,7 @@ fn record(actor: u64, at: u64, bytes: usize) -> Record {
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     };
     match Record::apply(&Change::Put(put), None) {
         Applied::Changed { record, .. } => record,

@@ -246,6 +246,7 @@ fn write_until(
         limits: Limits::default(),
         expires,
         adds: None,
+        at_most_once: false,
     };
     match Record::apply(&Change::Put(put), Some(before)) {
         Applied::Changed { record, .. } => record,

@@ -355,9 +355,7 @@ impl ConditionalPut {
                 self.finish(uncommitted(Outcome::NotApplied, problem), env)
             }
             Step::Chosen(_, Some(Decision::Forgotten) | None) => {
-                let message = "the key has changed too many times to tell whether an earlier attempt was \
-                               applied; read the key to find out";
-                let problem = Problem::new(Code::OperationExpired, message);
+                let problem = Problem::new(Code::OperationExpired, Refusal::Forgotten.to_string());
                 self.finish(uncommitted(Outcome::Unknown, problem), env)
             }
         }

@@ -204,6 +204,9 @@ impl Put {
                 self.replacement = ConditionalPut::start(request, origin, write, self.deadline, true, env);
                 Progress::Replaced
             }
+            Applied::Refused(refusal @ Refusal::Forgotten) => {
+                self.answer(Outcome::Unknown, Some(problem_of(refusal, &env.node)), env)
+            }
             Applied::Refused(refusal) => {
                 if self.write.mutation.is_increment() {
                     env.writes.increments.remove(self.write.operation);
@@ -568,11 +571,13 @@ pub(super) fn issue(
         Mutation::Delete { .. } | Mutation::DeleteIf { .. } => (None, None),
         Mutation::Increment { by } => (None, Some(*by)),
         Mutation::Replace(replace) => (replace.value.clone(), None),
+        Mutation::Once { value, .. } => (value.clone(), None),
     };
     let (operation, expires, limits) = (write.operation, write.expires(), *env.limits);
     let age = env.node.slots.age(&write.key, epoch);
-    let change = Change::Put(PutChange { context, dot, value, operation, base, age, limits, expires, adds });
-    env.node.update(DiskPurpose::Operation(request), &write.key, change);
+    let at_most_once = matches!(write.mutation, Mutation::Once { .. });
+    let put = PutChange { context, dot, value, operation, base, age, limits, expires, adds, at_most_once };
+    env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)
 }
 

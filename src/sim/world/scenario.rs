@@ -334,6 +334,9 @@ impl ScenarioTarget for SimTarget {
     fn send(&mut self, number: usize, target_request: TargetRequest) {
         let (key, request) = match target_request.operation {
             TargetOperation::Write { key, mutation, w, sloppy } => {
+                if let (Some(calls), Some(repeat)) = (&mut self.world.clients.calls, target_request.repeat) {
+                    calls.repeats.insert(number, repeat);
+                }
                 let operation = OperationId { started: WallTime(0), nonce: 0 };
                 let write = Write { key: key.clone(), mutation, operation, attempt: 1, w, sloppy };
                 (key, Request::Write(write))

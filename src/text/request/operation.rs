@@ -98,9 +98,9 @@ pub struct ScenarioOptions {
     pub size: u64,
     /// Whether a put is sent as a bulk insert.
     pub is_bulk: bool,
-    /// How many times an atomic update is repeated.
+    /// How many times an atomic update or a delete is repeated.
     pub times: Option<u32>,
-    /// The idempotency key of an atomic increment.
+    /// The idempotency key of a put, delete or atomic increment.
     pub once: Option<String>,
     /// The nodes for a direct read.
     pub from: Vec<String>,

@@ -51,3 +51,24 @@ fn repetitions_through_any_node_take_effect_once() {
     send(0, "PUT /v1/value?key=late&ttl=20s", &uuid(23, -25), "kept").is(200, "");
     assert_eq!(value("late"), "kept", "the TTL does not count from the client's clock");
 }
+
+#[test]
+fn repetition_of_a_forgotten_put_or_delete_changes_nothing() {
+    let cluster = Cluster::start(3, "");
+    let nodes = [0, 1, 2].map(|node| cluster.http(node));
+    let (put, delete) = ("PUT /v1/keys/k?deadline=40s", "DELETE /v1/keys/k?deadline=40s");
+    let requests = [(put, uuid(1, -1), "old"), (delete, uuid(2, -1), "")];
+    for (line, id, body) in &requests {
+        nodes[0].send(line, &[("Idempotency-Key", id)], body).is(200, "");
+    }
+    for _ in 0..64 {
+        nodes[1].send(put, &[], "new").is(200, "");
+    }
+    for node in &nodes {
+        for (line, id, body) in &requests {
+            node.send(line, &[("Idempotency-Key", id)], body).is(504, "changed too many times");
+        }
+        assert_eq!(node.get("/v1/keys/k?deadline=40s").is(200, "").body, "new");
+    }
+    nodes[2].send(put, &[("Idempotency-Key", &uuid(3, 1))], "newest").is(200, "");
+}

@@ -7,7 +7,7 @@ use starling_core::wire::client::Level;
 use starling_text::request::{Action, ContextSource, Operation, Options, parse_scenario_step};
 use starling_text::verbs::{VERBS, Verb};
 
-use super::super::script::{AtomicChange, AtomicUpdates, ClientOperation, ClientRequest};
+use super::super::script::{AtomicChange, AtomicUpdates, ClientOperation, ClientRequest, Repeat};
 use super::{Parsed, Word, Words, limit_span};
 
 /// The default request deadline, the same as in the client library.
@@ -33,6 +33,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
             via,
             deadline: DEADLINE,
             reads_first: false,
+            repeat: None,
             operation: ClientOperation::Members,
         });
     };
@@ -53,6 +54,13 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     let Options { r, w, atomic, sloppy, via, deadline, ttl, condition, scenario, .. } = options;
     let (key, sloppy, context) = (text(&key), sloppy == Some(true), scenario.context);
     let reads_first = matches!(action, Action::Set(_));
+    let repeat = scenario.once.clone().map(Repeat::Once).or(scenario.times.map(Repeat::Times));
+    let repeat = repeat.filter(|_| !atomic);
+    if repeat.is_some()
+        && (!matches!(action, Action::Put(_) | Action::Delete) || scenario.is_bulk || condition.is_some())
+    {
+        return Err(invalid("times and once apply only to atomic updates and to plain puts and deletes"));
+    }
     let updates = |change| AtomicUpdates { change, times: scenario.times.unwrap_or(1), once: scenario.once };
     let operation = match action {
         Action::Set(_)
@@ -90,6 +98,7 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         via,
         deadline: span(deadline)?.unwrap_or(DEADLINE),
         reads_first,
+        repeat,
         operation,
     })
 }
@@ -103,8 +112,8 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
     if !scenario.from.is_empty() && (*atomic || via.is_some() || *r != Level::Majority) {
         return Err("a direct read has no coordinator or consistency level, and cannot be atomic");
     }
-    if (scenario.times.is_some() || scenario.once.is_some()) && !atomic {
-        return Err("times and once apply only to atomic updates");
+    if scenario.times.is_some() && scenario.once.is_some() && !atomic {
+        return Err("times cannot be combined with once");
     }
     if scenario.size > SIZE_MAX {
         return Err("the size is too large for a value: the maximum is 16MiB");

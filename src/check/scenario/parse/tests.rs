@@ -78,6 +78,7 @@ fn parses_every_element_of_the_language() {
             via: n3,
             deadline: DEADLINE,
             reads_first: false,
+            repeat: None,
             operation: put
         })
     );

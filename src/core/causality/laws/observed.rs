@@ -256,6 +256,7 @@ impl Explorer {
             limits: Limits { siblings_max: 6, ..Limits::default() },
             expires: None,
             adds: None,
+            at_most_once: false,
         };
         if self.rule == Rule::ForgetOperations {
             let known = at.record.merged(put.base.as_ref().unwrap_or(&at.record));

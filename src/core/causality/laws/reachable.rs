@@ -209,6 +209,7 @@ impl Run {
             limits: Limits::default(),
             expires: None,
             adds: Some(number),
+            at_most_once: false,
         };
         match Record::apply(&Change::Put(put), Some(&at.record)) {
             Applied::Changed { record, amnesia: false } => {
@@ -240,6 +241,7 @@ impl Run {
             limits: Limits { siblings_max: usize::MAX, ..Limits::default() },
             expires: None,
             adds: None,
+            at_most_once: false,
         };
         let naive_before = at.naive.clone();
         if let Some((_, naive)) = &base {

@@ -77,4 +77,10 @@ pub enum Refusal {
          if-value, if-version or an atomic increment, or pass the context from a read"
     )]
     Register,
+    /// The write must not be applied twice, and the record may have dropped the mark of an earlier attempt.
+    #[error(
+        "the key has changed too many times to tell whether an earlier attempt was applied; read the key to \
+         find out"
+    )]
+    Forgotten,
 }

@@ -41,6 +41,7 @@ fn put(context: &[Dot], dot: Dot, value: &str) -> Put {
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     }
 }
 
@@ -414,4 +415,18 @@ fn record_hash_equals_the_hash_of_its_canonical_encoding() {
         let Applied::Changed { record, .. } = Record::apply(&change, None) else { panic!("{length}") };
         assert_eq!(record.hash(b"k"), Record::hash_of(b"k", &codec::encode(&record)), "{length}");
     }
+}
+
+#[test]
+fn at_most_once_put_is_refused_if_its_mark_is_evicted_after_the_majority_read() {
+    let overwrite = |record: Record, at| after(&record, put(&[dot_a(at - 1)], dot_a(at), "new"));
+    let first = put(&[], dot_a(1), "old");
+    let read = (2..=64).fold(after(&Record::default(), first.clone()), overwrite);
+    let retry = Put { dot: dot_b(1), base: Some(read.clone()), ..first };
+    let repetition = Put { at_most_once: true, ..retry.clone() };
+    assert!(matches!(apply(&read, repetition.clone()), Applied::Adopted { .. }));
+
+    let stored = overwrite(read, 65);
+    assert_eq!(apply(&stored, repetition), Applied::Refused(Refusal::Forgotten));
+    assert_eq!(after(&stored, retry).values().len(), 2, "an ordinary retry adds a sibling");
 }

@@ -25,6 +25,8 @@ pub(super) enum Extension {
     Found(Box<ReadAnswer>),
     /// On a write, the fields of an atomic update.
     Replace { expected: Expected, expires: Option<WallTime>, reserve_ms: u64 },
+    /// On a put or delete with an idempotency key, the TTL in milliseconds.
+    Once(Option<u64>),
 }
 
 /// The body of [`Kind::EXPIRING`].
@@ -73,6 +75,13 @@ struct Replacing {
     reserve_ms: u64,
 }
 
+/// The body of [`Kind::ONCE`].
+#[derive(Serialize, Deserialize)]
+struct Once {
+    message: Bytes,
+    ms: Option<u64>,
+}
+
 impl Extension {
     /// Appends a frame that holds the version 1 `message` and this extension.
     pub(super) fn wrap(self, message: Bytes, number: u64, out: &mut Vec<u8>) {
@@ -96,6 +105,7 @@ impl Extension {
                 let body = Replacing { message, expected, expires, reserve_ms };
                 envelope::encode_added(Kind::REPLACING, number, &body, out);
             }
+            Extension::Once(ms) => envelope::encode_added(Kind::ONCE, number, &Once { message, ms }, out),
             Extension::Found(read) => {
                 let (found, found_expires) = (Some(codec::encode(&read).into()), read.expires.map(|at| at.0));
                 let (found_others, found_revision) = (read.others_expire, read.revision);
@@ -147,6 +157,10 @@ impl Extension {
             Kind::REPLACING => {
                 let Replacing { message, expected, expires, reserve_ms } = codec::decode_named(body)?;
                 (message, Extension::Replace { expected, expires, reserve_ms })
+            }
+            Kind::ONCE => {
+                let Once { message, ms } = codec::decode_named(body)?;
+                (message, Extension::Once(ms))
             }
             _ => return Ok(None),
         }))

@@ -62,7 +62,10 @@ impl WriteV1 {
         let is_valid = match extension {
             Some(Extension::Increment(_)) => self.value.is_none() && self.context.is_none(),
             Some(Extension::Condition(..) | Extension::Replace { .. }) => self.context.is_none(),
-            Some(Extension::Expiry(_) | Extension::Expiries(..) | Extension::Found(_)) | None => true,
+            Some(
+                Extension::Expiry(_) | Extension::Once(_) | Extension::Expiries(..) | Extension::Found(_),
+            )
+            | None => true,
         };
         if !is_valid && let Some(extension) = extension {
             return Request::InvalidWrite(Box::new(InvalidWrite { fields: self, extension }));
@@ -75,6 +78,9 @@ impl WriteV1 {
             Some(Extension::Replace { expected, expires, reserve_ms }) => {
                 let reserve = Duration::from_millis(reserve_ms);
                 Mutation::Replace(Replace { expected, value, expires, reserve })
+            }
+            Some(Extension::Once(ms)) => {
+                Mutation::plain(value, context).with_ttl(ms.map(Duration::from_millis)).at_most_once()
             }
             Some(Extension::Increment(by)) => Mutation::Increment { by },
             Some(Extension::Condition(condition, ms)) => {
@@ -92,6 +98,7 @@ pub(super) fn extension_of(mutation: &Mutation) -> Option<Extension> {
     match mutation {
         Mutation::Put { ttl, .. } => ttl.map(millis).map(Extension::Expiry),
         Mutation::Delete { .. } => None,
+        Mutation::Once { ttl, .. } => Some(Extension::Once(ttl.map(millis))),
         Mutation::Increment { by } => Some(Extension::Increment(*by)),
         Mutation::PutIf { condition, ttl, .. } => {
             Some(Extension::Condition(condition.clone(), ttl.map(millis)))

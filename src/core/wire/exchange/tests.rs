@@ -20,6 +20,7 @@ fn item() -> Item {
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     };
     match Record::apply(&Change::Put(put), None) {
         Applied::Changed { record, .. } => {

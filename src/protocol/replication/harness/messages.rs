@@ -210,6 +210,7 @@ fn write_on(before: Option<&Record>, at: u64, value: Option<&'static str>) -> Re
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     });
     match Record::apply(&change, before) {
         Applied::Changed { record, .. } => record,

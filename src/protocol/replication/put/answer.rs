@@ -72,6 +72,7 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
         Refusal::Overloaded => Code::Overloaded,
         Refusal::Amnesia | Refusal::Behind | Refusal::Reaped => Code::NotReady,
         Refusal::Lost => Code::RecordLost,
+        Refusal::Forgotten => Code::OperationExpired,
         Refusal::Register
         | Refusal::NotANumber
         | Refusal::ExpiringNumber

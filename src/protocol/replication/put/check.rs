@@ -95,11 +95,17 @@ pub(super) fn check_operation_is_remembered(
 /// precondition is that the key is absent.
 pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard> {
     match &write.mutation {
-        Mutation::Put { context: Some(token), .. } | Mutation::Delete { context: Some(token) } => {
+        Mutation::Put { context: Some(token), .. }
+        | Mutation::Delete { context: Some(token) }
+        | Mutation::Once { context: Some(token), .. } => {
             env.keyring.open(token, &write.key).ok().map(Guard::Unchanged)
         }
-        Mutation::Put { context: None, .. } => Some(Guard::Condition(Condition::Absent)),
-        Mutation::Delete { context: None } => Some(Guard::Nothing),
+        Mutation::Put { context: None, .. } | Mutation::Once { value: Some(_), context: None, .. } => {
+            Some(Guard::Condition(Condition::Absent))
+        }
+        Mutation::Delete { context: None } | Mutation::Once { value: None, context: None, .. } => {
+            Some(Guard::Nothing)
+        }
         Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => write.mutation.guard(),
         Mutation::Increment { .. } => None,
     }

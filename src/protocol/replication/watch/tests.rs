@@ -18,6 +18,7 @@ fn put(old: &Record, at: u64) -> Record {
         limits: Default::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     };
     let Applied::Changed { record, .. } = Record::apply(&Change::Put(put), Some(old)) else { panic!() };
     record

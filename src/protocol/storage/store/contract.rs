@@ -22,6 +22,7 @@ pub fn put(number: u64, value: Option<&[u8]>) -> Change {
         limits: Limits::default(),
         expires: None,
         adds: None,
+        at_most_once: false,
     })
 }
 

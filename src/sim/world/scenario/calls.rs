@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::scenario::script::Repeat;
 use starling_check::scenario::target::direct_answer;
 use starling_core::causality::OperationId;
 use starling_core::time::Moment;
@@ -32,6 +33,8 @@ pub(in super::super) struct Calls {
     direct: BTreeMap<usize, (usize, Vec<Answer>)>,
     /// The atomic updates that the open requests are steps of.
     pub(super) updates: BTreeMap<usize, Updates>,
+    /// The puts and deletes that have the option `once` or `times`.
+    pub(super) repeats: BTreeMap<usize, Repeat>,
     /// The operation id of each idempotency key.
     named_operations: BTreeMap<String, OperationId>,
     pub(super) done: VecDeque<(usize, Answer, Moment, u32)>,
@@ -150,6 +153,12 @@ impl Calls {
                     None => OperationId { started, nonce },
                 };
             }
+            if let Some(Repeat::Once(name)) = self.repeats.get(&number) {
+                write.operation = *self.named_operations.entry(name.clone()).or_insert(write.operation);
+                write.mutation = write.mutation.clone().at_most_once();
+                // Another client may have made the first attempt.
+                write.attempt += 1;
+            }
         }
         if let Request::Insert(insert) = &mut call.request {
             insert.operation = OperationId { started: cluster.hosts[host].client_time(now), nonce };
@@ -199,6 +208,11 @@ impl Calls {
                 call.partial_answer.acks.sort();
                 call.partial_answer.acks.dedup();
                 written.problem
+            }
+            Answer::Written(_) if let Some(Repeat::Times(left @ 2..)) = self.repeats.get_mut(&number) => {
+                *left -= 1;
+                *call = Call::new(call.hosts.clone(), call.request.clone(), now, call.until);
+                return actions.push(ClientAction::Wake { client: number, at: now });
             }
             Answer::Read(read) if !read.available => read.problem,
             Answer::Refused(problem) => Some(problem),

@@ -22,8 +22,12 @@ fn target() -> SimTarget {
 
 impl SimTarget {
     fn answer(&mut self, number: usize, via: &str, request: TargetOperation) -> Answer {
-        let target_request =
-            TargetRequest { via: Some(via.to_owned()), deadline: Duration::from_secs(5), operation: request };
+        let target_request = TargetRequest {
+            via: Some(via.to_owned()),
+            deadline: Duration::from_secs(5),
+            repeat: None,
+            operation: request,
+        };
         self.send(number, target_request);
         self.next_reply(None).unwrap().1.answer
     }

@@ -146,6 +146,7 @@ impl World {
             limits: Limits::default(),
             expires: None,
             adds: None,
+            at_most_once: false,
         };
         if self.rng.chance(700) {
             return Change::Put(put);
