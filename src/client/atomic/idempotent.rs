@@ -17,8 +17,8 @@ impl AtomicKey {
     /// no longer has a number. After 60 s, or 64 other such operations on the key, a repetition changes
     /// nothing and fails with [`WriteError::Unknown`].
     ///
-    /// [`WriteError::NotApplied`] describes only this attempt. For example, a repetition fails that way if
-    /// `amount` can no longer be added to the current value, even if the first attempt has counted.
+    /// [`WriteError::NotApplied`] for a value that is not a number, or for an overflow, means that no earlier
+    /// attempt has counted either. If the replicas are unavailable, it describes only this attempt.
     pub async fn increment_once(
         &self,
         operation: OperationId,
@@ -40,12 +40,17 @@ impl AtomicKey {
                 continue;
             };
             let mut entry = AtomicEntry::of(snapshot, self.client.node_time());
-            add(&mut entry, amount, ttl)?;
-            let request = updater.replace(entry.value().cloned(), entry.expires()).repeatable();
+            let sum = add(&mut entry, amount, ttl);
+            let request = match sum {
+                Ok(_) => updater.replace(entry.value().cloned(), entry.expires()).repeatable(),
+                // An earlier attempt may have counted before the key got this value.
+                Err(_) => Replace::PROBE,
+            };
             let response = put(request.clone()).repeating(operation).final_response().await?;
             if updater.on_response(request, &response) {
                 return Ok(updater.snapshot().and_then(|snapshot| number_in(snapshot.value.as_ref()?)));
             }
+            sum?;
         }
     }
 }

@@ -99,6 +99,7 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),
         ("delete-if-version", write(Mutation::DeleteIf { condition: Condition::Version(9) })),
         ("fetch-state", write(Mutation::Replace(Replace::FETCH))),
+        ("probe", write(Mutation::Replace(Replace::PROBE))),
         ("overwrite", write(Mutation::Replace(overwrite.clone()))),
         (
             "replace-repeatable",

@@ -78,6 +78,9 @@ impl Replace {
     pub const FETCH: Replace =
         Replace { expected: Expected::Nothing, value: None, expires: None, reserve: Duration::ZERO };
 
+    /// Only asks whether a [repeatable](Replace::repeatable) request with the same operation id was applied.
+    pub const PROBE: Replace = Replace { expected: Expected::AlreadyApplied, ..Replace::FETCH };
+
     /// Replaces the key's state unconditionally.
     #[must_use]
     pub fn overwrite(value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
@@ -96,7 +99,7 @@ impl Replace {
     /// may have sent it before.
     #[must_use]
     pub fn first_attempt(&self) -> u32 {
-        if matches!(self.expected, Expected::Repeatable(_)) { 2 } else { 1 }
+        if matches!(self.expected, Expected::Repeatable(_) | Expected::AlreadyApplied) { 2 } else { 1 }
     }
 
     #[must_use]

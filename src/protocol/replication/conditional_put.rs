@@ -250,11 +250,10 @@ impl ConditionalPut {
             let problem = Problem::new(Code::NotReady, "the key is no longer a CAS register; try again");
             return self.finish(uncommitted(Outcome::NotApplied, problem), env);
         }
+        let only_reads =
+            matches!(self.change.guard, Guard::Atomic(Expected::Nothing | Expected::AlreadyApplied));
         // An atomic update could lose to plain writes for ever. Turning the key into a register stops them.
-        if self.is_atomic()
-            && !record.is_register()
-            && (self.change.guard != FETCH || self.repairs == REPAIRS_MAX)
-        {
+        if self.is_atomic() && !record.is_register() && (!only_reads || self.repairs == REPAIRS_MAX) {
             return self.propose(&record, env);
         }
         let unfit = match shown.distinct_values().len() {

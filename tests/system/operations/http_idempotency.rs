@@ -72,3 +72,32 @@ fn repetition_of_a_forgotten_put_or_delete_changes_nothing() {
     }
     nodes[2].send(put, &[("Idempotency-Key", &uuid(3, 1))], "newest").is(200, "");
 }
+
+#[test]
+fn increment_that_counted_stays_committed_when_it_could_not_be_applied_again() {
+    let cluster = Cluster::start(3, "");
+    let node = cluster.http(0);
+    let set = |value: &str| node.send("PUT /v1/keys/n?deadline=40s", &[], value).is(200, "");
+    let increment =
+        |id: &str| node.send("POST /v1/counter?key=n&deadline=40s", &[("Idempotency-Key", id)], "");
+    let (counted, refused) = (uuid(1, 0), uuid(2, 0));
+
+    set("text");
+    increment(&refused).is(409, "not a 64-bit integer");
+    // The key is still plain: a register would refuse a blind put.
+    node.send("PUT /v1/keys/n?blind=true&deadline=40s", &[], "sibling").is(200, "");
+
+    set(&(i64::MAX - 1).to_string());
+    for _ in 0..2 {
+        increment(&counted).is(200, &i64::MAX.to_string());
+    }
+    increment(&refused).is(409, "does not fit");
+
+    set("text");
+    increment(&counted).is(200, r#""value":null"#);
+    increment(&refused).is(409, "not a 64-bit integer");
+    increment(&uuid(3, -61)).is(504, "unknown_outcome");
+
+    set("1");
+    increment(&refused).is(200, r#""value":2"#);
+}

@@ -135,7 +135,7 @@ impl Guard {
     /// Whether the operation has an idempotency key; see [`Expected::Repeatable`].
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
-        matches!(self, Guard::Atomic(Expected::Repeatable(_)))
+        matches!(self, Guard::Atomic(Expected::Repeatable(_) | Expected::AlreadyApplied))
     }
 
     /// Evaluates the precondition against the client's view of the record.

@@ -36,6 +36,8 @@ pub enum Expected {
     Anything,
     /// Never holds: the client only wants the current state, which comes with the refusal.
     Nothing,
+    /// Never holds, but the request is committed if a `Repeatable` one with its operation id was applied.
+    AlreadyApplied,
 }
 
 impl Record {
@@ -63,7 +65,7 @@ impl Expected {
                 revision == Revision::of_writes(&shown.shown_writes())
             }
             Expected::Anything => true,
-            Expected::Nothing => false,
+            Expected::Nothing | Expected::AlreadyApplied => false,
         }
     }
 }
