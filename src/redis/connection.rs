@@ -15,13 +15,16 @@ use futures_lite::future;
 use starling_transport::admission::Slot;
 use starling_transport::latch::Latch;
 
+use crate::buffered::Buffered;
 use crate::dispatch::Dispatcher;
 use crate::error::Error;
-use crate::limits::{PIPELINE_WINDOW, REQUEST_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX, WRITE_TIMEOUT};
+use crate::limits::{
+    PIPELINE_WINDOW, REQUEST_BYTES_MAX, TOTAL_INPUT_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX,
+    WRITE_TIMEOUT,
+};
 use crate::resp::{Parser, ProtocolError, Reply, Request};
 use crate::session::Session;
 use crate::stream::Stream;
-use crate::unsent::Unsent;
 
 const READ_BYTES: usize = 16 << 10;
 /// An output buffer that has grown beyond this is freed once it is empty.
@@ -32,11 +35,13 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(crate) struct Connection {
     stream: Stream,
     parser: Parser,
+    /// Updated before each read, so a large request still counts while it runs.
+    input: Buffered,
     /// Requests that are parsed but not started.
     pipeline: VecDeque<Request>,
     dispatcher: Dispatcher,
     output: BytesMut,
-    unsent: Unsent,
+    unsent: Buffered,
     /// Set when the gateway stops.
     stopping: Latch,
 }
@@ -46,8 +51,9 @@ impl Connection {
         Connection {
             stream,
             parser: Parser::default(),
+            input: Buffered::new(&session.gateway.input_bytes),
             pipeline: VecDeque::new(),
-            unsent: Unsent::new(&session.gateway.unsent_bytes),
+            unsent: Buffered::new(&session.gateway.unsent_bytes),
             dispatcher: Dispatcher::new(session),
             output: BytesMut::new(),
             stopping,
@@ -76,12 +82,12 @@ impl Connection {
             match self.next_request() {
                 Ok(Some(request)) => {
                     self.dispatcher.run(request, &mut self.pipeline, &mut self.output).await;
-                    self.flush_while(|connection| connection.unsent.is_over_limit()).await?;
+                    self.flush_while(|connection| connection.unsent.is_over_output_limit()).await?;
                     // Commands that never wait, such as `PING`, must not starve other connections.
                     future::yield_now().await;
                 }
                 Ok(None) => {
-                    if !self.receive().await? {
+                    if !self.admit_input() || !self.receive().await? {
                         break;
                     }
                 }
@@ -112,6 +118,24 @@ impl Connection {
             }
         }
         Ok(self.pipeline.pop_front())
+    }
+
+    /// Counts the buffered input towards the gateway's total. If there is no room, drops the incomplete
+    /// request, replies with an error and returns `false`.
+    fn admit_input(&mut self) -> bool {
+        let retained = self.dispatcher.retained_bytes();
+        self.input.set(retained + self.parser.buffered_bytes());
+        if !self.input.is_over_input_limit() {
+            return true;
+        }
+        self.parser = Parser::default();
+        self.input.set(retained);
+        let error = Error::generic(format!(
+            "the gateway has reached its limit of {} MiB of buffered requests; reconnect and try again",
+            TOTAL_INPUT_BYTES_MAX >> 20
+        ));
+        Reply::Error(error).encode(self.dispatcher.session.protocol, &mut self.output);
+        false
     }
 
     fn report(&mut self, error: ProtocolError) {

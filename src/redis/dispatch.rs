@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use crate::commands::{Command, Control, Kind};
 use crate::error::Result;
@@ -40,6 +40,11 @@ impl Dispatcher {
         for reply in replies {
             reply.encode(self.session.protocol, output);
         }
+    }
+
+    /// The size of the input that is kept from earlier requests.
+    pub(crate) fn retained_bytes(&self) -> usize {
+        self.transaction.queued_bytes() + self.session.name.as_ref().map_or(0, Bytes::len)
     }
 
     fn check(&self, request: &Request) -> Result<&'static Command> {

@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod access;
+mod buffered;
 mod commands;
 mod connection;
 mod cursors;
@@ -30,7 +31,6 @@ mod script;
 mod session;
 mod stream;
 mod transaction;
-mod unsent;
 mod value;
 
 use std::sync::Arc;
@@ -75,6 +75,7 @@ struct Gateway {
     next_id: AtomicI64,
     connections: AtomicUsize,
     connections_max: usize,
+    input_bytes: Arc<AtomicUsize>,
     unsent_bytes: Arc<AtomicUsize>,
     scripts: ScriptCache,
     cursors: Cursors,
@@ -92,6 +93,7 @@ impl Gateway {
             next_id: AtomicI64::new(1),
             connections: AtomicUsize::new(0),
             connections_max: options.connections_max,
+            input_bytes: Arc::default(),
             unsent_bytes: Arc::default(),
             scripts: ScriptCache::default(),
             cursors: Cursors::new(),

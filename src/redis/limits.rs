@@ -10,6 +10,10 @@ pub(crate) const ELEMENT_BYTES: usize = 32;
 /// One command, or all commands queued by `MULTI`.
 pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
 pub(crate) const UNAUTHENTICATED_REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The incomplete requests, queued commands and client names of all connections.
+pub(crate) const TOTAL_INPUT_BYTES_MAX: usize = 256 << 20;
+/// A connection may hold this much input even while the total is over its limit.
+pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 64 << 10;
 /// An inline command, or a length header.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const QUEUED_COMMANDS_MAX: usize = 10_000;

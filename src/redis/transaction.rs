@@ -41,6 +41,10 @@ impl Transaction {
         self.queue.is_some()
     }
 
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.bytes)
+    }
+
     pub(crate) fn begin(&mut self) -> Result<Reply> {
         if self.is_open() {
             return Err(Error::generic("MULTI calls can not be nested"));
@@ -61,13 +65,14 @@ impl Transaction {
             return Err(Error::generic(format!("'{}' is not allowed in a transaction", command.name)));
         }
         let queue = self.queue.get_or_insert_default();
-        queue.bytes += request.size();
-        if queue.commands.len() == QUEUED_COMMANDS_MAX || queue.bytes > REQUEST_BYTES_MAX {
+        let bytes = queue.bytes + request.size();
+        if queue.commands.len() == QUEUED_COMMANDS_MAX || bytes > REQUEST_BYTES_MAX {
             return Err(Error::generic(format!(
                 "a transaction is limited to {QUEUED_COMMANDS_MAX} commands and {} MiB",
                 REQUEST_BYTES_MAX >> 20
             )));
         }
+        queue.bytes = bytes;
         queue.commands.push((command, request.arguments));
         Ok(Reply::status("QUEUED"))
     }

@@ -50,16 +50,22 @@ impl Parser {
         self.input.extend_from_slice(bytes);
     }
 
+    /// Approximately how much memory the incomplete request occupies. Announced lengths do not count.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.input.len() + self.size - self.words_missing * ELEMENT_BYTES
+    }
+
     /// Returns the next request, or `None` if more input is needed. An error consumes no input, so the caller
     /// may try again with a higher limit.
     pub(crate) fn next(&mut self, size_max: usize) -> Result<Option<Request>, ProtocolError> {
         while let Some(consumed) = self.next_element(size_max)? {
             self.input.advance(consumed);
-            if self.input.is_empty() {
-                // An idle connection keeps no buffer.
-                self.input = BytesMut::new();
+            if self.input.is_empty() || consumed > LINE_BYTES_MAX {
+                // An idle connection keeps no buffer, and a few remaining bytes do not keep a large one.
+                self.input = BytesMut::from(&self.input[..]);
             }
             if self.words_missing == 0 && !self.words.is_empty() {
+                self.size = 0;
                 return Ok(Request::from_words(std::mem::take(&mut self.words)));
             }
         }

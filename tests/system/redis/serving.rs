@@ -49,6 +49,31 @@ fn large_values_replies_and_pipelines_are_bounded() {
 }
 
 #[test]
+fn buffered_input_is_bounded_over_all_connections() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let message = vec![b'x'; 15 << 20];
+    let queue_15_mib = || {
+        let mut redis = gateway.connect();
+        redis.check("MULTI", "+OK");
+        assert_eq!(redis.call(&[b"ECHO", &message]).to_string(), "+QUEUED");
+        redis.check("PING", "+QUEUED");
+        redis
+    };
+    let mut holders = Vec::from_iter((0..17).map(|_| queue_15_mib()));
+
+    // Less than 1 MiB is left.
+    let mut refused = gateway.connect();
+    refused.send(&encode(&[&b"ECHO"[..], &message])[..1 << 20]);
+    assert!(refused.rest().starts_with("-ERR the gateway has reached its limit of 256 MiB"));
+    gateway.connect().check("SET k 1", "+OK");
+
+    holders[0].check("DISCARD", "+OK");
+    holders[0].check("PING", "+PONG");
+    queue_15_mib();
+}
+
+#[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn thousand_connections_fit_in_100_mib_and_further_ones_are_refused() {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();

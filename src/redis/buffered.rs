@@ -1,0 +1,70 @@
+//! Counts the buffered input or output of all connections, so that they cannot each fill a large buffer.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::limits::{OUTPUT_BYTES_MAX, SMALL_INPUT_BYTES_MAX, TOTAL_INPUT_BYTES_MAX, TOTAL_OUTPUT_BYTES_MAX};
+
+/// One connection's part of the total. Released on drop.
+pub(crate) struct Buffered {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Buffered {
+    pub(crate) fn new(total: &Arc<AtomicUsize>) -> Buffered {
+        Buffered { bytes: 0, total: Arc::clone(total) }
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.total.fetch_add(bytes, Ordering::Relaxed);
+            self.total.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the connection must be closed. Waiting could deadlock, because incomplete requests release
+    /// their memory only after more input.
+    pub(crate) fn is_over_input_limit(&self) -> bool {
+        self.bytes > SMALL_INPUT_BYTES_MAX && self.total.load(Ordering::Relaxed) > TOTAL_INPUT_BYTES_MAX
+    }
+
+    /// Whether the connection must wait for its client before it runs another command. A client that has
+    /// received all its replies never waits for the others.
+    pub(crate) fn is_over_output_limit(&self) -> bool {
+        self.bytes > OUTPUT_BYTES_MAX
+            || (self.bytes > 0 && self.total.load(Ordering::Relaxed) > TOTAL_OUTPUT_BYTES_MAX)
+    }
+}
+
+impl Drop for Buffered {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_requests_are_admitted_beyond_the_total() {
+        let total = Arc::default();
+        let [mut large, mut small] = [(); 2].map(|()| Buffered::new(&total));
+        large.set(TOTAL_INPUT_BYTES_MAX);
+        assert!(!large.is_over_input_limit());
+        small.set(SMALL_INPUT_BYTES_MAX);
+        assert!(large.is_over_input_limit() && !small.is_over_input_limit());
+    }
+
+    #[test]
+    fn total_holds_back_only_connections_with_unsent_replies() {
+        let total = Arc::default();
+        let [mut stalled, mut slow, fast] = [(); 3].map(|()| Buffered::new(&total));
+        stalled.set(TOTAL_OUTPUT_BYTES_MAX);
+        slow.set(1);
+        assert!(slow.is_over_output_limit() && !fast.is_over_output_limit());
+        drop(stalled);
+        assert!(!slow.is_over_output_limit());
+    }
+}
