@@ -79,7 +79,7 @@ impl Peer {
         }
     }
 
-    /// What the client certificate allows. It is verified again after a reload and when it expires.
+    /// The client certificate's permissions. The certificate is verified again after a reload and on expiry.
     fn grant(&self, config: &Arc<GatewayConfig>) -> Option<Grant> {
         let (certificate, credentials) = (self.certificate.as_ref()?, config.credentials.as_ref()?);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);

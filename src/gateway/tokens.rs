@@ -17,7 +17,7 @@ use starling_transport::{Role, Scope};
 /// Makes tokens recognisable, for example to secret scanners.
 pub(super) const PREFIX: &str = "starling_";
 
-/// What a token allows.
+/// A token's permissions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Grant {
     pub role: Role,

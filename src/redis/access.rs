@@ -11,7 +11,7 @@ use crate::session::Session;
 /// is revoked or expires stops working on open connections too.
 pub type Authenticator = Box<dyn Fn(&str) -> Option<Access> + Send + Sync>;
 
-/// What a token allows.
+/// A token's permissions.
 pub struct Access {
     pub role: Role,
     /// Applies to stored keys, which include the gateway's prefix, so a token means the same here as over

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub(crate) const CONNECTIONS_DEFAULT: usize = 10_000;
 
-/// What each argument or reply element counts for in addition to its bytes, so that empty ones are not free.
+/// The overhead added to the size of each argument or reply element, so that empty ones are not free.
 pub(crate) const ELEMENT_BYTES: usize = 32;
 
 /// One command, or all commands queued by `MULTI`.

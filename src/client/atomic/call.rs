@@ -20,7 +20,7 @@ pub(super) type CallResult = Result<Revision, WriteError>;
 
 pub(super) type Function = Box<dyn FnMut(&mut AtomicEntry) + Send>;
 
-/// What a call does with the key's current state.
+/// How a call uses the key's current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     /// The function may read the state and change it.

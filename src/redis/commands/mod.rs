@@ -29,7 +29,7 @@ pub(crate) struct Command {
     pub(crate) kind: Kind,
 }
 
-/// What a command operates on, which determines how it runs.
+/// A command's target, which determines how it runs.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
     /// One key, the first argument.
@@ -51,7 +51,7 @@ pub(crate) enum Kind {
     Control(Control),
 }
 
-/// What a command does to one key.
+/// A command's operation on one key.
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
     Read(fn(&AtomicEntry, &[Bytes]) -> Result<Reply>),

@@ -72,7 +72,7 @@ pub(crate) struct GatewayArgs {
     connection: ConnectionArgs,
 }
 
-/// What a token allows a Redis client to do, if it is valid.
+/// The permissions of a Redis client's token, or `None` if the token is invalid.
 pub(super) fn access_of(tokens: &Tokens, token: &str) -> Option<Access> {
     tokens.grant_of(token).ok().map(|grant| Access { role: grant.role, scope: grant.scope.clone() })
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use starling_check::history::{RegisterAction, RegisterOperation, RegisterResult};
 use starling_core::time::Moment;
 
-/// The workload's values are never empty, so an empty string stands for an absent key.
+/// The workload's values are never empty, so an empty string represents an absent key.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RedisCommand {
     at: u64,
