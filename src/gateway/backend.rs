@@ -29,6 +29,13 @@ impl Gateway {
         self.config().node.clone().ok_or_else(|| not_ready(OPENING))
     }
 
+    pub(super) fn stopping_reason(&self) -> &'static str {
+        match self.backend {
+            Backend::Node { .. } => "the node is stopping",
+            Backend::Cluster { .. } => "the gateway is stopping",
+        }
+    }
+
     /// The time limit of a request that does not set its own.
     pub(super) fn default_deadline(&self) -> Duration {
         match self.backend {

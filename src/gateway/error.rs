@@ -24,11 +24,11 @@ impl HttpError {
         Problem::new(Code::BadRequest, message).into()
     }
 
-    /// The node has reached its limit of `max` for `what`.
+    /// The node or gateway has reached its limit of `max` for `what`.
     pub(super) fn too_many(what: &str, max: usize) -> HttpError {
         Problem::new(
             Code::Overloaded,
-            format!("the node has reached its limit of {max} {what}; retry later or use another node"),
+            format!("this server has reached its limit of {max} {what}; retry later or use another one"),
         )
         .into()
     }

@@ -54,7 +54,6 @@ pub use self::sidecar::Sidecar;
 use self::tokens::Tokens;
 
 const OPENING: &str = "the node is opening its data directory";
-const STOPPING: &str = "the node is stopping";
 
 /// The gateway's settings and dependencies. They can be replaced while the node runs.
 #[derive(Clone)]

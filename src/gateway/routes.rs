@@ -13,7 +13,7 @@ use super::error::HttpError;
 use super::keys::{KeyRequest, Siblings};
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
-use super::{Gateway, STOPPING, batch, idempotency, monitoring, watch};
+use super::{Gateway, batch, idempotency, monitoring, watch};
 
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -244,7 +244,7 @@ pub(super) async fn dispatch(
         Action::Health => Ok(monitoring::health()),
         Action::Ready if gateway.draining.is_set() => Ok(json(
             StatusCode::SERVICE_UNAVAILABLE,
-            &serde_json::json!({"ready": false, "reason": STOPPING}),
+            &serde_json::json!({"ready": false, "reason": gateway.stopping_reason()}),
         )),
         Action::Ready => Ok(monitoring::ready(gateway).await),
         Action::OpenApi => Ok(response(StatusCode::OK, JSON, OPENAPI)),

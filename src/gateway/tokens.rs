@@ -98,7 +98,7 @@ impl Tokens {
     /// valid tokens.
     pub fn grant_of(&self, token: &str) -> Result<&Grant, &'static str> {
         match self.0.get(&sha256(token)).filter(|_| !token.is_empty()) {
-            None => Err("this node does not recognise the token"),
+            None => Err("this server does not recognise the token"),
             Some((_, grant)) if grant.expires.is_some_and(|at| at < unix_seconds()) => {
                 Err("the token has expired: issue a new one with `starling token add`")
             }

@@ -16,7 +16,7 @@ use super::error::HttpError;
 use super::limits::{Permit, WATCHES_MAX};
 use super::message::{Body, Response, response, set_header};
 use super::query::Query;
-use super::{Gateway, STOPPING, not_ready};
+use super::{Gateway, not_ready};
 use crate::json::EventJson;
 use crate::text::to_line;
 
@@ -88,10 +88,10 @@ fn waiting_event(error: &HttpError) -> String {
     format!("retry: {}\nevent: waiting\ndata: {}\n\n", RECONNECT_DELAY.as_millis(), to_line(error))
 }
 
-/// Waits until the node begins to shut down, then returns an error.
+/// Waits until the server begins to shut down, then returns an error.
 async fn stopping<T>(gateway: &Gateway) -> Result<T, HttpError> {
     gateway.draining.wait().await;
-    Err(not_ready(STOPPING))
+    Err(not_ready(gateway.stopping_reason()))
 }
 
 impl EventStream {
