@@ -1,18 +1,18 @@
-//! Throughput and CPU cost of durable updates on one disk.
+//! The cost of a replica's reads and durable writes, below the protocol.
 //!
-//! `cargo bench --bench disk` takes a few seconds. One thread keeps N updates in flight, each to a random
-//! 16-byte key, and counts those reported as durable. This covers a replica's whole write path below the
-//! protocol: group commit to the log, then the memtable flush to sled.
+//! `cargo bench --bench disk` takes about two minutes. It loads one disk with `STARLING_KEYS` (1,000,000)
+//! values of `STARLING_VALUE_BYTES` (1,024), overwrites random keys for `STARLING_ROUNDS` (3) times that many
+//! writes, reads random keys, and reopens the disk. CPU time and written bytes include all threads.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
-use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put};
+use nix::sys::time::TimeValLike;
+use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, Record};
 use starling::protocol::config::Limits;
 use starling::protocol::id::Actor;
 use starling::protocol::ring::slot::Slot;
@@ -21,145 +21,110 @@ use starling::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 use starling::protocol::time::{Timestamp, WallTime};
 use starling::server::disk::{Disk, DiskOptions};
 
-const WARM_UP: Duration = Duration::from_millis(200);
-const MEASURED: Duration = Duration::from_millis(1_300);
+/// The allocator of the `starling` binary.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const IN_FLIGHT: u64 = 64;
+const READS: u64 = 200_000;
+
+/// Writes rotate through this many coordinators, which sets the size of the version vectors.
+const ACTORS: u64 = 3;
 
 fn main() {
-    measure_memory();
-    println!("updates/s: durable updates; store/s: updates flushed to sled; us/op: CPU time of all threads");
-    println!(
-        "{:>6} {:>9} {:>11} {:>8} {:>9} {:>9} {:>8}",
-        "value", "in flight", "updates/s", "us/op", "p50 us", "p99 us", "store/s"
-    );
-    for value_bytes in [100, 1_024] {
-        for in_flight in [1, 64, 256] {
-            measure_throughput(value_bytes, in_flight);
-        }
-    }
-}
-
-/// Generates puts of incompressible values to random keys.
-struct Load {
-    rng: Rng,
-    number: u64,
-    value_bytes: usize,
-}
-
-impl Load {
-    fn next(&mut self) -> DiskRequest {
-        self.number += 1;
-        let mut key = self.rng.bits().to_le_bytes().to_vec();
-        key.extend(self.rng.bits().to_le_bytes());
-        let mut value = Vec::with_capacity(self.value_bytes + 8);
-        while value.len() < self.value_bytes {
-            value.extend(self.rng.bits().to_le_bytes());
-        }
-        value.truncate(self.value_bytes);
-        let put = Put {
-            context: Default::default(),
-            dot: Dot { actor: Actor(1), at: Timestamp(self.number) },
-            value: Some(value.into()),
-            operation: OperationId { started: WallTime(1), nonce: self.number },
-            base: None,
-            age: Default::default(),
-            limits: Limits::default(),
-            expires: None,
-            adds: None,
-            at_most_once: false,
-        };
-        let key = Bytes::from(key);
-        let slot = Slot::of_key(&key);
-        DiskRequest::Update { slot, key, change: Change::Put(put) }
-    }
-}
-
-fn measure_throughput(value_bytes: usize, in_flight: usize) {
+    let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let (keys, rounds) = (setting("STARLING_KEYS", 1_000_000), setting("STARLING_ROUNDS", 3));
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut disk = Disk::open(folder.path(), DiskOptions::default(), || {}).unwrap();
-    let mut load = Load { rng: Rng::from_number(1), number: 0, value_bytes };
-    let mut waiting = VecDeque::new();
-    let mut replies = Vec::new();
-    let mut latencies = Vec::new();
-    let begun = Instant::now();
-    let mut measured: Option<(Instant, Duration, u64)> = None;
-    loop {
-        while waiting.len() < in_flight {
-            disk.submit(Ticket(0), load.next(), &mut replies).unwrap();
-            match replies.pop() {
-                Some(DiskReply::Applied { lsn, applied: Applied::Changed { .. }, .. }) => {
-                    waiting.push_back((lsn, Instant::now()));
-                }
-                // Rejected as overloaded: the store's backlog is full.
-                _ => break,
-            }
-        }
-        disk.wait(Duration::from_secs(1), &mut replies).unwrap();
-        let durable = disk.durable();
-        while let Some((_, submitted)) = waiting.pop_front_if(|(lsn, _)| *lsn <= durable) {
-            if measured.is_some() {
-                latencies.push(submitted.elapsed().as_micros() as u64);
-            }
-        }
-        replies.clear();
-        if measured.is_none() && begun.elapsed() >= WARM_UP {
-            measured = Some((Instant::now(), cpu_time(), disk.flushed_through().0));
-        }
-        if measured.is_some_and(|(begun, ..)| begun.elapsed() >= MEASURED) {
-            break;
-        }
-    }
-    let Some((begun, cpu, applied)) = measured else { return };
-    let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu_time() - cpu);
-    let applied = disk.flushed_through().0 - applied;
-    latencies.sort_unstable();
-    let at = |share: usize| latencies.get(latencies.len() * share / 1_000).copied().unwrap_or_default();
-    println!(
-        "{value_bytes:>6} {in_flight:>9} {:>11.0} {:>8.1} {:>9} {:>9} {:>8.0}",
-        latencies.len() as f64 / seconds,
-        cpu.as_micros() as f64 / latencies.len() as f64,
-        at(500),
-        at(990),
-        applied as f64 / seconds,
-    );
-}
+    let open = || Disk::open(folder.path(), DiskOptions::default(), || {}).unwrap();
+    let mut rng = Rng::from_number(1);
+    let value = Bytes::from_iter((0..setting("STARLING_VALUE_BYTES", 1_024)).map(|_| rng.bits() as u8));
+    let mut disk = open();
 
-/// Measures the memory use of a node's disk with 63,000 records of 1 KiB, after loading and after reopening.
-fn measure_memory() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let before = resident_mib();
-    let mut disk = Disk::open(folder.path(), DiskOptions::default(), || {}).unwrap();
-    let empty = resident_mib();
-    let mut load = Load { rng: Rng::from_number(2), number: 0, value_bytes: 1_024 };
-    let mut replies = Vec::new();
-    while disk.durable().0 < 63_000 {
-        for _ in 0..256 {
-            if load.number < 63_000 && !disk.is_saturated() {
-                disk.submit(Ticket(0), load.next(), &mut replies).unwrap();
-            }
-        }
-        disk.wait(Duration::from_millis(100), &mut replies).unwrap();
-        replies.clear();
+    println!("| phase | operations/s | CPU, µs | bytes written per operation | memory, MiB | disk, MiB |");
+    println!("| --- | --- | --- | --- | --- | --- |");
+    measure("load", &mut disk, keys, |number| put(key(number), number, &value));
+    for round in 1..=rounds {
+        let overwrite = |number| put(key(rng.below(keys)), round * keys + number, &value);
+        measure("overwrite", &mut disk, keys, overwrite);
     }
-    let loaded = resident_mib();
+    for (phase, with_record) in [("read", true), ("digest read", false)] {
+        measure(phase, &mut disk, READS, |_| {
+            let key = key(rng.below(keys));
+            DiskRequest::ReadHash { slot: Slot::of_key(&key), key, with_record }
+        });
+    }
+
     disk.close().unwrap();
-    let begun = Instant::now();
-    let mut disk = Disk::open(folder.path(), DiskOptions::default(), || {}).unwrap();
-    let opened = begun.elapsed();
+    let started = Instant::now();
+    let mut disk = open();
+    let opened = started.elapsed();
     while !disk.is_verified() {
-        disk.wait(Duration::from_millis(100), &mut replies).unwrap();
+        wait(&mut disk);
     }
+    assert!(disk.untrusted_slots().is_empty());
+    println!("reopened in {opened:.1?}, verified after {:.1?}", started.elapsed());
+}
+
+fn key(number: u64) -> Bytes {
+    format!("key-{number:010}").into()
+}
+
+/// A put that supersedes all puts with a lower `sequence`.
+fn put(key: Bytes, sequence: u64, value: &Bytes) -> DiskRequest {
+    let dot = |actor, at| Dot { actor: Actor(actor + 1), at: Timestamp(at) };
+    let put = Put {
+        context: (0..ACTORS).map(|actor| dot(actor, sequence)).collect(),
+        dot: dot(sequence % ACTORS, sequence + 1),
+        value: Some(value.clone()),
+        operation: OperationId { started: WallTime(sequence), nonce: sequence },
+        base: Some(Record::default()),
+        age: Default::default(),
+        limits: Limits::default(),
+        expires: None,
+        adds: None,
+        at_most_once: false,
+    };
+    DiskRequest::Update { slot: Slot::of_key(&key), key, change: Change::Put(put) }
+}
+
+/// Runs `count` requests, in groups that each wait for the log, and prints a row.
+fn measure(phase: &str, disk: &mut Disk, count: u64, mut request: impl FnMut(u64) -> DiskRequest) {
+    let (started, (cpu_before, written_before)) = (Instant::now(), resource_usage());
+    let (mut replies, mut last) = (Vec::new(), disk.durable());
+    for number in 0..count {
+        while disk.is_saturated() {
+            wait(disk);
+        }
+        disk.submit(Ticket(0), request(number), &mut replies).unwrap();
+        match replies.pop() {
+            Some(DiskReply::Applied { lsn, applied: Applied::Changed { .. }, .. }) => last = lsn,
+            Some(DiskReply::ReadHash { found: Some(_), .. }) => {}
+            other => panic!("unexpected reply: {other:?}"),
+        }
+        while (number + 1) % IN_FLIGHT == 0 && disk.durable() < last {
+            wait(disk);
+        }
+    }
+    let (seconds, (cpu, written)) = (started.elapsed().as_secs_f64(), resource_usage());
+    let (_, disk_bytes) = disk.counts().into_iter().find(|(name, _)| *name == "disk_bytes").unwrap();
     println!(
-        "63,000 records of 1 KiB: {before} MiB resident before, {empty} empty, {loaded} loaded, {} reopened and verified \
-         (open {opened:.0?}, verified after {:.0?})",
+        "| {phase} | {:.0} | {:.1} | {:.0} | {} | {} |",
+        count as f64 / seconds,
+        (cpu - cpu_before) / count as f64,
+        (written - written_before) / count as f64,
         resident_mib(),
-        begun.elapsed(),
+        disk_bytes >> 20,
     );
 }
 
-fn cpu_time() -> Duration {
+fn wait(disk: &mut Disk) {
+    disk.wait(Duration::from_secs(1), &mut Vec::new()).unwrap();
+}
+
+/// This process's CPU time in microseconds and, on Linux, the bytes it has written to disk.
+fn resource_usage() -> (f64, f64) {
     let usage = getrusage(UsageWho::RUSAGE_SELF).unwrap();
-    let micros = |time: nix::sys::time::TimeVal| time.tv_sec() as u64 * 1_000_000 + time.tv_usec() as u64;
-    Duration::from_micros(micros(usage.user_time()) + micros(usage.system_time()))
+    ((usage.user_time() + usage.system_time()).num_microseconds() as f64, usage.block_writes() as f64 * 512.0)
 }
 
 fn resident_mib() -> u64 {
