@@ -14,7 +14,13 @@ const VERSION: u8 = 1;
 /// The size of a value's header: version and hash.
 pub const PREFIX: usize = 17;
 
-/// A record as encoded in the log and the store: a version byte, the record's hash (16 bytes, little-endian),
+/// The canonical bytes start with the GC epoch, which is followed by the length of the version vector.
+const EPOCH_BYTES: usize = 8;
+
+/// The size of a version vector entry: an actor and a timestamp.
+const DOT_BYTES: usize = 16;
+
+/// A record as encoded in the log and in memory: a version byte, the record's hash (16 bytes, little-endian),
 /// then its canonical bytes.
 ///
 /// The hash also covers the key, so it verifies both that the bytes are intact and that they belong to this
@@ -28,7 +34,7 @@ pub struct StoredValue(Bytes);
 pub struct Damaged;
 
 impl StoredValue {
-    /// Encodes and checksums a record. The log and the store use the same bytes.
+    /// Encodes and checksums a record.
     #[must_use]
     pub fn encode(key: &[u8], record: &Record) -> StoredValue {
         let mut bytes = Vec::new();
@@ -71,6 +77,36 @@ impl StoredValue {
     pub fn key_state(&self) -> KeyState {
         let (_, record) = StoredValue::open_trusted(&self.0);
         record.map_or(KeyState::Mixed, |record| record.key_state())
+    }
+
+    /// Separates the entries of the version vector from the rest of the record, its *body*. Appends the body
+    /// to `bodies` and returns the entries. Does not verify the checksum.
+    pub fn split(&self, bodies: &mut Vec<u8>) -> Result<&[u8], Damaged> {
+        let canonical = self.0.get(PREFIX..).filter(|_| self.0[0] == VERSION).ok_or(Damaged)?;
+        let (epoch, rest) = canonical.split_at_checked(EPOCH_BYTES).ok_or(Damaged)?;
+        let (actors, rest) = rest.split_first_chunk().ok_or(Damaged)?;
+        let actors = usize::try_from(u64::from_le_bytes(*actors)).map_err(|_| Damaged)?;
+        let (version_vector, rest) =
+            rest.split_at_checked(actors.saturating_mul(DOT_BYTES)).ok_or(Damaged)?;
+        bodies.extend_from_slice(epoch);
+        bodies.extend_from_slice(rest);
+        Ok(version_vector)
+    }
+
+    /// The inverse of [`split`](StoredValue::split). If any part is corrupt, the result fails its checksum.
+    #[must_use]
+    pub fn join(hash: RecordHash, version_vector: &[u8], body: &[u8]) -> StoredValue {
+        let (epoch, rest) = body.split_at(EPOCH_BYTES.min(body.len()));
+        let actors = (version_vector.len() / DOT_BYTES) as u64;
+        let parts =
+            [&[VERSION][..], &hash.0.to_le_bytes(), epoch, &actors.to_le_bytes(), version_vector, rest];
+        StoredValue(parts.concat().into())
+    }
+
+    /// The length of the value that [`join`](StoredValue::join) builds from parts of these lengths.
+    #[must_use]
+    pub fn joined_len(version_vector_bytes: usize, body_bytes: usize) -> usize {
+        PREFIX + size_of::<u64>() + version_vector_bytes + body_bytes
     }
 
     #[must_use]

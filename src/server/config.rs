@@ -52,6 +52,7 @@ pub struct ServerConfig {
     /// Whether to rebuild the node from the other replicas if its data is missing or untrusted.
     pub recover: bool,
     pub disk: DiskOptions,
+    pub ignored: IgnoredSettings,
     pub log: LogConfig,
     pub http: HttpConfig,
     /// The listeners for Redis clients.
@@ -343,6 +344,7 @@ impl Settings {
             recover: self.recover.unwrap_or(false),
             http: self.http.resolve()?,
             redis: self.redis.resolve()?,
+            ignored: self.disk.ignored(),
             disk: self.disk.resolve()?,
             log: LogConfig {
                 format: self.log.format.unwrap_or(log.format),

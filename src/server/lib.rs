@@ -280,7 +280,13 @@ pub async fn run(
     let wake = move || {
         let _ = wake.try_send(());
     };
-    let disk = Disk::open_with_interrupt(&data, disk_options, wake, || signals.has_received_any())?;
+    let disk = match Disk::open_with_interrupt(&data, disk_options, wake, || signals.has_received_any()) {
+        Err(interrupted @ OpenError::Interrupted) => {
+            tracing::info!("{interrupted}");
+            return Ok(());
+        }
+        disk => disk?,
+    };
     let has_data = disk.meta().contains_key(&MetaKey::Identity);
     if !has_data && matches!(recovery, Recovery::Wanted) {
         disk.close()?;

@@ -220,7 +220,7 @@ impl Disk {
                 self.suspect_slots.corrupt_dropped(*slot);
             }
             let compared = match &request {
-                DiskRequest::Compare { records } => records.iter().map(|(key, _)| key.clone()).collect(),
+                DiskRequest::Compare { records, .. } => records.iter().map(|(key, _)| key.clone()).collect(),
                 _ => Vec::new(),
             };
             engine.submit(ticket, request, &mut replies).map_err(|error| error.to_string())?;

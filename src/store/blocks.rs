@@ -1,9 +1,8 @@
-//! Packs adjacent entries of an ordered map into *blocks*, because a sled operation takes about as long for a
-//! 4 KiB value as for a few bytes.
+//! Packs adjacent entries of an ordered map into *blocks*, because each sled value costs about a hundred
+//! bytes of memory, and a sled operation takes about as long for a block as for a single entry.
 //!
 //! A block is stored under its last key, so a key belongs to the first block whose last key is greater than
-//! or equal to it. A store written before blocks existed is simply a map in which every block has a single
-//! entry, so no migration is needed.
+//! or equal to it.
 //!
 //! ```text
 //! before a split                    f: [a b d e f]
@@ -18,24 +17,16 @@
 //! removed.
 
 mod encoding;
-mod staged;
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-pub(super) use self::encoding::{ADDRESS_TAG, DamagedBlock, LOST, decode};
+pub(super) use self::encoding::{DamagedBlock, decode};
 use self::encoding::{Entry, encode, partition};
-use self::staged::Staged;
-
-/// The data directory format that introduced multi-entry blocks.
-pub(super) const FORMAT: u32 = 7;
 
 /// A key and its new value, or `None` to remove it.
 pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
-
-/// A block's last key and its new bytes, or `None` to remove it.
-pub(super) type Write = (Bytes, Option<Bytes>);
 
 /// An ordered map of blocks with a single writer. A crash may lose the most recent writes, but if a write
 /// survives, so do all earlier ones.
@@ -47,8 +38,13 @@ pub(super) trait BlockMap {
     /// first block after the previously yielded key.
     fn blocks(&self, from: Bound<&[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>>;
 
-    /// Applies the writes in order.
-    fn write(&self, writes: &[Write]) -> Result<(), Self::Error>;
+    /// Stores a block under its last key, or removes it.
+    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> Result<(), Self::Error>;
+
+    /// The first block at or after `from`, with its key.
+    fn first(&self, from: Bound<&[u8]>) -> Result<Option<(Bytes, Bytes)>, Self::Error> {
+        self.blocks(from).next().transpose()
+    }
 }
 
 /// Looks up a key.
@@ -81,20 +77,18 @@ pub(super) fn scan<M: BlockMap>(
     Ok(())
 }
 
-/// Applies changes, which must be sorted by key and have no duplicates. Calls `report` with the previous
-/// value for each one. If `block_bytes` is zero, every entry is written separately.
+/// Applies changes, which must be sorted by key and have no duplicates. Calls `report` with each change
+/// and the key's previous value. A block is split when it exceeds `block_bytes`.
 pub(super) fn apply<M: BlockMap>(
     map: &M,
     mut changes: &[Change<'_>],
     block_bytes: u16,
-    mut report: impl FnMut(Option<&[u8]>),
+    mut report: impl FnMut(Change<'_>, Option<&[u8]>),
 ) -> Result<(), M::Error> {
-    let mut map = Staged::new(map);
     while let Some(&(first_key, _)) = changes.first() {
         let Some((last_key, block)) = map.first(Bound::Included(first_key))? else {
             let entries = merge(&[], changes, &mut report);
-            partition(&entries, block_bytes).into_iter().for_each(|new| write(&mut map, new));
-            break;
+            return partition(&entries, block_bytes).into_iter().try_for_each(|new| write(map, new));
         };
         let (of_block, rest) = changes.split_at(changes.partition_point(|(key, _)| *key <= &last_key[..]));
         changes = rest;
@@ -103,26 +97,26 @@ pub(super) fn apply<M: BlockMap>(
         let keeps_last_key = entries.last().is_some_and(|(key, _)| *key == last_key);
         let mut blocks = partition(&entries, block_bytes);
         if blocks.len() > 1 || !keeps_last_key {
-            blocks = partition(unshadowed(&map, &entries, first_key)?, block_bytes);
+            blocks = partition(unshadowed(map, &entries, first_key)?, block_bytes);
         }
-        blocks.into_iter().filter(|new| *new != old).for_each(|new| write(&mut map, new));
+        blocks.into_iter().filter(|new| *new != old).try_for_each(|new| write(map, new))?;
         if !keeps_last_key {
-            remove(&mut map, &last_key)?;
+            remove(map, &last_key)?;
         }
     }
-    map.commit()
+    Ok(())
 }
 
 fn merge<'a>(
     old: &[Entry<'a>],
     changes: &[Change<'a>],
-    report: &mut impl FnMut(Option<&[u8]>),
+    report: &mut impl FnMut(Change<'_>, Option<&[u8]>),
 ) -> Vec<Entry<'a>> {
     let mut merged = Vec::with_capacity(old.len() + changes.len());
     let mut old = old.iter().copied().peekable();
     for &(key, value) in changes {
         merged.extend(std::iter::from_fn(|| old.next_if(|(other, _)| *other < key)));
-        report(old.next_if(|(other, _)| *other == key).map(|(_, value)| value));
+        report((key, value), old.next_if(|(other, _)| *other == key).map(|(_, value)| value));
         merged.extend(value.map(|value| (key, value)));
     }
     merged.extend(old);
@@ -131,7 +125,7 @@ fn merge<'a>(
 
 /// The entries of a block that are not shadowed by an earlier block. `own_key` must belong to the block.
 fn unshadowed<'a, 'b, M: BlockMap>(
-    map: &Staged<'_, M>,
+    map: &M,
     mut entries: &'b [Entry<'a>],
     own_key: &[u8],
 ) -> Result<&'b [Entry<'a>], M::Error> {
@@ -146,22 +140,19 @@ fn unshadowed<'a, 'b, M: BlockMap>(
 
 /// Removes a block. Its key range passes to the next block, whose shadowed entries would then reappear with
 /// their old values. Those entries are therefore dropped first.
-fn remove<M: BlockMap>(map: &mut Staged<'_, M>, last_key: &[u8]) -> Result<(), M::Error> {
+fn remove<M: BlockMap>(map: &M, last_key: &[u8]) -> Result<(), M::Error> {
     if let Some((next_key, next)) = map.first(Bound::Excluded(last_key))? {
         let entries = decode(&next_key, &next)?;
         let own = entries_from(&entries, Bound::Excluded(last_key));
         if own.len() < entries.len() {
-            write(map, own);
+            write(map, own)?;
         }
     }
-    map.write(last_key, None);
-    Ok(())
+    map.write(last_key, None)
 }
 
-fn write<M: BlockMap>(map: &mut Staged<'_, M>, entries: &[Entry<'_>]) {
-    if let Some((last_key, _)) = entries.last() {
-        map.write(last_key, Some(encode(entries).into()));
-    }
+fn write<M: BlockMap>(map: &M, entries: &[Entry<'_>]) -> Result<(), M::Error> {
+    entries.last().map_or(Ok(()), |(last_key, _)| map.write(last_key, Some(&encode(entries))))
 }
 
 fn entries_from<'a, 'b>(entries: &'b [Entry<'a>], from: Bound<&[u8]>) -> &'b [Entry<'a>] {

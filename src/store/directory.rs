@@ -4,8 +4,7 @@
 //! DIR/lock     held by the process using the directory
 //! DIR/format   the directory's format version and the log id
 //! DIR/log/     the write-ahead log
-//! DIR/store/   the first store; compaction replaces it with `store-2` and so on (see `stores`)
-//! DIR/large/   large records, one per file (see `large_records`)
+//! DIR/store/   the first store; a salvage or migration replaces it with `store-2` and so on (see `stores`)
 //! DIR/cluster  the name of the cluster that the data belongs to (`starling_server::cluster_name`)
 //! DIR/failed   left by a disk failure: the page cache may hold data that never reached the disk
 //! DIR/reset    the secret for resetting connections to the previous process (`starling_server::reset_secret`)
@@ -23,26 +22,11 @@ use starling_protocol::storage::store::StoreError;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::log::sync_folder;
+use super::files::sync_folder;
 use super::stores::CORRUPT_PREFIX;
 
-/// The newest data directory format. A new directory starts at format 1 and is upgraded the first time the
-/// node writes something that the previous format cannot hold. Until then, an older binary can still open it.
-///
-/// Starling 0.1.0 reads only format 1. Version 0.2.0 added formats 2 to 8:
-///
-/// | format | adds |
-/// | --- | --- |
-/// | 2 | ring versions in the log ([`DiskRequest::format`]) |
-/// | 3 | expiring values |
-/// | 4 | counters |
-/// | 5 | CAS registers |
-/// | 6 | large records in separate files |
-/// | 7 | multi-record blocks in the store |
-/// | 8 | the block file |
-///
-/// [`DiskRequest::format`]: starling_protocol::storage::op::DiskRequest::format
-const FORMAT: u32 = 8;
+/// The data directory format that this release writes. Earlier ones are [migrated](super::migration).
+pub(super) const FORMAT: u32 = 9;
 
 /// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -118,6 +102,23 @@ pub enum OpenError {
         /// Free bytes on the file system.
         free: u64,
     },
+    /// There is not enough space to migrate a store of an earlier format.
+    #[error(
+        "migrating the data directory {} to format {FORMAT} needs {} MiB of free disk space, but only {} MiB \
+         are available. The data is intact: free some space and restart the node. Alternatively, if the other \
+         replicas have the data, delete the data directory and use --recover to rebuild the node from them \
+         under the same name",
+        path.display(), needed.div_ceil(1 << 20), free >> 20
+    )]
+    NoRoomToMigrate { path: PathBuf, needed: u64, free: u64 },
+    /// A migration could not read or write a file.
+    #[error(
+        "cannot migrate the data directory: {0}. The data is intact; restart the node to resume the migration"
+    )]
+    MigrationFailed(String),
+    /// The node was asked to stop during a migration or a salvage.
+    #[error("interrupted while building a new store; the next start will finish it")]
+    Interrupted,
     /// There is no free space left.
     #[error(
         "there is no space left on the disk of {}, or it is out of inodes (see `df` and `df -i`). The data \
@@ -183,7 +184,6 @@ impl Failure {
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) log: LogId,
-    /// The format version that the data written so far requires.
     pub(super) format: u32,
     /// The lock is held while this file is open, and released when the process exits.
     _lock: File,
@@ -220,12 +220,12 @@ impl Directory {
         Ok(Directory { path: path.to_owned(), log, format, _lock: lock })
     }
 
-    /// Durably upgrades the directory to `format` if it is lower. Call this before writing anything that
-    /// needs the new format. It blocks on the disk, but only once per format.
-    pub(super) fn raise_format(&mut self, format: u32) -> io::Result<()> {
-        if self.format < format {
-            write_format(&self.path, format, self.log)?;
-            self.format = format;
+    /// Durably upgrades the directory to the current format, after which earlier releases refuse to open it.
+    pub(super) fn raise_format(&mut self) -> Result<(), OpenError> {
+        if self.format < FORMAT {
+            write_format(&self.path, FORMAT, self.log)
+                .map_err(|source| OpenError::io("write to", &self.path, source))?;
+            self.format = FORMAT;
         }
         Ok(())
     }
@@ -290,7 +290,8 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
                 return Err(another("unknown (the `format` file is missing)".to_owned()));
             }
             let new = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
-            let written = new.and_then(|id| write_format(folder, 1, LogId(id)).map(|()| (1, LogId(id))));
+            let written =
+                new.and_then(|id| write_format(folder, FORMAT, LogId(id)).map(|()| (FORMAT, LogId(id))));
             written.map_err(|source| OpenError::io("write", &path, source))
         }
         Err(source) => Err(OpenError::io("read", &path, source)),
@@ -379,21 +380,13 @@ mod tests {
     }
 
     #[test]
-    fn format_version_persists_and_never_decreases() {
+    fn format_is_raised_only_on_request() {
         let folder = tempfile::tempdir().unwrap();
+        write_format(folder.path(), 8, LogId(5)).unwrap();
         let mut directory = Directory::open(folder.path()).unwrap();
-        let log = directory.log;
-        assert_eq!(directory.format, 1);
-        directory.raise_format(2).unwrap();
-        directory.raise_format(1).unwrap();
-        drop(directory);
-        let text = fs::read_to_string(folder.path().join("format")).unwrap();
-        assert!(
-            text.starts_with("starling-data 2 "),
-            "a binary that only supports format 1 must refuse it: {text}"
-        );
-        let directory = Directory::open(folder.path()).unwrap();
-        assert_eq!((directory.format, directory.log), (2, log));
+        assert_eq!(read_format(folder.path()).unwrap(), (8, LogId(5)));
+        directory.raise_format().unwrap();
+        assert_eq!(read_format(folder.path()).unwrap(), (9, LogId(5)));
     }
 
     #[test]

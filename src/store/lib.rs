@@ -1,4 +1,4 @@
-//! A node's disk: a write-ahead log and a store (sled), each with its own thread.
+//! A node's disk: a write-ahead log and a store (sled and a value log), each with its own thread.
 //!
 //! ```text
 //!  driver ──submit──▶ Disk ── Engine (protocol::storage)         one owner, no locks
@@ -6,7 +6,7 @@
 //!       dispatch_jobs  │ │ poll                       ▲ wake
 //!        ┌─────────────┘ └──────────────┐             │
 //!        ▼ group, one at a time         ▼ flush batch │
-//!   starling-log: write, fdatasync   starling-store: sled, checkpoint, scrub, compaction
+//!   starling-log: write, fdatasync   starling-store: flush, checkpoint, scrub, compaction
 //! ```
 //!
 //! A request is executed in memory and gets an immediate *applied* reply. The log thread then syncs the group
@@ -16,38 +16,39 @@
 //! then flushes the latest record of each key to the store, in batches.
 //!
 //! The store thread also checks the store against the slot checksums in the log (`Sums`: each slot's record
-//! count and the sum of its record hashes). It first checks the slots that the warm-up did not have time to
-//! check at startup (*verification*), then cycles slowly through all slots (*scrub*).
+//! count and the sum of its record hashes). It first checks the hashes in sled (*verification*), then cycles
+//! slowly through the values (*scrub*).
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
-mod block_file;
 mod blocks;
 mod checkpoint_schedule;
 mod compaction;
-mod corrupt_blocks;
 mod directory;
-mod large_records;
+mod files;
 mod log;
+mod migration;
 mod opening;
 mod options;
 mod os;
+mod salvage;
 mod scrub;
 mod segment_file;
 mod sled;
 mod sled_files;
+mod sled_store;
 mod space;
 mod start;
 mod store_jobs;
 mod store_thread;
 mod stores;
+mod usage;
+mod value_log;
 mod warm_up;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -64,18 +65,25 @@ use starling_protocol::storage::suspect_slots::SuspectSlots;
 use thiserror::Error;
 
 use self::checkpoint_schedule::CheckpointSchedule;
-use self::compaction::{Compaction, CompactionEvent};
+use self::compaction::Progress;
+use self::compaction::schedule::CompactionSchedule;
 use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
+use self::files::disk_usage;
 pub use self::options::DiskOptions;
 use self::scrub::Scrub;
-use self::sled::{SledStore, disk_usage};
+use self::sled_store::SledStore;
 use self::space::FreeSpace;
-use self::store_thread::{Comparison, StoreJob, StoreSize, WhichStore};
+use self::store_thread::{Comparison, JobResult, StoreJob};
+use self::usage::StoreSize;
 use self::worker::{Event, Worker, WriterJob};
 
 /// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.
 const CLOSING_FLUSH_MAX: Duration = Duration::from_secs(8);
+
+/// Compaction is considered after each checkpoint, and at least this often: a full node logs nothing, and so
+/// makes no checkpoints.
+const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The disk has failed and the node must stop. Entries that were not reported durable may or may not be on
 /// disk.
@@ -102,9 +110,12 @@ pub struct Disk {
     store_busy_since: Option<Instant>,
     /// When the idle store thread will report [`Event::Idle`], unless it gets a job first.
     store_sleeps_until: Option<Instant>,
+    /// Until then, the store thread gets only urgent jobs.
+    store_rests_until: Instant,
     checkpoints: CheckpointSchedule,
     scrub: Scrub,
-    compaction: Compaction,
+    compaction: CompactionSchedule,
+    compaction_considered_at: Instant,
     /// Whether maintenance (verification, scrub and compaction) takes priority over flushing. Toggled on
     /// every job, so that both make progress on a busy node.
     prefers_maintenance: bool,
@@ -112,7 +123,7 @@ pub struct Disk {
     /// [`DiskRequest::DropCorrupt`] requests (drop a slot's corrupt records) waiting for the store thread to go
     /// idle.
     pending_drops: VecDeque<(Ticket, Slot)>,
-    store_size: Arc<StoreSize>,
+    store_size: StoreSize,
     space: FreeSpace,
     progress_logged_at: Instant,
     /// The number of end markers synced; see [`Group::end_marker`].
@@ -137,7 +148,6 @@ impl Disk {
             self.check_stall()?;
         }
         self.set_refusal(&request);
-        self.handle_corrupt_blocks()?;
         let found = self.suspect_slots.verify(&request, &mut self.engine);
         if found.map_err(|StoreError(reason)| self.poison(reason))? > 0 {
             tracing::error!("a request found corrupt or missing records in the store");
@@ -147,7 +157,7 @@ impl Disk {
             self.suspect_slots.report_new(replies);
             return Ok(());
         }
-        if matches!(request, DiskRequest::ListKeys { .. }) && !self.is_index_complete() {
+        if matches!(request, DiskRequest::ListKeys { .. }) && !self.is_verified() {
             replies.push(DiskReply::KeysListed { ticket, lsn: Lsn(0), page: None });
             return Ok(());
         }
@@ -155,13 +165,10 @@ impl Disk {
             self.pending_drops.push_back((ticket, slot));
             return self.run_pending_drops(replies);
         }
-        self.directory.raise_format(request.format()).map_err(|error| self.poison(error.to_string()))?;
-        let listed = if let DiskRequest::List { slot, .. } = request { Some(slot) } else { None };
         let slot_of_key = request.slot_and_key().map(|(slot, _)| slot);
         self.checkpoints.is_used |= slot_of_key.is_some() || matches!(request, DiskRequest::Compare { .. });
         self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         if let Some(reply) = replies.last_mut() {
-            self.check_for_corrupt_blocks(listed, reply)?;
             self.suspect_slots.check_reply(slot_of_key, reply);
         }
         self.suspect_slots.report_new(replies);
@@ -182,28 +189,19 @@ impl Disk {
     }
 
     /// Prepares for requests that are about to be submitted; see [`Engine::prefetch`].
-    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
-        self.engine.prefetch(requests);
+    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest> + Clone) {
+        self.engine.prefetch(requests.clone());
+        if self.store_size.live > self.engine.memory_bytes() {
+            self.engine.prefetch_from_store(requests);
+        }
     }
 
     /// Applies the options that can change while the disk is open.
     pub fn reconfigure(&mut self, new: &DiskOptions) {
-        let DiskOptions {
-            segment_bytes,
-            checkpoint_interval,
-            cache_bytes,
-            large_record_bytes,
-            scrub_bytes_per_second,
-            ..
-        } = self.options;
-        self.options = DiskOptions {
-            segment_bytes,
-            checkpoint_interval,
-            cache_bytes,
-            large_record_bytes,
-            scrub_bytes_per_second,
-            ..*new
-        };
+        let DiskOptions { segment_bytes, checkpoint_interval, cache_bytes, scrub_bytes_per_second, .. } =
+            self.options;
+        self.options =
+            DiskOptions { segment_bytes, checkpoint_interval, cache_bytes, scrub_bytes_per_second, ..*new };
         self.engine.set_history_bytes(new.history_bytes);
         self.check_space();
     }
@@ -236,9 +234,10 @@ impl Disk {
             self.writer.send(WriterJob::Write(group));
         }
         if self.store_busy_since.is_none() {
+            let now = Instant::now();
             match self.next_store_job() {
                 Some(job) => self.start_store_job(job),
-                None => self.let_store_thread_sleep(),
+                None => self.let_store_thread_sleep(now),
             }
         }
     }
@@ -250,14 +249,16 @@ impl Disk {
             self.on_event(event, replies);
         }
         self.check_poison()?;
-        self.engine.store().check().map_err(|StoreError(reason)| self.poison(reason))?;
+        self.engine.store().database.check().map_err(|StoreError(reason)| self.poison(reason))?;
         self.check_stall()?;
         if self.space.is_due() {
             // Also check here, not only in `submit`, so that a full disk is reported even if there are no
             // writes.
             self.check_space();
         }
-        self.handle_corrupt_blocks()?;
+        if self.compaction_considered_at.elapsed() >= COMPACTION_RETRY_INTERVAL {
+            self.consider_compaction();
+        }
         self.run_pending_drops(replies)?;
         self.suspect_slots.report_new(replies);
         self.dispatch_jobs();
@@ -282,9 +283,6 @@ impl Disk {
     /// requests still in flight are dropped. Anything not flushed within [`CLOSING_FLUSH_MAX`] stays in the
     /// log for the next start.
     pub fn close(mut self) -> Result<(), Poisoned> {
-        // The next start verifies the store again and deletes any incomplete copy of it.
-        self.scrub.stop();
-        self.compaction.abort(Instant::now());
         self.is_closing = true;
         let mut replies = Vec::new();
         let step = Duration::from_secs(1);
@@ -293,11 +291,10 @@ impl Disk {
             engine.synced_through() == engine.last() && engine.flushed_through() == engine.last()
         };
         let started = Instant::now();
-        while !is_drained(&self) || self.store_busy_since.is_some() || self.compaction.is_running() {
+        while !is_drained(&self) || self.store_busy_since.is_some() {
             if started.elapsed() > CLOSING_FLUSH_MAX && self.durable() == self.engine.last() {
                 return self.write_end_marker();
             }
-            self.compaction.abort(Instant::now());
             self.wait(step, &mut replies)?;
         }
         if self.is_dirty() {
@@ -384,10 +381,9 @@ impl Disk {
     /// The disk's metrics: sizes in bytes, and counts since the process started.
     #[must_use]
     pub fn counts(&self) -> [(&'static str, u64); 11] {
-        let large_bytes = self.store_size.large_bytes.load(Ordering::Relaxed);
         [
             ("cached_record_bytes", self.engine.cached_bytes()),
-            ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default() + large_bytes),
+            ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default()),
             ("disk_compactions", self.compaction.count),
             ("disk_damaged_records", self.suspect_slots.damaged()),
             ("disk_free_bytes", self.space.free_bytes()),
@@ -395,7 +391,7 @@ impl Disk {
             ("disk_refuses_writes", u64::from(self.space.is_below_floor())),
             ("disk_scrub_passes", self.scrub.passes),
             ("disk_scrubbed_bytes", self.scrub.bytes),
-            ("live_bytes", self.store_size.live_bytes.load(Ordering::Relaxed)),
+            ("live_bytes", self.store_size.live),
             ("memtable_bytes", self.engine.unflushed_bytes()),
         ]
     }
@@ -413,36 +409,14 @@ impl Disk {
                     let history_floor =
                         if self.space.is_below_floor() { low_water } else { self.engine.history_floor() };
                     self.writer.send(WriterJob::Free { low_water, history_floor });
+                    self.compaction.on_checkpoint(low_water);
                 }
             }
             Event::EndMarkerSynced => self.end_markers_synced += 1,
-            Event::Flushed(flush_batch) => {
-                self.store_busy_since = None;
-                self.engine.flushed(flush_batch);
-                if !self.engine.is_replayed() && self.progress_logged_at.elapsed() >= Duration::from_secs(1) {
-                    self.progress_logged_at = Instant::now();
-                    let left_bytes = self.engine.unflushed_bytes();
-                    tracing::info!(left_bytes, "replaying the log into the store");
-                }
-            }
-            Event::Checkpointed(through) => {
-                self.store_busy_since = None;
-                self.checkpoints.entry = self.engine.checkpoint(through);
-                self.checkpoints.unconfirmed_low_water = Some(through);
-                self.consider_compaction();
-            }
-            Event::Verified(comparison) => {
-                self.store_busy_since = None;
-                self.on_verified(&comparison);
-            }
-            Event::Compacted(event) => {
-                self.store_busy_since = None;
-                let disk_bytes = self.store_size.disk_bytes.load(Ordering::Relaxed);
-                self.compaction.on_event(&event, disk_bytes, Instant::now(), &self.options);
-                if let CompactionEvent::Switched(store) = event {
-                    // The store thread has its own handle to the old store, and will close it.
-                    drop(self.engine.change_store(store));
-                }
+            Event::StoreJobDone(result, size) => {
+                self.end_store_job();
+                self.store_size = size;
+                self.on_store_job_done(result);
             }
             Event::Idle => self.store_sleeps_until = None,
             Event::Failed(reason) => {
@@ -451,18 +425,33 @@ impl Disk {
         }
     }
 
-    /// Handles the result of verifying some slots of the store or of a compaction's copy.
-    fn on_verified(&mut self, comparison: &Comparison) {
-        let (now, last) = (Instant::now(), comparison.last);
-        let is_suspect = |slot: &Slot| self.suspect_slots.slots().contains(slot);
-        if comparison.which == WhichStore::Copy {
-            let is_valid = comparison.differing.iter().all(|(slot, _)| is_suspect(slot));
-            if !is_valid {
-                tracing::error!(differing = ?comparison.differing, "aborting compaction: the new store does not match the log");
+    fn on_store_job_done(&mut self, result: JobResult) {
+        match result {
+            JobResult::Flushed(flush_batch) => {
+                self.engine.flushed(flush_batch);
+                if !self.engine.is_replayed() && self.progress_logged_at.elapsed() >= Duration::from_secs(1) {
+                    self.progress_logged_at = Instant::now();
+                    let left_bytes = self.engine.unflushed_bytes();
+                    tracing::info!(left_bytes, "replaying the log into the store");
+                }
             }
-            self.compaction.on_compared(last, comparison.bytes, is_valid, now, &self.options);
-            return;
+            JobResult::Checkpointed(through) => {
+                self.engine.set_memory(self.options.record_memory_bytes(self.engine.sums().records()));
+                self.checkpoints.entry = self.engine.checkpoint(through);
+                self.checkpoints.unconfirmed_low_water = Some(through);
+                self.consider_compaction();
+            }
+            JobResult::Verified(comparison) => self.on_verified(&comparison),
+            JobResult::Compacted(progress) => {
+                self.compaction.on_step(progress, self.engine.last(), &self.options);
+                if progress == Progress::Finished {
+                    self.consider_compaction();
+                }
+            }
         }
+    }
+
+    fn on_verified(&mut self, comparison: &Comparison) {
         for (slot, damaged) in &comparison.differing {
             let why = if *damaged > 0 { DamageKind::Damaged } else { DamageKind::Mismatch };
             if self.suspect_slots.mark(*slot, why) {
@@ -471,7 +460,8 @@ impl Disk {
             }
         }
         let was_verified = self.scrub.is_verified();
-        if self.scrub.on_compared(last, comparison.bytes, now) && !was_verified {
+        self.scrub.on_compared(comparison.last, comparison.bytes, Instant::now());
+        if self.scrub.is_verified() && !was_verified {
             tracing::info!(
                 untrusted = self.suspect_slots.slots().len(),
                 "verified the store against the log"
@@ -481,28 +471,15 @@ impl Disk {
     }
 
     fn consider_compaction(&mut self) {
+        self.compaction_considered_at = Instant::now();
         if self.scrub.is_verified() && !self.is_closing {
             self.check_space();
-            let load = |bytes: &std::sync::atomic::AtomicU64| bytes.load(Ordering::Relaxed);
-            let (disk_bytes, live) = (load(&self.store_size.disk_bytes), load(&self.store_size.live_bytes));
-            // Large records are not in sled, and are not copied.
-            let live = live.saturating_sub(load(&self.store_size.large_bytes));
-            self.compaction.start_if_needed(
-                disk_bytes,
-                live,
-                self.space.bytes_for_compaction(),
-                &self.options,
-            );
+            self.compaction.start_if_needed(self.store_size, self.space.free_bytes(), &self.options);
         }
     }
 
     fn check_space(&mut self) {
         self.space.check(&self.directory.path, &self.options);
-        self.compaction.abort_if_out_of_space(
-            self.space.bytes_for_compaction(),
-            Instant::now(),
-            &self.options,
-        );
     }
 
     fn check_stall(&mut self) -> Result<(), Poisoned> {
@@ -524,10 +501,10 @@ impl Disk {
     fn poison(&mut self, reason: String) -> Poisoned {
         if self.poisoned.is_none() {
             tracing::error!(reason, "the disk has failed");
-            let is_damaged = self.engine.store().is_damaged();
+            let is_damaged = self.engine.store().database.is_damaged();
             self.directory.record_failure(if is_damaged { Failure::Store } else { Failure::Disk });
         }
-        self.engine.store().abandon(&reason);
+        self.engine.store().database.abandon(&reason);
         self.writer.abandon();
         self.store_thread.abandon();
         self.poisoned.get_or_insert(Poisoned(reason)).clone()

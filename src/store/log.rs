@@ -19,13 +19,13 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use starling_core::id::Lsn;
 use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
 
 use super::OpenError;
+use super::files::{rewrite_file, sync_folder};
 use super::segment_file::{FILL_BYTES, SegmentFile};
 
 /// How far ahead of the log's end the idle writer keeps the segment zero-filled.
@@ -240,19 +240,20 @@ impl SegmentedLog {
             self.spares.push(spare);
             sync_folder(&self.folder)?;
         }
-        self.keep_spares(done.max(IDLE_SPARES))
+        // Even under a steady load, the number varies by one between checkpoints.
+        self.keep_spares(done + 1)
     }
 
     /// Deletes the spares that an idle log does not need.
     pub(super) fn release_spares(&mut self) -> io::Result<()> {
-        self.keep_spares(IDLE_SPARES)
-    }
-
-    fn keep_spares(&mut self, count: usize) -> io::Result<()> {
         // A freed segment is already fully allocated, so it replaces the new spare.
         if !self.spares.is_empty() {
             self.take_new_spare().map_or(Ok(()), fs::remove_file)?;
         }
+        self.keep_spares(IDLE_SPARES)
+    }
+
+    fn keep_spares(&mut self, count: usize) -> io::Result<()> {
         self.spares.drain(count.min(self.spares.len())..).try_for_each(fs::remove_file)
     }
 
@@ -302,31 +303,6 @@ impl Segment {
 /// Whether the disk is full, or the user's quota is exhausted.
 fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
-/// Overwrites a file with its own contents and syncs it.
-///
-/// This is needed after a failed write, because Linux marks pages as clean even if writing them failed. They
-/// can still be read from the page cache, but no later sync will write them unless they are dirtied again.
-pub(super) fn rewrite_file(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let mut buffer = vec![0; FILL_BYTES as usize];
-    let mut at = 0;
-    loop {
-        let read = match file.read_at(&mut buffer, at) {
-            Ok(0) => return file.sync_all(),
-            Ok(read) => read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
-        };
-        file.write_all_at(&buffer[..read], at)?;
-        at += read as u64;
-    }
-}
-
-/// Syncs a directory, so that its entries survive a power failure.
-pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
 }
 
 #[cfg(test)]

@@ -1,228 +1,198 @@
-//! Opens the current store. If it is corrupt, salvages its readable records into a new store, because sled
-//! itself would delete whatever it cannot read.
+//! Opens the current store. If it is corrupt or has an earlier format, builds a replacement.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_core::id::Lsn;
-use starling_core::ring::slot::Slot;
-use starling_core::ring::slot_set::SlotSet;
-use starling_protocol::storage::engine::Engine;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_protocol::storage::engine::{Depth, Engine};
 use starling_protocol::storage::log::Untrusted;
 use starling_protocol::storage::op::DamageKind;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 
-use super::block_file::{Address, BlockFile};
-use super::directory::{Failure, OpenError};
-use super::large_records;
-use super::log::rewrite_file;
-use super::os;
-use super::sled::{APPLIED_LSN_KEY, SEGMENT_BYTES, SledStore, disk_usage, files_in};
+use super::DiskOptions;
+use super::directory::{Directory, Failure, OpenError};
+use super::files::{disk_usage, files_in, if_exists, rewrite_file};
+use super::sled::parse_position;
 use super::sled_files::{self, Inspection, Unreadable};
+use super::sled_store::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
 use super::stores::{StoreNumber, Stores};
+use super::{migration, value_log};
 
-/// Stores up to this size are inspected in full before they are opened. For larger ones, only the part that
-/// sled reads on opening is inspected. Corruption elsewhere is found later by a read or the scrub; the node
-/// then stops, and the next start salvages the store.
+/// A sled database up to this size is inspected in full before it is opened. For larger ones, only the part
+/// that sled reads on opening is inspected. Corruption elsewhere is found later by a read or the scrub; the
+/// node then stops, and the next start salvages the store.
 const FULL_INSPECTION_BYTES_MAX: u64 = 4 << 30;
 
-/// Salvaged blocks are written in batches of about this size.
-const SALVAGE_BATCH_BYTES: usize = 4 << 20;
+/// The interval between log messages about long startup work.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The records of emptied slots are removed in batches of about this many.
-const REMOVALS_PER_BATCH: usize = 1 << 14;
-
-/// An open store.
+/// An open store. If it was salvaged or migrated, [`Opening::switch_to`] makes it the current one.
 pub(super) struct OpenedStore {
     pub(super) number: StoreNumber,
     pub(super) store: SledStore,
-    /// Whether this is a new store salvaged from a corrupt one. [`replace_damaged`] then makes it the current
-    /// store.
     pub(super) is_salvaged: bool,
+    pub(super) is_migrated: bool,
 }
 
-/// The conditions that the store must meet to be consistent with the rest of the data directory.
-pub(super) struct Expected {
+/// The context in which a store is opened.
+pub(super) struct Opening<'a> {
+    pub(super) directory: &'a mut Directory,
+    pub(super) stores: &'a Stores,
+    pub(super) options: &'a DiskOptions,
     /// The store must have all entries up to this LSN, because the log may no longer have them.
     pub(super) low_water: Lsn,
     /// The end of the log. The store cannot contain later entries.
     pub(super) end: Lsn,
-    /// The disk failure that ended the last run, if there was one.
-    pub(super) last_failure: Option<Failure>,
-    /// The format of the data directory.
-    pub(super) format: u32,
+    pub(super) is_interrupted: &'a dyn Fn() -> bool,
+    pub(super) progress_logged_at: Instant,
 }
 
-impl Expected {
-    fn inspect(&self, folder: &Path, is_full_inspection: bool) -> Result<Inspection, Unreadable> {
-        let covers_low_water = |key: &[u8], value: &[u8]| {
-            key == APPLIED_LSN_KEY
-                && value.try_into().is_ok_and(|bytes| u64::from_be_bytes(bytes) >= self.low_water.0)
-        };
-        // If `low_water` is zero, the log still has all entries, and the store need not contain anything.
-        let covers = (self.low_water > Lsn(0)).then_some(&covers_low_water as _);
-        sled_files::inspect(folder, SEGMENT_BYTES as u64, is_full_inspection, covers)
-    }
-}
-
-/// Opens the current store or, if it is corrupt, a new one holding its readable records.
-///
-/// On a read error this fails without changing any file, since the files may be readable at the next start.
-/// If the last run ended in a disk failure, the files are inspected in full regardless of size, and then
-/// rewritten in place. The rewrite is needed because the failed write may have left pages in the page cache
-/// that the OS will never write to disk; see [`rewrite_file`].
-pub(super) fn open(stores: &Stores, expected: &Expected, cache_bytes: u64) -> Result<OpenedStore, OpenError> {
-    let number = stores.current()?;
-    let folder = stores.folder(number);
-    let Expected { low_water, last_failure, .. } = expected;
-    let db = folder.join("db");
-    let exists = db.try_exists().map_err(|source| OpenError::io("read", &db, source))?;
-    if !exists && *low_water > Lsn(0) {
-        // Opening would create an empty store, which the next start would mistake for the real one.
-        return Err(Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water: *low_water }.into());
-    }
-    if exists {
-        if *last_failure == Some(Failure::Store) {
-            return salvage(stores, number, expected, cache_bytes);
+impl Opening<'_> {
+    /// On a read error this fails without changing any data, since the files may be readable at the next start.
+    pub(super) fn open(&mut self) -> Result<OpenedStore, OpenError> {
+        let (number, low_water) = (self.stores.current()?, self.low_water);
+        let folder = self.stores.folder(number);
+        let is_new = !exists(&folder.join("db"))?;
+        if is_new && low_water > Lsn(0) {
+            // Opening would create an empty store, which the next start would mistake for the real one.
+            return Err(Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water }.into());
         }
-        let disk_bytes =
-            disk_usage(&folder).map_err(|source| OpenError::io("get the size of", &folder, source))?;
-        let is_full_inspection = last_failure.is_some() || disk_bytes <= FULL_INSPECTION_BYTES_MAX;
-        if expected.inspect(&folder, is_full_inspection)?.is_corrupt {
-            return salvage(stores, number, expected, cache_bytes);
+        if !is_new && migration::has_earlier_format(&folder)? {
+            return self.migrate(number);
         }
-        if last_failure.is_some() {
-            tracing::warn!(?folder, "the disk failed during the last run; rewriting the store's files");
-            for folder in [folder.join("blobs"), folder.clone()].iter().filter(|folder| folder.is_dir()) {
-                let files = files_in(folder).map_err(|source| OpenError::io("list", folder, source))?;
-                for file in files {
-                    rewrite_file(&file).map_err(|source| OpenError::io("write to", &file, source))?;
+        self.directory.raise_format()?;
+        if is_new || self.is_intact(&folder, SLED_SEGMENT_BYTES)? {
+            match SledStore::open(&folder, self.options) {
+                // The inspection missed something.
+                Err(OpenError::Store(StoreError(reason))) => tracing::error!(reason, "cannot open the store"),
+                store => {
+                    return Ok(OpenedStore { number, store: store?, is_salvaged: false, is_migrated: false });
                 }
             }
         }
+        self.salvage(number)
     }
-    match SledStore::open(&folder, cache_bytes, expected.format) {
-        Ok(store) => Ok(OpenedStore { number, store, is_salvaged: false }),
-        // The block file is truncated, or the inspection missed something.
-        Err(OpenError::Store(StoreError(reason))) => {
-            tracing::error!(reason, "cannot open the store");
-            salvage(stores, number, expected, cache_bytes)
-        }
-        Err(error) => Err(error),
-    }
-}
 
-/// Creates a new store and copies a corrupt store's readable records into it.
-fn salvage(
-    stores: &Stores,
-    damaged: StoreNumber,
-    expected: &Expected,
-    cache_bytes: u64,
-) -> Result<OpenedStore, OpenError> {
-    let folder = stores.folder(damaged);
-    tracing::error!(?folder, "the store is corrupt; salvaging its readable records into a new store");
-    check_free_space(&folder)?;
-    let no_free_number = || {
-        StoreError(format!(
-            "{} is corrupt, and no directory is available for a salvaged copy",
-            folder.display()
-        ))
-    };
-    let number = stores.next_free(damaged).ok_or_else(no_free_number)?;
-    let mut store = SledStore::open(&stores.folder(number), cache_bytes, expected.format)?;
-    match copy(&folder, &mut store, expected) {
-        Ok(records) => tracing::warn!(records, "salvaged the readable records of the corrupt store"),
-        Err(error) => {
-            // Delete the new store, leaving the directory as it was.
-            store.close()?;
-            stores.remove(number);
-            return Err(error);
+    /// Whether sled can open a database without losing data.
+    ///
+    /// If the last run ended in a disk failure, the files are inspected in full regardless of size, and then
+    /// rewritten in place. The rewrite is needed because the failed write may have left pages in the page cache
+    /// that the OS will never write to disk; see [`rewrite_file`].
+    pub(super) fn is_intact(&self, folder: &Path, segment_bytes: u64) -> Result<bool, OpenError> {
+        let last_failure = self.directory.last_failure();
+        let is_full_inspection =
+            last_failure.is_some() || database_bytes(folder)? <= FULL_INSPECTION_BYTES_MAX;
+        if last_failure == Some(Failure::Store)
+            || self.inspect(folder, segment_bytes, is_full_inspection)?.is_corrupt
+        {
+            return Ok(false);
         }
+        if last_failure.is_some() {
+            tracing::warn!(?folder, "the disk failed during the last run; rewriting sled's files");
+            rewrite_database(folder)?;
+            read_value_log(folder)?;
+        }
+        Ok(true)
     }
-    Ok(OpenedStore { number, store, is_salvaged: true })
-}
 
-/// Copies all readable records and returns how many there were.
-fn copy(damaged: &Path, store: &mut SledStore, expected: &Expected) -> Result<u64, OpenError> {
-    let unreadable = |source| OpenError::io("read the store in", damaged, source);
-    let block_file = BlockFile::open(damaged).map_err(unreadable)?;
-    let (mut records, mut applied, mut batch, mut batch_bytes) = (0, Lsn(0), Vec::new(), 0);
-    let end = expected.inspect(damaged, true)?.end;
-    sled_files::salvage::<OpenError>(damaged, SEGMENT_BYTES as u64, end, &mut |store_key, value| {
-        if store_key == APPLIED_LSN_KEY {
-            applied = value
-                .as_slice()
-                .try_into()
-                .map_or(applied, |bytes| applied.max(Lsn(u64::from_be_bytes(bytes))));
-            return Ok(());
-        }
-        let block = match Address::parse(&value) {
-            Ok(Some(address)) => block_file.read(address).map_err(unreadable)?,
-            Ok(None) => Some(value),
-            Err(_) => None,
+    pub(super) fn inspect(
+        &self,
+        folder: &Path,
+        segment_bytes: u64,
+        is_full_inspection: bool,
+    ) -> Result<Inspection, Unreadable> {
+        let covers_low_water = |key: &[u8], value: &[u8]| {
+            key == APPLIED_LSN_KEY && parse_position(value) >= Some(self.low_water)
         };
-        batch_bytes += block.as_ref().map_or(0, |block| store_key.len() + block.len());
-        batch.extend(block.map(|block| (store_key, block)));
-        if batch_bytes >= SALVAGE_BATCH_BYTES {
-            records += store.adopt_blocks(std::mem::take(&mut batch))? as u64;
-            batch_bytes = 0;
-        }
-        Ok(())
-    })?;
-    records += store.adopt_blocks(batch)? as u64;
-    if applied > expected.end {
-        return Err(Untrusted::LogBehindStore { end: expected.end, flushed: applied }.into());
+        // If `low_water` is zero, the log still has all entries, and the store need not contain anything.
+        let covers = (self.low_water > Lsn(0)).then_some(&covers_low_water as _);
+        sled_files::inspect(folder, segment_bytes, is_full_inspection, covers)
     }
-    // Replay the log from the low-water mark, even if the corrupt store had later entries.
-    store.replace(&[], expected.low_water)?;
-    Ok(records)
+
+    /// Verifies a salvaged or migrated store against the slot checksums in the log, and makes it the current
+    /// store. Returns the slots that differ. If there are any, the previous store is kept, because it may hold
+    /// the only copy of some records.
+    pub(super) fn switch_to(
+        &mut self,
+        opened: &OpenedStore,
+        engine: &mut Engine<SledStore>,
+    ) -> Result<Vec<(Slot, DamageKind)>, OpenError> {
+        let mut differing = Vec::new();
+        for slot in Slot::all() {
+            self.report_progress("verifying the new store", slot.get().into(), SLOTS.into())?;
+            let Some(why) = engine.find_damage(slot, Depth::Values)? else { continue };
+            if opened.is_salvaged && engine.find_damage(slot, Depth::Hashes)?.is_some() {
+                // A salvaged slot may hold outdated records that would look current.
+                empty_slot(engine.store_mut(), slot)?;
+            }
+            differing.push((slot, why));
+        }
+        engine.store_mut().checkpoint()?;
+        let failed = |source| OpenError::io("write to", &self.directory.path, source);
+        if !differing.is_empty() {
+            tracing::warn!(
+                slots = differing.len(),
+                "some slots have lost records; they will be rebuilt from other replicas"
+            );
+            self.stores.mark_corrupt(self.stores.current()?).map_err(failed)?;
+        }
+        self.stores.set_current(opened.number).map_err(failed)?;
+        tracing::info!(folder = ?self.stores.folder(opened.number), "switched to the new store");
+        Ok(differing)
+    }
+
+    /// Logs progress from time to time. Fails if the node has been asked to stop.
+    pub(super) fn report_progress(&mut self, doing: &str, done: u64, total: u64) -> Result<(), OpenError> {
+        if self.progress_logged_at.elapsed() >= PROGRESS_INTERVAL {
+            self.progress_logged_at = Instant::now();
+            tracing::info!(percent = 100 * done / total.max(1), "{doing}");
+        }
+        if (self.is_interrupted)() { Err(OpenError::Interrupted) } else { Ok(()) }
+    }
 }
 
-/// Checks that the copy fits on the disk. Running out of space would abort the copy and affect other
-/// programs.
-fn check_free_space(folder: &Path) -> Result<(), OpenError> {
-    let failed = |source| OpenError::io("get the size of", folder, source);
-    let needed = disk_usage(folder).map_err(failed)?;
-    let free = os::available(folder).map_err(failed)?.bytes;
-    if free < needed {
-        return Err(OpenError::NoRoomToRepair { path: folder.to_owned(), needed, free });
+fn empty_slot(store: &mut SledStore, slot: Slot) -> Result<(), StoreError> {
+    let mut removals = Vec::new();
+    store.page(slot, None, &mut |key, _| {
+        removals.push(Replacement::new(slot, Bytes::copy_from_slice(key), None));
+        true
+    })?;
+    store.replace(&removals, store.through()?)
+}
+
+/// Calls [`rewrite_file`] for all of sled's files. The value log needs no rewrite, because sled never refers
+/// to a body whose sync has failed.
+pub(super) fn rewrite_database(folder: &Path) -> Result<(), OpenError> {
+    for folder in [&folder.join("blobs"), folder].into_iter().filter(|folder| folder.is_dir()) {
+        for file in files_in(folder).map_err(|source| OpenError::io("list", folder, source))? {
+            rewrite_file(&file).map_err(|source| OpenError::io("write to", &file, source))?;
+        }
     }
     Ok(())
 }
 
-/// Makes a salvaged store the current one. First verifies each slot against its checksum in the log, and
-/// empties the slots that differ, because they may hold stale records that would look current. Returns the
-/// emptied slots.
-///
-/// If any slot differs, the corrupt store is kept, because it may hold the only copy of some records.
-pub(super) fn replace_damaged(
-    stores: &Stores,
-    number: StoreNumber,
-    engine: &mut Engine<SledStore>,
-    low_water: Lsn,
-) -> Result<Vec<(Slot, DamageKind)>, OpenError> {
-    let (mut emptied, mut removals) = (Vec::new(), Vec::new());
-    for slot in Slot::all() {
-        let Some(why) = engine.verify(slot)?.damage else { continue };
-        engine.store().scan(slot, slot, &mut |slot, key, _| {
-            removals.push(Replacement::new(slot, Bytes::copy_from_slice(key), None));
-        })?;
-        if removals.len() >= REMOVALS_PER_BATCH {
-            engine.store_mut().replace(&std::mem::take(&mut removals), low_water)?;
-        }
-        emptied.push((slot, why));
+/// Reads all segments, so that an unreadable sector fails the start. `--recover` acts on that, but not on a
+/// failure of the running node.
+fn read_value_log(store: &Path) -> Result<(), OpenError> {
+    let folder = store.join(value_log::FOLDER);
+    let segments = if_exists(files_in(&folder)).map_err(|source| OpenError::io("list", &folder, source))?;
+    for path in segments.unwrap_or_default() {
+        std::fs::read(&path).map_err(|source| OpenError::io("read", &path, source))?;
     }
-    engine.store_mut().replace(&removals, low_water)?;
-    engine.store_mut().checkpoint()?;
-    if !emptied.is_empty() {
-        let corrupt = stores.current()?;
-        let (folder, slots) =
-            (stores.folder(corrupt), SlotSet::from_iter(emptied.iter().map(|(slot, _)| *slot)));
-        let kept = stores.mark_corrupt(corrupt).and_then(|()| large_records::move_into(&folder, &slots));
-        kept.map_err(|source| OpenError::io("write to", &folder, source))?;
-    }
-    stores.set_current(number).map_err(|source| OpenError::io("write to", &stores.folder(number), source))?;
-    Ok(emptied)
+    Ok(())
+}
+
+/// The size of sled's main file and its blobs.
+pub(super) fn database_bytes(folder: &Path) -> Result<u64, OpenError> {
+    let failed = |source| OpenError::io("get the size of", folder, source);
+    let blobs = if_exists(disk_usage(&folder.join("blobs"))).map_err(failed)?.unwrap_or_default();
+    Ok(folder.join("db").metadata().map_err(failed)?.len() + blobs)
+}
+
+pub(super) fn exists(path: &Path) -> Result<bool, OpenError> {
+    path.try_exists().map_err(|source| OpenError::io("read", path, source))
 }
 
 impl From<Unreadable> for OpenError {

@@ -7,10 +7,13 @@ use starling_protocol::storage::history::HISTORY_BYTES;
 /// Enough space for the largest memtable flush that is allowed on a nearly full disk.
 const FREE_SPACE_RESERVE_MAX: u64 = 128 << 20;
 
+/// The approximate memory that sled needs to cache the header and key index entry of a short key.
+const CACHED_HEADER_BYTES: u64 = 120;
+
 /// A node's disk options, set in the `[disk]` table of the configuration.
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
-    /// The size of a log segment. Default 64 MiB. A larger group gets a segment of its own.
+    /// The size of a segment of the write-ahead log and of the value log. Default 64 MiB.
     pub segment_bytes: u64,
     /// Make a checkpoint after this many bytes of log, which bounds replay time. Default 1 GiB.
     pub checkpoint_bytes: u64,
@@ -18,7 +21,7 @@ pub struct DiskOptions {
     /// after 30 s without record reads or writes.
     pub checkpoint_interval: Duration,
     /// Flush the memtable when it exceeds this size. However often a record is overwritten between two
-    /// flushes, the store writes it only once. Capped at half of `backlog_bytes_max` and four fifths of
+    /// flushes, the store writes it only once. Capped at half of `backlog_bytes_max` and at its share of
     /// `cache_bytes`. Default 160 MiB.
     pub memtable_bytes: u64,
     /// Refuse updates as overloaded when the memtable and the unsynced log entries exceed this size, which
@@ -33,39 +36,34 @@ pub struct DiskOptions {
     pub stall_limit: Duration,
     /// The maximum time that startup spends reading the store before the node serves. Default 10 s.
     pub warm_up_max: Duration,
-    /// Memory for records: four fifths for the memtable and the record cache, the rest for sled's pages.
-    /// Default 200 MiB. Reading or replacing a record that is not in memory costs a read of its block.
+    /// Memory for the memtable, the record cache and sled's pages. Default 200 MiB.
     pub cache_bytes: u64,
     /// Memory for the change history, from which watches resume. Default 32 MiB.
     pub history_bytes: u64,
-    /// Store records of at least this size in separate files. Default 32 KiB; zero disables this.
-    pub large_record_bytes: u64,
-    /// Start packing records into blocks once the node has this many records, or more records than fit in
-    /// memory. Starling 0.1.0 cannot read blocks. Default 50,000. Zero means never start, but a store that
-    /// already uses blocks keeps using them.
-    pub blocks_from_records: u64,
-    /// Compact the store when its size on disk exceeds this percentage of the live data. Default 300; zero
-    /// disables compaction.
+    /// Compact the value log when its size exceeds this percentage of its live data. Default 300; with zero, it
+    /// is compacted only when disk space is short.
     pub compact_percent: u64,
-    /// Never compact a store that is smaller than this on disk. Default 64 MiB.
+    /// Do not compact a value log that is smaller than this, unless disk space is short. Default 64 MiB.
     pub compact_floor_bytes: u64,
-    /// The rate limit for compaction, in bytes of live data. Default 16 MiB.
+    /// The rate limit for compaction, in bytes moved. Default 16 MiB.
     pub compact_bytes_per_second: u64,
-    /// The rate limit for the scrub, in bytes of live data. Default 1 MiB; zero disables the scrub.
+    /// The rate limit for the scrub, in bytes of live data. Default 1 MiB; with zero, the scrub makes only
+    /// its first pass after each start.
     pub scrub_bytes_per_second: u64,
 }
 
 impl DiskOptions {
-    /// The share of `cache_bytes` for the memtable and the record cache.
-    pub(super) fn record_memory_bytes(&self) -> u64 {
-        self.cache_bytes / 5 * 4
+    /// The share of `cache_bytes` for the memtable and the record cache. sled gets the rest, which grows with
+    /// the number of records: a header takes less memory than a record, and costs more to fetch.
+    pub(super) fn record_memory_bytes(&self, records: u64) -> u64 {
+        let fifth = self.cache_bytes / 5;
+        self.cache_bytes - records.saturating_mul(CACHED_HEADER_BYTES).clamp(fifth, 3 * fifth)
     }
 
-    /// The cache size to configure in sled. sled's share of `cache_bytes` is a fifth, but it is given only a
-    /// quarter of that share, because it uses more memory than it accounts for. sled rejects a tiny cache,
-    /// hence the minimum.
+    /// The cache size to configure in sled: its largest share of `cache_bytes`. sled rejects a tiny cache, hence
+    /// the minimum.
     pub(super) fn page_cache_bytes(&self) -> u64 {
-        (self.cache_bytes / 20).max(1 << 20)
+        (self.cache_bytes / 5 * 3).max(1 << 20)
     }
 
     /// Free bytes below which even deletes are refused. Deletes and compaction may use the space between this
@@ -74,9 +72,14 @@ impl DiskOptions {
         (self.free_space_floor / 4).min(FREE_SPACE_RESERVE_MAX)
     }
 
+    /// The size of a value log segment. On a full disk, compaction must have room to move a segment's values.
+    pub(super) fn value_segment_bytes(&self) -> u64 {
+        self.segment_bytes.min((self.free_space_floor / 8).max(4 << 20))
+    }
+
     /// The memtable size that triggers a flush.
     pub(super) fn flush_bytes(&self) -> u64 {
-        self.memtable_bytes.min(self.backlog_bytes_max / 2).min(self.record_memory_bytes())
+        self.memtable_bytes.min(self.backlog_bytes_max / 2)
     }
 }
 
@@ -93,8 +96,6 @@ impl Default for DiskOptions {
             warm_up_max: Duration::from_secs(10),
             cache_bytes: 200 << 20,
             history_bytes: HISTORY_BYTES,
-            large_record_bytes: 32 << 10,
-            blocks_from_records: 50_000,
             compact_percent: 300,
             compact_floor_bytes: 64 << 20,
             compact_bytes_per_second: 16 << 20,

@@ -23,11 +23,10 @@ impl Available {
 mod imp {
     use std::fs::File;
     use std::io;
-    use std::ops::Range;
     use std::path::Path;
 
     use nix::errno::Errno;
-    use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise};
+    use nix::fcntl::{FcntlArg, OFlag, PosixFadviseAdvice, fcntl, posix_fadvise};
     use nix::sys::statvfs::statvfs;
 
     use super::Available;
@@ -41,21 +40,15 @@ mod imp {
         Ok(Available::new(bytes, space.files_available(), space.files()))
     }
 
+    /// Starts reading a range into the page cache, without waiting for it.
+    pub(crate) fn start_reading(file: &File, offset: u32, length: u32) {
+        let _ = posix_fadvise(file, offset.into(), length.into(), PosixFadviseAdvice::POSIX_FADV_WILLNEED);
+    }
+
     /// Turns direct I/O on or off. Fails if the file system does not support it.
     pub(crate) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
         fcntl(file, FcntlArg::F_SETFL(if is_direct { OFlag::O_DIRECT } else { OFlag::empty() }))?;
         Ok(())
-    }
-
-    /// Starts writing the file to disk without waiting, so that several syncs can share one journal commit.
-    pub(crate) fn start_writeback(file: &File) {
-        let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-    }
-
-    /// Deallocates a range of whole file system blocks. The file keeps its length.
-    pub(crate) fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
-        let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        Ok(fallocate(file, mode, range.start.cast_signed(), (range.end - range.start).cast_signed())?)
     }
 }
 
@@ -63,10 +56,8 @@ mod imp {
 mod imp {
     use std::fs::File;
     use std::io;
-    use std::ops::Range;
     use std::path::Path;
 
-    use drill_press::{ScanError, SparseFile};
     use nix::errno::Errno;
     use nix::sys::statfs::statfs;
 
@@ -81,19 +72,11 @@ mod imp {
         Ok(Available::new(bytes, space.files_free(), space.files()))
     }
 
+    /// Does nothing, because macOS has no `posix_fadvise`.
+    pub(crate) fn start_reading(_: &File, _offset: u32, _length: u32) {}
+
     /// macOS has no `O_DIRECT`, so the log goes through the page cache.
     pub(crate) fn set_direct(_: &File, _: bool) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
-    }
-
-    /// Does nothing, because macOS has no hint that starts writeback.
-    pub(crate) fn start_writeback(_: &File) {}
-
-    /// Calls `fcntl(F_PUNCHHOLE)`, which nix does not wrap.
-    pub(crate) fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
-        file.drill_hole(range.start, range.end).map_err(|error| match error {
-            ScanError::IO(error) => error,
-            other => io::Error::other(other),
-        })
     }
 }

@@ -32,11 +32,6 @@ pub(super) struct FreeSpace {
     checked_at: Instant,
 }
 
-/// The number of files that can still be created next to `path`; `u64::MAX` if the file system has no limit.
-pub(super) fn free_inodes(path: &Path) -> u64 {
-    os::available(path).map_or(u64::MAX, |space| space.inodes)
-}
-
 impl FreeSpace {
     /// Assumes unlimited space until the first check.
     pub(super) fn new(now: Instant) -> FreeSpace {
@@ -85,8 +80,12 @@ impl FreeSpace {
 
     /// The free bytes that a compaction can count on. A compaction creates files, so this is zero if inodes
     /// have run out.
-    pub(super) fn bytes_for_compaction(&self) -> u64 {
-        if self.free_inodes < INODE_FLOOR { 0 } else { self.free_bytes }
+    pub(super) fn room_for_compaction(&self, options: &DiskOptions) -> u64 {
+        if self.free_inodes < INODE_FLOOR {
+            0
+        } else {
+            self.free_bytes.saturating_sub(options.free_space_reserve())
+        }
     }
 
     /// Free space in bytes.

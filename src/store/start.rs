@@ -7,21 +7,21 @@ use std::sync::mpsc::channel;
 use std::time::Instant;
 
 use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 
-use super::checkpoint_schedule::CheckpointSchedule;
-use super::compaction::Compaction;
+use super::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
+use super::compaction::schedule::CompactionSchedule;
 use super::directory::{Directory, OpenError};
-use super::large_records::LargeRecords;
 use super::log::FoundLog;
-use super::opening::{self, Expected, OpenedStore};
+use super::opening::Opening;
 use super::scrub::Scrub;
 use super::space::FreeSpace;
-use super::store_thread::{self, StoreSize};
 use super::stores::Stores;
+use super::usage::{StoreSize, Usage};
 use super::worker::{self, Reporter};
-use super::{Disk, DiskOptions};
+use super::{Disk, DiskOptions, store_thread};
 
 impl Disk {
     /// Opens or creates the data directory and recovers its contents.
@@ -35,44 +35,47 @@ impl Disk {
         Disk::open_with_interrupt(path, options, wake, || false)
     }
 
-    /// Like [`open`](Disk::open), but cuts the warm-up short once `is_interrupted` returns true.
+    /// Like [`open`](Disk::open), but once `is_interrupted` returns true, it cuts the warm-up short, or
+    /// stops a migration with [`OpenError::Interrupted`].
     pub fn open_with_interrupt(
         path: &Path,
         options: DiskOptions,
         wake: impl Fn() + Send + Sync + 'static,
         is_interrupted: impl Fn() -> bool,
     ) -> Result<Disk, OpenError> {
-        let directory = Directory::open(path)?;
+        let mut directory = Directory::open(path)?;
         let (found, scan) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
         tracing::info!(
             entries = scan.entries.len(), end = scan.end.0, tail = ?scan.tail, "read the log of {}", path.display()
         );
         let stores = Stores::new(path, directory.log);
-        let low_water = scan.checkpoint().1.low_water;
-        let expected = Expected {
-            low_water,
+        let mut opening = Opening {
+            directory: &mut directory,
+            stores: &stores,
+            options: &options,
+            low_water: scan.checkpoint().1.low_water,
             end: scan.end,
-            last_failure: directory.last_failure(),
-            format: directory.format,
+            is_interrupted: &is_interrupted,
+            progress_logged_at: Instant::now(),
         };
-        let OpenedStore { number, store, is_salvaged } =
-            opening::open(&stores, &expected, options.page_cache_bytes())?;
+        let opened = opening.open()?;
         let must_replay = !scan.entries.is_empty();
-        let mut engine = Engine::recover(store.handle(), scan)?;
+        // If a migration's copy fails, the old store is still intact, so this must not count as data loss.
+        let of_new_store = |error| match error {
+            OpenError::Store(error) if opened.is_migrated => OpenError::MigrationFailed(error.0),
+            error => error,
+        };
+        let mut engine =
+            Engine::recover(opened.store.clone(), scan).map_err(|error| of_new_store(error.into()))?;
         let mut suspect_slots = SuspectSlots::default();
-        if is_salvaged {
-            let emptied = opening::replace_damaged(&stores, number, &mut engine, low_water)?;
-            tracing::warn!(
-                slots = emptied.len(),
-                "emptied the corrupt slots; they will be rebuilt from other replicas"
-            );
-            for (slot, why) in emptied {
+        if opened.is_salvaged || opened.is_migrated {
+            for (slot, why) in opening.switch_to(&opened, &mut engine).map_err(of_new_store)? {
                 suspect_slots.mark(slot, why);
             }
         }
-        engine.set_memory(options.record_memory_bytes());
+        engine.set_memory(options.record_memory_bytes(engine.sums().records()));
         directory.clear_failure();
-        stores.remove_others(number);
+        stores.remove_others(opened.number);
         let log = found
             .resume(options.segment_bytes)
             .map_err(|source| OpenError::io("write to the log of", path, source))?;
@@ -80,16 +83,14 @@ impl Disk {
         let reporter = Reporter { events: sender, wake: Arc::new(wake) };
         let no_thread = |source| OpenError::io("start a thread for", path, source);
         let writer = worker::writer(log, reporter.clone()).map_err(no_thread)?;
-        let store_size = Arc::new(StoreSize::default());
-        let large = LargeRecords::open(path, options.large_record_bytes)
-            .map_err(|source| OpenError::io("list the large records of", path, source))?;
-        let store_thread =
-            store_thread::start(stores, number, store, large, &options, Arc::clone(&store_size), reporter);
-        let store_thread = store_thread.map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
-        // If the log is empty, the store has never had a record, so there is nothing to verify.
+        // If the log is empty, the store has never had a record, so there is nothing to verify or count.
         let scrub = Scrub::new(!must_replay, options.scrub_bytes_per_second, now);
+        let mut usage = Usage::default();
+        usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
+        let idle = options.checkpoint_interval.min(QUIET_SPAN);
+        let store_thread = store_thread::start(opened.store, usage, idle, reporter).map_err(no_thread)?;
         let mut disk = Disk {
             writer,
             store_thread,
@@ -100,13 +101,15 @@ impl Disk {
             writer_busy_since: None,
             store_busy_since: None,
             store_sleeps_until: None,
+            store_rests_until: now,
             checkpoints: CheckpointSchedule::new(now, entry, must_replay),
             scrub,
-            compaction: Compaction::new(now),
+            compaction: CompactionSchedule::default(),
+            compaction_considered_at: now,
             prefers_maintenance: false,
             suspect_slots,
             pending_drops: VecDeque::new(),
-            store_size,
+            store_size: StoreSize::default(),
             space: FreeSpace::new(now),
             progress_logged_at: now,
             end_markers_synced: 0,

@@ -1,19 +1,22 @@
 //! Chooses the store thread's next job: a flush batch, a checkpoint or maintenance.
+//!
+//! The store thread competes with requests for CPU time and for the disk. Its jobs are therefore short, and it
+//! rests after each one unless its work is urgent.
 
-use std::io;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::Disk;
 use super::checkpoint_schedule::QUIET_SPAN;
-use super::compaction::NextStep;
-use super::large_records::{self, is_large};
-use super::store_thread::{StoreJob, StoreSize, WhichStore};
-use super::{Disk, block_file};
+use super::store_thread::StoreJob;
 
-/// The maximum number of records per flush batch. It is small enough not to delay a checkpoint or
-/// verification for long, and large enough to amortise a sync of the block file. Tests use fewer, so that a
-/// flush takes several batches.
-const FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 2_048 };
+/// The maximum number of records per flush batch. Urgent batches are larger, so that they need fewer syncs of
+/// the value log. Tests use fewer records, so that a flush takes several batches.
+const FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 128 };
+const URGENT_FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 1_024 };
+
+/// The store thread rests for this many times as long as its last job took, up to [`REST_MAX`].
+const REST_FACTOR: u32 = 4;
+const REST_MAX: Duration = Duration::from_millis(50);
 
 /// Flushing a full memtable ends with a checkpoint if at least this many bytes were logged since the last
 /// checkpoint. This ensures that the records to replay after a restart fit in memory.
@@ -35,29 +38,53 @@ impl Disk {
                 return Some(self.checkpoint_job());
             }
         }
+        let is_urgent = self.is_store_work_urgent();
+        if !is_urgent && Instant::now() < self.store_rests_until {
+            return None;
+        }
         self.prefers_maintenance = !self.prefers_maintenance;
         if self.prefers_maintenance
             && let Some(job) = self.maintenance_job()
         {
             return Some(job);
         }
-        let is_full = self.is_memtable_full();
-        let engine = &mut self.engine;
-        let should_flush = self.checkpoints.wanted.is_some()
-            || self.is_closing
-            || engine.is_flushing()
-            || !engine.is_replayed()
-            || is_full;
-        if should_flush && let Some(flush_batch) = engine.take_flush_batch(FLUSH_BATCH_RECORDS) {
+        let records_max = if is_urgent { URGENT_FLUSH_BATCH_RECORDS } else { FLUSH_BATCH_RECORDS };
+        if self.is_flush_due()
+            && let Some(flush_batch) = self.engine.take_flush_batch(records_max)
+        {
             self.checkpoints.is_flushed_since = true;
             return Some(StoreJob::FlushBatch(flush_batch));
         }
         self.maintenance_job()
     }
 
+    /// Whether the node is waiting for the store thread, or a flush has fallen behind. A flush keeps up if it
+    /// frees memory twice as fast as new writes take it, so that it ends before the memtable is half full again.
+    fn is_store_work_urgent(&self) -> bool {
+        let engine = &self.engine;
+        let headroom = if engine.is_flushing() { engine.next_flush_bytes() } else { 0 };
+        self.is_closing
+            || !self.scrub.is_verified()
+            || engine.unflushed_bytes() + headroom > self.memtable_bytes_max()
+    }
+
+    fn is_flush_due(&self) -> bool {
+        self.checkpoints.wanted.is_some()
+            || self.is_closing
+            || self.engine.is_flushing()
+            || !self.engine.is_replayed()
+            || self.is_memtable_full()
+    }
+
     fn is_memtable_full(&self) -> bool {
-        self.engine.unflushed_bytes()
-            > self.options.flush_bytes().min(self.space.deferred_bytes_max(&self.options))
+        self.engine.unflushed_bytes() > self.memtable_bytes_max()
+    }
+
+    fn memtable_bytes_max(&self) -> u64 {
+        self.options
+            .flush_bytes()
+            .min(self.engine.memory_bytes())
+            .min(self.space.deferred_bytes_max(&self.options))
     }
 
     fn is_checkpoint_due(&self) -> bool {
@@ -71,94 +98,56 @@ impl Disk {
                 || checkpoints.last.elapsed() >= self.options.checkpoint_interval
                 || checkpoints.used_at.max(checkpoints.last).elapsed() >= QUIET_SPAN
                 || self.space.is_below_floor() && checkpoints.last.elapsed() >= FULL_DISK_INTERVAL
+                || self.compaction.awaits_checkpoint()
+                    && self.engine.unflushed_bytes() < FLUSH_CHECKPOINT_BYTES
                 || checkpoints.after_replay && self.engine.is_replayed())
     }
 
-    /// Whether anything has been logged or flushed since the last checkpoint, or still has to be flushed.
+    /// Whether anything has been logged, flushed or moved since the last checkpoint, or still has to be flushed.
     pub(super) fn is_dirty(&self) -> bool {
         let checkpoints = &self.checkpoints;
         self.engine.last() > checkpoints.entry
             || checkpoints.is_flushed_since
+            || self.compaction.awaits_checkpoint()
             || self.engine.unflushed_bytes() > 0
     }
 
-    /// The next maintenance job: verification or scrubbing and, after the first full pass, compaction.
-    pub(super) fn maintenance_job(&mut self) -> Option<StoreJob> {
-        if !self.engine.is_replayed() {
-            return None;
+    /// The next step of a compaction or of the scrub, whichever has been due for longer.
+    fn maintenance_job(&self) -> Option<StoreJob> {
+        let due = self.maintenance_due().filter(|due| *due <= Instant::now())?;
+        if self.compaction.due() == Some(due) {
+            return Some(StoreJob::Compact { room: self.space.room_for_compaction(&self.options) });
         }
-        let now = Instant::now();
-        let compare = |which, first, last| {
-            let expected = self.engine.sums_in_store(first, last);
-            Some(StoreJob::Verify { which, first, last, expected })
-        };
-        let StoreSize { disk_bytes, large_bytes, live_bytes } = &*self.store_size;
-        let [disk, large, live] =
-            [disk_bytes, large_bytes, live_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
-        if self.scrub.is_verified() {
-            // Large records are verified but not copied.
-            let live = if self.compaction.is_comparing() { live } else { live.saturating_sub(large) };
-            match self.compaction.next(self.engine.flushed_through(), live, now, &self.options) {
-                Some(NextStep::Run(task)) => return Some(StoreJob::Compact(task)),
-                Some(NextStep::Compare(first, last)) => return compare(WhichStore::Copy, first, last),
-                None => {}
-            }
-        }
-        if !self.scrub.is_due(now) {
-            return None;
-        }
-        // During the first pass the live bytes are still being counted, so the file sizes are a better
-        // estimate.
-        let (first, last) =
-            self.scrub.next_chunk(if self.scrub.is_verified() { live } else { disk + large })?;
-        compare(WhichStore::Current, first, last)
+        // The live bytes are still being counted during the verification.
+        let bytes = if self.scrub.is_verified() { self.store_size.live } else { self.store_size.value_log };
+        let (first, last, depth) = self.scrub.next_chunk(self.engine.sums().records(), bytes)?;
+        Some(StoreJob::Verify { first, last, depth, expected: self.engine.sums_in_store(first, last) })
+    }
+
+    fn maintenance_due(&self) -> Option<Instant> {
+        let due = [self.scrub.due(), self.compaction.due()].into_iter().flatten().min();
+        due.filter(|_| self.engine.is_replayed() && !self.is_closing)
     }
 
     pub(super) fn start_store_job(&mut self, job: StoreJob) {
-        if let Err(error) = self.raise_format_for(&job) {
-            // The next call to the disk returns the failure.
-            self.poison(error.to_string());
-            return;
-        }
         self.store_busy_since = Some(Instant::now());
         self.store_sleeps_until = None;
         self.store_thread.send(job);
     }
 
-    /// Upgrades the directory format before the store gets its first large record or block.
-    fn raise_format_for(&mut self, job: &StoreJob) -> io::Result<()> {
-        let StoreJob::FlushBatch(flush_batch) = job else { return Ok(()) };
-        if flush_batch.records.iter().any(|new| is_large(new, self.options.large_record_bytes)) {
-            self.directory.raise_format(large_records::FORMAT)?;
-        }
-        if self.directory.format < block_file::FORMAT && self.needs_blocks() {
-            self.directory.raise_format(block_file::FORMAT)?;
-            self.engine.store().set_format(block_file::FORMAT);
-            tracing::info!(
-                format = block_file::FORMAT,
-                "upgraded the data format: the store now packs records into blocks"
-            );
-        }
-        Ok(())
+    pub(super) fn end_store_job(&mut self) {
+        let took = self.store_busy_since.take().map(|since| since.elapsed()).unwrap_or_default();
+        self.store_rests_until = Instant::now() + (took * REST_FACTOR).min(REST_MAX);
     }
 
-    /// Whether the node has reached `blocks_from_records`, or has more records than fit in memory.
-    fn needs_blocks(&self) -> bool {
-        let threshold = self.options.blocks_from_records;
-        let bytes = self.store_size.live_bytes.load(Ordering::Relaxed) + self.engine.unflushed_bytes();
-        threshold > 0
-            && (self.engine.sums().records() >= threshold || bytes >= self.options.record_memory_bytes())
-    }
-
-    /// Lets the idle store thread sleep until the next maintenance job is due.
-    pub(super) fn let_store_thread_sleep(&mut self) {
-        let due = [self.scrub.due(), self.compaction.due()].into_iter().flatten().min();
-        if !self.engine.is_replayed() || due.is_none() || due == self.store_sleeps_until {
+    /// Lets the idle store thread sleep until its next job may be due. `now` is the time before that job was
+    /// last looked for.
+    pub(super) fn let_store_thread_sleep(&mut self, now: Instant) {
+        let flush = (now < self.store_rests_until && self.is_flush_due()).then_some(now);
+        let Some(due) = flush.or(self.maintenance_due()).map(|due| due.max(self.store_rests_until)) else {
             return;
-        }
-        self.store_sleeps_until = due;
-        if let Some(due) = due {
-            let now = Instant::now();
+        };
+        if self.store_sleeps_until.replace(due) != Some(due) {
             self.store_thread.send(StoreJob::Sleep(due.saturating_duration_since(now)));
         }
     }
@@ -173,9 +162,6 @@ impl Disk {
         self.checkpoints.last = Instant::now();
         self.checkpoints.after_replay &= !self.engine.is_replayed();
         (self.checkpoints.wanted, self.checkpoints.is_flushed_since) = (None, false);
-        StoreJob::Checkpoint {
-            through: self.engine.flushed_through(),
-            is_disk_full: self.space.is_below_floor(),
-        }
+        StoreJob::Checkpoint(self.engine.flushed_through())
     }
 }

@@ -1,9 +1,9 @@
-//! The stores in a data directory, and which of them is current. Each compaction creates a store in a new
-//! subdirectory.
+//! The stores in a data directory, and which of them is current. A salvage or a migration creates a store in
+//! a new subdirectory.
 //!
 //! ```text
 //! DIR/store           the first store
-//! DIR/store-2         its replacement after a compaction, and so on
+//! DIR/store-2         its replacement, and so on
 //! DIR/current         the name of the current store; if this file is missing, it is the first one
 //! DIR/corrupt-store   a corrupt store that could not be fully salvaged; only the operator deletes it
 //! ```
@@ -19,7 +19,7 @@ use starling_protocol::storage::log::LogId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::OpenError;
-use super::log::sync_folder;
+use super::files::{if_exists, sync_folder};
 
 /// How many directory names to try for a new store when existing directories cannot be deleted.
 const NUMBERS_TRIED_MAX: usize = 8;
@@ -30,6 +30,9 @@ pub(super) const CORRUPT_PREFIX: &str = "corrupt-";
 /// An empty file that marks its store as corrupt and so protects it from deletion. The store gets the
 /// [`CORRUPT_PREFIX`] only later, because it cannot be renamed while it is current.
 const CORRUPT_MARKER: &str = "corrupt";
+
+/// Formats 6 to 8 kept large records in this directory, next to the stores.
+pub(super) const LARGE_FOLDER: &str = "large";
 
 /// The stores of one data directory.
 #[derive(Clone, Debug)]
@@ -131,6 +134,7 @@ impl Stores {
     /// Tries to delete all stores except `current`, and reminds the operator about corrupt ones.
     pub(super) fn remove_others(&self, current: StoreNumber) {
         let numbers = self.names().into_iter().filter_map(|name| StoreNumber::from_folder_name(&name));
+        self.remove_large_records();
         for number in numbers.filter(|number| *number != current) {
             tracing::info!(folder = number.folder_name(), "cleaning up a store that is no longer in use");
             self.remove(number);
@@ -141,6 +145,20 @@ impl Stores {
                 "keeping a corrupt store that may hold the only copy of some records; delete it once the node has \
                  rebuilt its slots from other replicas, or you no longer need it"
             );
+        }
+    }
+
+    /// Deletes the large records of a migrated store, unless that store is being kept as corrupt.
+    fn remove_large_records(&self) {
+        let folder = self.path.join(LARGE_FOLDER);
+        let mut replaced = self.names().into_iter().filter_map(|name| StoreNumber::from_folder_name(&name));
+        let removed = if replaced.any(|number| self.folder(number).join(CORRUPT_MARKER).exists()) {
+            fs::rename(&folder, self.path.join(format!("{CORRUPT_PREFIX}{LARGE_FOLDER}")))
+        } else {
+            fs::remove_dir_all(&folder)
+        };
+        if let Err(error) = if_exists(removed) {
+            tracing::warn!(%error, ?folder, "cannot remove an unused directory; remove it by hand");
         }
     }
 

@@ -1,11 +1,12 @@
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 
 use starling_core::causality::{Applied, Change, Record, RecordAge};
 use starling_core::id::Actor;
+use starling_core::wire::keys::KeyRange;
 use starling_protocol::storage::log::Untrusted;
 use starling_protocol::storage::op::{Stored, Ticket};
 use starling_protocol::storage::store::contract::{put, record};
@@ -13,10 +14,9 @@ use starling_protocol::storage::store::{Replacement, Store};
 
 use super::*;
 
-mod blocks;
 mod checkpoints;
 mod compaction;
-mod large_records;
+mod migration;
 mod suspect_slots;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,8 +32,6 @@ fn small_options() -> DiskOptions {
         warm_up_max: Duration::ZERO,
         free_space_floor: 0,
         compact_percent: 0,
-        // Most tests start without blocks and switch to them partway through.
-        blocks_from_records: 100,
         ..DiskOptions::default()
     }
 }
@@ -42,20 +40,32 @@ fn open(path: &Path) -> Disk {
     Disk::open(path, small_options(), || {}).unwrap()
 }
 
+/// Opens a disk, and waits until it has checked all records and their values.
 fn open_verified(path: &Path) -> Disk {
     let mut disk = open(path);
-    wait_until(&mut disk, Disk::is_verified);
+    wait_until(&mut disk, |disk| disk.scrub.passes > 0);
     disk
 }
 
-/// Unpacks a golden data directory written in the given format.
-fn sample(format: u32) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let sample =
-        format!("{}/../../tests/golden/directory-format-{format}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let mut unpack = std::process::Command::new("tar");
-    assert!(unpack.arg("-xzf").arg(sample).arg("-C").arg(folder.path()).status().unwrap().success());
-    folder
+fn store_folders(path: &Path) -> Vec<String> {
+    let names = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    Vec::from_iter(BTreeSet::from_iter(names.filter(|name| name.contains("store") || name.contains("large"))))
+}
+
+/// The number of keys in the key index.
+fn listed(disk: &mut Disk) -> u64 {
+    let (range, mut replies) = (KeyRange { from: Bytes::new(), to: None }, Vec::new());
+    disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000 }, &mut replies).unwrap();
+    let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else { panic!("no page") };
+    page.keys.len() as u64
+}
+
+/// Flips a bit wherever a file contains these bytes.
+fn flip_bit_in(path: &Path, bytes: &[u8]) {
+    let (file, contents) = (fs::File::options().write(true).open(path).unwrap(), fs::read(path).unwrap());
+    for (at, _) in contents.windows(bytes.len()).enumerate().filter(|(_, window)| *window == bytes) {
+        file.write_all_at(&[bytes[0] ^ 1], at as u64).unwrap();
+    }
 }
 
 fn key(number: u64) -> Bytes {
@@ -198,13 +208,12 @@ fn only_updates_are_refused_below_the_free_space_floor() {
 #[test]
 fn full_disk_accepts_deletes_and_returns_their_space() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk =
-        Disk::open(folder.path(), DiskOptions { blocks_from_records: 1, ..small_options() }, || {}).unwrap();
+    let mut disk = open(folder.path());
     for number in 0..100 {
         update(&mut disk, key(number), put(number + 1, Some(&[1; 20_000])));
     }
     wait_until(&mut disk, |disk| disk.flushed_through() >= Lsn(100));
-    let allocated = || fs::metadata(folder.path().join("store/blocks")).unwrap().blocks() * 512;
+    let allocated = || disk_usage(&folder.path().join("store/values")).unwrap();
     assert!(allocated() >= 2_000_000);
     disk.reconfigure(&DiskOptions { free_space_floor: u64::MAX, ..small_options() });
     for number in 0..100 {
@@ -255,7 +264,7 @@ fn lost_records_are_detected_per_slot() {
     }
     disk.close().unwrap();
     // Remove a record from the store without a log entry, as a truncated or corrupt file would.
-    let mut store = SledStore::open(&folder.path().join("store"), 8 << 20, 1).unwrap();
+    let mut store = SledStore::open(&folder.path().join("store"), &small_options()).unwrap();
     let lost = key(7);
     let slot = Slot::of_key(&lost);
     let through = store.through().unwrap();
@@ -280,22 +289,18 @@ fn lost_records_are_detected_per_slot() {
 /// rest.
 #[test]
 fn store_corruption_affects_only_the_corrupt_slots() {
-    check_store_damage(0, "store/db", 30, Some(100));
+    // A page has at most 16 blocks, each with up to 13 of these headers.
+    check_store_damage("store/db", 30, [208, 400]);
 }
 
 #[test]
-fn corrupt_blocks_or_addresses_affect_only_their_slots() {
-    check_store_damage(1, "store/blocks", 12, Some(13));
-    // The addresses of all these records fit in a few sled pages.
-    check_store_damage(1, "store/db", 6, None);
+fn value_log_corruption_affects_only_the_records_that_it_touches() {
+    check_store_damage("store/values/0000000008", 12, [1, 5]);
 }
 
-/// Corrupts a file in many ways. The slots that the disk still trusts must be intact. Unless the file was
-/// truncated, fewer than `slots_max` slots may be untrusted.
-fn check_store_damage(blocks_from_records: u64, name: &str, rounds: usize, slots_max: Option<usize>) {
-    let open = |path: &Path| {
-        Disk::open(path, DiskOptions { blocks_from_records, ..small_options() }, || {}).unwrap()
-    };
+/// Corrupts a file in many ways. The slots that the disk still trusts must be intact. `slots_max` limits the
+/// untrusted slots after a flipped bit and after a zeroed 4 KiB.
+fn check_store_damage(name: &str, rounds: usize, slots_max: [usize; 2]) {
     const KEYS: u64 = 400;
     let folder = tempfile::tempdir().unwrap();
     // Use several runs, so that sled's file has several parts to corrupt and holds older versions of its
@@ -323,12 +328,11 @@ fn check_store_damage(blocks_from_records: u64, name: &str, rounds: usize, slots
         }
         copy(folder.path(), other.path());
         fs::write(other.path().join(name), bad).unwrap();
-        let mut disk = open(other.path());
-        wait_until(&mut disk, Disk::is_verified);
+        let mut disk = open_verified(other.path());
         let untrusted = disk.untrusted_slots().clone();
         found += usize::from(!untrusted.is_empty());
         assert!(
-            round % 3 == 2 || slots_max.is_none_or(|max| untrusted.len() < max),
+            slots_max.get(round % 3).is_none_or(|max| untrusted.len() <= *max),
             "round {round}: {} slots",
             untrusted.len()
         );
@@ -475,10 +479,15 @@ fn child_process_writes_until_killed() {
     let (mut waiting, mut replies) = (VecDeque::new(), Vec::new());
     // Versions continue after the last one in the directory, so that no dot is ever used twice.
     let mut version = disk.durable().0 + 1;
+    // These keys are never overwritten, so only compaction moves them.
+    for number in (300..400).filter(|_| rewrites) {
+        if read(&mut disk, key(number)) == Stored::Absent {
+            overwrite(&mut disk, key(number), number, &value(number));
+        }
+    }
     loop {
         for _ in 0..50 {
             version += 1;
-            // Occasionally write a record large enough to get its own file.
             let value = version.to_le_bytes().repeat(if version.is_multiple_of(37) { 5_000 } else { 60 });
             let lsn = overwrite(&mut disk, key(version % 300), version, &value);
             waiting.push_back((lsn, version));
@@ -614,6 +623,7 @@ fn store_that_failed_from_corruption_is_salvaged_at_the_next_start() {
     wait_until(&mut disk, Disk::is_verified);
     assert_eq!(disk.untrusted_slots().len(), 0);
     assert_eq!(read(&mut disk, key(7)), Stored::Present(record(8, &value(7))));
+    assert_eq!(listed(&mut disk), 300);
 }
 
 #[test]
@@ -622,8 +632,7 @@ fn corrupt_store_is_kept_unless_the_copy_is_complete() {
     let path = |name: &str| folder.path().join(name);
     let mut disk = open(folder.path());
     for number in 0..50 {
-        let value = if number == 0 { vec![1; 40_000] } else { value(number) };
-        update(&mut disk, key(number), put(number + 1, Some(&value)));
+        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
     }
     disk.close().unwrap();
     let mut bytes = fs::read(path("store/db")).unwrap();
@@ -636,11 +645,13 @@ fn corrupt_store_is_kept_unless_the_copy_is_complete() {
 
     let truncated = fs::read(path("store-2/db")).unwrap()[..200].to_vec();
     fs::write(path("store-2/db"), &truncated).unwrap();
-    for _ in 0..2 {
-        let disk = open_verified(folder.path());
+    for run in 0..2 {
+        let mut disk = open_verified(folder.path());
         assert!(!disk.untrusted_slots().is_empty());
+        overwrite(&mut disk, key(100 + run), 100 + run, b"v");
+        compaction::compact(&mut disk, |_| {});
         assert!(fs::read(path("corrupt-store-2/db")).unwrap() == truncated);
-        assert_eq!(fs::read_dir(path("corrupt-store-2/large")).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(path("corrupt-store-2/values")).unwrap().count(), 1);
         disk.close().unwrap();
     }
 }

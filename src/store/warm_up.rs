@@ -3,10 +3,6 @@
 //! Without a warm-up, the first request for each slot would wait for that slot's verification, as would every
 //! request queued behind it. It is better to start late: clients and quorums wait for a slow node, whereas
 //! they skip a node that has not started yet.
-//!
-//! The store thread's first verification pass skips the slots that the warm-up found intact, because reading
-//! them again would slow down the first requests. The exception is a node that has ever had large records,
-//! where the pass skips nothing.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +10,6 @@ use starling_core::ring::slot::Slot;
 use starling_protocol::storage::store::StoreError;
 
 use super::Disk;
-use super::store_thread::StoreJob;
 
 /// The interval between progress log messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,7 +26,6 @@ impl Disk {
                 "warming up the store for at most {limit:?}"
             );
         }
-        let mut sizes = Vec::new();
         for (done, &slot) in
             slots.iter().enumerate().take_while(|_| started.elapsed() < limit && !is_interrupted())
         {
@@ -39,16 +33,11 @@ impl Disk {
                 self.progress_logged_at = Instant::now();
                 tracing::info!(percent = 100 * done / slots.len(), "warming up the store");
             }
-            let found = match self.suspect_slots.verify_slot(slot, &mut self.engine) {
-                Ok(found) => found,
+            match self.suspect_slots.verify_slot(slot, &mut self.engine) {
+                Ok(false) => {}
+                Ok(true) => tracing::error!(%slot, "a slot in the store has corrupt or missing records"),
                 Err(StoreError(reason)) => return drop(self.poison(reason)),
-            };
-            if found.damage.is_some() {
-                tracing::error!(%slot, "a slot in the store has corrupt or missing records");
-            } else if let Some(bytes) = found.stored_bytes {
-                sizes.push((slot, bytes));
             }
         }
-        self.store_thread.send(StoreJob::SkipInVerification(sizes));
     }
 }

@@ -12,13 +12,12 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use starling_core::id::Lsn;
-use starling_protocol::storage::engine::FlushBatch;
 use starling_protocol::storage::log::Group;
 
-use super::compaction::CompactionEvent;
 use super::log::SegmentedLog;
 use super::sled::panic_message;
-use super::store_thread::Comparison;
+use super::store_thread::JobResult;
+use super::usage::StoreSize;
 
 /// A log that has been idle for this long deletes its surplus spare files.
 const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
@@ -27,7 +26,7 @@ const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
 pub(super) enum WriterJob {
     /// Write and sync a group.
     Write(Group),
-    /// Write and sync an end marker.
+    /// Write and sync an end marker, and delete the surplus spare files.
     WriteEndMarker(Group),
     /// Free the segments whose entries are durable in the store; see [`SegmentedLog::free`].
     Free { low_water: Lsn, history_floor: Lsn },
@@ -39,14 +38,8 @@ pub(super) enum Event {
     Synced(Lsn),
     /// An end marker is synced.
     EndMarkerSynced,
-    /// A flush batch was written to the store.
-    Flushed(FlushBatch),
-    /// The store is durable up to this position.
-    Checkpointed(Lsn),
-    /// A range of slots was verified.
-    Verified(Comparison),
-    /// A compaction step is done.
-    Compacted(CompactionEvent),
+    /// The store thread has finished a job, after which the store has this size.
+    StoreJobDone(JobResult, StoreSize),
     /// The store thread has been idle for a while, so a checkpoint or maintenance may be due.
     Idle,
     /// A job failed, and the thread has exited.
@@ -145,6 +138,7 @@ pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Wo
                 }
                 WriterJob::WriteEndMarker(group) => {
                     log.append(group).map_err(log_failed)?;
+                    log.release_spares().map_err(log_failed)?;
                     reporter.report(Event::EndMarkerSynced);
                 }
                 WriterJob::Free { low_water, history_floor } => {

@@ -35,11 +35,11 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(&mut self, name: &'static str, program: &Path) {
+    fn start(&mut self, name: &'static str, program: &Path, flags: &[&str]) {
         let index = NAMES.iter().position(|other| *other == name).unwrap();
         let data = self.place.text(name);
-        let mut arguments =
-            vec!["--data", &data, "--name", name, "--listen", &self.addresses[index], "--found", "3"];
+        let mut arguments = vec!["--data", &data, "--name", name, "--listen", &self.addresses[index]];
+        arguments.extend(flags);
         for (seed, _) in self.addresses.iter().zip(NAMES).filter(|(_, other)| *other != name) {
             arguments.extend(["--seed", seed]);
         }
@@ -57,7 +57,12 @@ impl Cluster {
         let node = self.nodes.get_mut(name).unwrap();
         signal(u64::from(node.child.id()), "-TERM");
         assert!(node.child.wait().unwrap().success(), "{}", node.log());
-        self.start(name, program);
+        let is_new = program == Path::new(env!("CARGO_BIN_EXE_starling"));
+        if !is_new {
+            // The earlier release cannot read the migrated directory, so the node is rebuilt.
+            std::fs::remove_dir_all(self.place.path(name)).unwrap();
+        }
+        self.start(name, program, if is_new { &["--found", "3"] } else { &["--recover"] });
     }
 
     fn client(&self) -> Client {
@@ -91,7 +96,7 @@ fn nodes_of_two_versions_serve_together() {
     let addresses = NAMES.map(|_| free_address().to_string()).to_vec();
     let mut cluster = Cluster { place: Place::new(), addresses, nodes: BTreeMap::new() };
     for name in NAMES {
-        cluster.start(name, &old);
+        cluster.start(name, &old, &["--found", "3"]);
     }
     let client = cluster.client();
     let is_over = Arc::new(AtomicBool::new(false));

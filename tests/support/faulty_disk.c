@@ -2,7 +2,8 @@
 
    BAD_FILE, BAD_PLACE   reading the byte at this offset of the file whose path ends with BAD_FILE fails with EIO
    FAILED_SYNC_TRIGGER   once this file exists, writing back BAD_FILE fails once
-   FREE_INODES_FILE      the file system reports the number in this file as its free inodes */
+   FREE_INODES_FILE      the file system reports the number in this file as its free inodes
+   FREE_BYTES_FILE       the same for its free bytes */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -64,14 +65,20 @@ static int sync_or_fail(int file, long call) {
 int fsync(int file) { return sync_or_fail(file, SYS_fsync); }
 int fdatasync(int file) { return sync_or_fail(file, SYS_fdatasync); }
 
+/* Reads a number from the file that an environment variable names. Returns whether there is one. */
+static int read_number(const char *variable, unsigned long *number) {
+    FILE *file = getenv(variable) ? fopen(getenv(variable), "r") : NULL;
+    if (!file) return 0;
+    int found = fscanf(file, "%lu", number) == 1;
+    fclose(file);
+    return found;
+}
+
 int statvfs(const char *path, struct statvfs *space) {
     int (*next)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");
     int result = next(path, space);
-    FILE *count = getenv("FREE_INODES_FILE") ? fopen(getenv("FREE_INODES_FILE"), "r") : NULL;
-    if (count) {
-        unsigned long inodes;
-        if (fscanf(count, "%lu", &inodes) == 1) space->f_files = 1 << 20, space->f_favail = inodes;
-        fclose(count);
-    }
+    unsigned long number;
+    if (read_number("FREE_INODES_FILE", &number)) space->f_files = 1 << 20, space->f_favail = number;
+    if (result == 0 && read_number("FREE_BYTES_FILE", &number)) space->f_bavail = number / space->f_frsize;
     return result;
 }

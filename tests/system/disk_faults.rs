@@ -15,11 +15,16 @@ struct FaultyNode {
 
 impl FaultyNode {
     fn new(settings: &str) -> FaultyNode {
+        let mut node = FaultyNode::unstarted(settings);
+        node.start(&[]);
+        node
+    }
+
+    fn unstarted(settings: &str) -> FaultyNode {
         let place = Place::new();
         let library = place.preload_library("faulty_disk");
-        let mut node = FaultyNode { place, library, address: free_address().to_string(), node: None };
+        let node = FaultyNode { place, library, address: free_address().to_string(), node: None };
         node.configure(settings);
-        node.start(&[]);
         node
     }
 
@@ -28,6 +33,11 @@ impl FaultyNode {
     }
 
     fn start(&mut self, flags: &[&str]) {
+        self.spawn(flags);
+        self.await_log("serving");
+    }
+
+    fn spawn(&mut self, flags: &[&str]) {
         let (data, config) = (self.place.text("data"), self.place.text("node.toml"));
         let mut command = self.place.command(&["node", "--name", "n1", "--data", &data, "--config", &config]);
         command
@@ -37,9 +47,9 @@ impl FaultyNode {
             .env("BAD_FILE", "/db");
         command
             .env("FAILED_SYNC_TRIGGER", self.place.path("fail"))
+            .env("FREE_BYTES_FILE", self.place.path("free"))
             .env("FREE_INODES_FILE", self.place.path("inodes"));
         self.node = Some(Node::spawn(command));
-        self.await_log("serving");
     }
 
     fn stop(&mut self) {
@@ -91,7 +101,6 @@ fn node_keeps_an_inode_reserve_and_recovers_when_inodes_are_freed() {
     target.place.write("inodes", b"500");
     target.run(&["put", "large", "--file", &value]).ok();
     target.stop();
-    assert!(!target.place.path("data/large").exists(), "the record got a file although inodes are short");
     target.place.write("inodes", b"10");
     target.start(&[]);
     assert_eq!(target.run(&["get", "large"]).ok().out.trim().len(), 40_000);
@@ -130,17 +139,17 @@ fn full_node_accepts_deletes_of_every_kind_of_key() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-fn corrupt_block_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
-    let mut target = FaultyNode::new("blocks_from_records = 1\nwarm_up_max_ms = 0");
+fn corrupt_value_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
+    let mut target = FaultyNode::new("warm_up_max_ms = 0");
     let value = |number: usize| format!("value-{number:03}-").repeat(100);
     target.shell((0..40).map(|number| format!("put key-{number} {}\n", value(number)))).ok();
     target.stop();
-    let path = target.place.path("data/store/blocks");
-    let mut blocks = fs::read(&path).unwrap();
-    for at in Vec::from_iter(memchr::memmem::find_iter(&blocks, &value(7))) {
-        blocks[at] ^= 1;
+    let path = target.place.path("data/store/values/0000000001");
+    let mut bytes = fs::read(&path).unwrap();
+    for at in Vec::from_iter(memchr::memmem::find_iter(&bytes, &value(7))) {
+        bytes[at] ^= 1;
     }
-    fs::write(&path, blocks).unwrap();
+    fs::write(&path, bytes).unwrap();
 
     target.start(&[]);
     target.await_log("--accept-loss");
@@ -153,8 +162,27 @@ fn corrupt_block_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
         keys = target.run(&["list", "key-"]).out.lines().map(str::to_owned).collect();
         !keys.is_empty()
     });
-    assert!((36..40).contains(&keys.len()) && !keys.contains(&"key-7".to_owned()), "{keys:?}");
+    assert!(keys.len() == 39 && !keys.contains(&"key-7".to_owned()), "{keys:?}");
     let values = target.shell(keys.iter().map(|key| format!("get {key}\n"))).ok().out;
     assert!(keys.iter().all(|key| values.contains(&value(key[4..].parse().unwrap()))));
     target.run(&["put", "key-7", "again"]).ok();
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+fn migration_starts_only_if_there_is_enough_space() {
+    let mut target = FaultyNode::unstarted("blocks_from_records = 0\nfree_space_floor_bytes = 0");
+    let format = target.place.path("data/format");
+    crate::power_cuts::old_directory::unpack(&target.place.path("data"));
+    target.place.write("free", b"3000000");
+    target.spawn(&["--recover"]);
+    target.await_log("needs 6 MiB of free disk space, but only 2 MiB");
+    assert_eq!(target.node.as_mut().unwrap().child.wait().unwrap().code(), Some(1));
+    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 8 "));
+
+    target.place.write("free", b"7000000");
+    target.start(&[]);
+    target.await_log("disk.blocks_from_records is ignored");
+    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 9 "));
+    assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
 }

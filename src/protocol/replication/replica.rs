@@ -137,8 +137,10 @@ pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, e
     };
     let is_authoritative = records.iter().map(is_authoritative).collect();
     let records = records.into_iter().map(|record| (record.key, record.hash)).collect();
-    env.node
-        .ask_disk(DiskPurpose::Offer { from, request, is_authoritative }, DiskRequest::Compare { records });
+    env.node.ask_disk(
+        DiskPurpose::Offer { from, request, is_authoritative },
+        DiskRequest::Compare { records, verifies_values: true },
+    );
 }
 
 /// Handles the disk's comparison of offered records. The reply waits until the local records are durable,
@@ -177,7 +179,8 @@ pub fn on_fetch(
         (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
         (Ok(()), Some(known)) => {
             let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known };
-            let compare = DiskRequest::Compare { records: [(key.clone(), known)].into() };
+            let compare =
+                DiskRequest::Compare { records: [(key.clone(), known)].into(), verifies_values: false };
             env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
         }
         (Err(reason), _) => env.node.send(from, PeerMessage::Refused { request, reason }),

@@ -16,7 +16,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::{StoredValue, claimed_hash, encode_into};
 
-pub use self::comparison::Verification;
+pub use self::comparison::Depth;
 use self::lookup::{Current, Expectation};
 use super::cache::RecordCache;
 pub use super::flush_batch::FlushBatch;
@@ -31,6 +31,9 @@ use super::sums::Sums;
 /// A commit group accepts no more entries once it reaches this size, which bounds the size of a single log
 /// write.
 const GROUP_BYTES_MAX: usize = 4 << 20;
+
+/// A request for many keys prefetches this many at a time from the store.
+const READ_AHEAD_KEYS: usize = 32;
 
 /// The encoding buffer is shrunk to this size after a large record has grown it.
 const ENCODED_KEPT_BYTES_MAX: usize = 64 << 10;
@@ -222,8 +225,8 @@ impl<S: Store> Engine<S> {
             DiskRequest::ReadMany { keys, bytes_max } => {
                 DiskReply::ReadMany { ticket, found: self.read_many(keys, bytes_max)? }
             }
-            DiskRequest::Compare { records } => {
-                let (lsn, is_equal) = self.compare(records)?;
+            DiskRequest::Compare { records, verifies_values } => {
+                let (lsn, is_equal) = self.compare(records, verifies_values)?;
                 DiskReply::Compared { ticket, lsn, is_equal }
             }
             DiskRequest::Meta { entries } => {
@@ -311,12 +314,17 @@ impl<S: Store> Engine<S> {
     /// Reads keys until their records add up to `bytes_max`. Always reads at least one.
     fn read_many(&self, keys: Vec<Bytes>, bytes_max: u64) -> Result<Vec<(Bytes, Stored)>, StoreError> {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for key in keys {
-            let Current { stored, .. } = self.current(Slot::of_key(&key), &key)?;
+        for (index, key) in keys.iter().enumerate() {
+            if index % READ_AHEAD_KEYS == 0 {
+                self.prefetch_keys(
+                    keys[index..].iter().take(READ_AHEAD_KEYS).map(|key| (Slot::of_key(key), key)),
+                );
+            }
+            let Current { stored, .. } = self.current(Slot::of_key(key), key)?;
             if let Stored::Present(record) = &stored {
                 bytes += record.encoded_len();
             }
-            found.push((key, stored));
+            found.push((key.clone(), stored));
             if bytes >= bytes_max {
                 break;
             }
@@ -326,10 +334,20 @@ impl<S: Store> Engine<S> {
 
     /// Checks whether each key has the given hash. Also returns the latest LSN that the matching records
     /// depend on.
-    fn compare(&mut self, records: PerKey<(Bytes, RecordHash)>) -> Result<(Lsn, PerKey<bool>), StoreError> {
+    fn compare(
+        &mut self,
+        records: PerKey<(Bytes, RecordHash)>,
+        verifies_values: bool,
+    ) -> Result<(Lsn, PerKey<bool>), StoreError> {
         let (mut newest, mut is_equal) = (Lsn(0), PerKey::with_capacity(records.len()));
         for (key, asked) in records {
-            let (lsn, hash) = self.read_hash(Slot::of_key(&key), &key, Expectation::of(asked))?;
+            let slot = Slot::of_key(&key);
+            let (lsn, hash) = if verifies_values {
+                let Current { lsn, hash, stored } = self.read(slot, &key)?;
+                (lsn, (stored != Stored::Lost).then_some(hash))
+            } else {
+                self.read_hash(slot, &key, Expectation::of(asked))?
+            };
             is_equal.push(hash == Some(asked));
             if is_equal.last() == Some(&true) {
                 newest = newest.max(lsn);
@@ -481,12 +499,6 @@ impl<S: Store> Engine<S> {
         &mut self.store
     }
 
-    /// Swaps in a store with the same contents and returns the old one.
-    pub fn change_store(&mut self, store: S) -> S {
-        assert!(!self.is_batch_in_flight, "cannot swap the store during a flush");
-        std::mem::replace(&mut self.store, store)
-    }
-
     /// Drops the engine but keeps the store, as a crash would.
     #[must_use]
     pub fn into_store(self) -> S {
@@ -515,6 +527,12 @@ impl<S: Store> Engine<S> {
     #[must_use]
     pub fn unflushed_bytes(&self) -> u64 {
         self.memtable.bytes()
+    }
+
+    /// The part of [`unflushed_bytes`](Engine::unflushed_bytes) that must wait for the next flush.
+    #[must_use]
+    pub fn next_flush_bytes(&self) -> u64 {
+        self.memtable.active_bytes()
     }
 
     /// The size of the log entries that have not been synced yet.

@@ -55,6 +55,12 @@ struct Generation {
     unindexed_bytes: u64,
 }
 
+impl Generation {
+    fn bytes(&self) -> u64 {
+        self.records.bytes() + self.unindexed_bytes
+    }
+}
+
 /// The bookkeeping kept with each memtable value.
 ///
 /// Packed, because aligning the hash would add 8 bytes to every table entry.
@@ -73,7 +79,12 @@ impl Memtable {
 
     /// Approximate memory in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        [&self.active, &self.frozen].iter().map(|part| part.records.bytes() + part.unindexed_bytes).sum()
+        self.active.bytes() + self.frozen.bytes()
+    }
+
+    /// Approximate memory of the changes since the last flush started.
+    pub(super) fn active_bytes(&self) -> u64 {
+        self.active.bytes()
     }
 
     /// Whether a flush is in progress.

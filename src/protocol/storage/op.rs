@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use starling_core::causality::{Applied, Change, Put, Record, RecordHash};
+use starling_core::causality::{Applied, Change, Record, RecordHash};
 use starling_core::id::{Lsn, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::version::RingVersion;
@@ -56,7 +56,7 @@ pub enum MetaKey {
     OwnBootRecord,
     /// The latest known boot record of another member.
     BootRecord(NodeId),
-    /// A ring version after the first. This key and all that follow require data directory format 2.
+    /// A ring version after the first.
     Ring(RingVersion),
     /// The node's Paxos promise and vote for the next ring version.
     RingVote,
@@ -67,22 +67,6 @@ pub enum MetaKey {
     /// Set if the node joined after bootstrap and asks to own slots. A node that joined under an earlier
     /// release does not have this key, and waits for an operator's command before it takes on slots.
     Newcomer,
-}
-
-impl MetaKey {
-    /// The lowest data directory format that supports this key. Binaries that know only earlier formats
-    /// cannot read a log containing it.
-    #[must_use]
-    fn format(&self) -> u32 {
-        match self {
-            MetaKey::Ring(_)
-            | MetaKey::RingVote
-            | MetaKey::ForgottenVotes
-            | MetaKey::GainedSlots
-            | MetaKey::Newcomer => 2,
-            _ => 1,
-        }
-    }
 }
 
 /// A node's request to its disk.
@@ -110,7 +94,7 @@ pub enum DiskRequest {
     },
     /// Queries the change history.
     History(HistoryQuery),
-    /// Reads the stored hash of a key's record. A record in memory is decoded only if `with_record` is set.
+    /// Reads the stored hash of a key's record. Its values are read only if `with_record` is set.
     ReadHash {
         slot: Slot,
         key: Bytes,
@@ -123,9 +107,13 @@ pub enum DiskRequest {
         /// Stop after this many bytes of records.
         bytes_max: u64,
     },
-    /// Checks whether each key has an intact record with the given hash, or no record if the hash is
+    /// Checks whether each key has a record with the given hash, or no record if the hash is
     /// [`RecordHash::ABSENT`].
-    Compare { records: PerKey<(Bytes, RecordHash)> },
+    Compare {
+        records: PerKey<(Bytes, RecordHash)>,
+        /// Whether the records' values must also be intact, because another node is about to delete its copies.
+        verifies_values: bool,
+    },
     /// Atomically replaces metadata entries. `None` removes an entry.
     Meta { entries: Vec<(MetaKey, Option<Bytes>)> },
     /// Drops a slot's corrupt records and recomputes its checksum from the remaining records. Sent for a slot
@@ -153,24 +141,6 @@ impl DiskRequest {
         }
     }
 
-    /// The lowest data directory format that can store what this request writes.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        match self {
-            DiskRequest::Meta { entries } => entries.iter().map(|(key, _)| key.format()).max().unwrap_or(1),
-            DiskRequest::Update { change: Change::Put(put), .. } => {
-                let written = match put {
-                    Put { adds: Some(_), .. } => 4,
-                    Put { expires: Some(_), .. } => 3,
-                    _ => 1,
-                };
-                put.base.as_ref().map_or(1, Record::format).max(written)
-            }
-            DiskRequest::Update { change: Change::Merge { record, .. }, .. } => record.format(),
-            _ => 1,
-        }
-    }
-
     /// The slots whose records the reply depends on.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         let (one, keys, records) = match self {
@@ -180,7 +150,7 @@ impl DiskRequest {
             | DiskRequest::List { slot, .. }
             | DiskRequest::Remove { slot, .. } => (Some(*slot), &[][..], &[][..]),
             DiskRequest::ReadMany { keys, .. } => (None, &keys[..], &[][..]),
-            DiskRequest::Compare { records } => (None, &[][..], &records[..]),
+            DiskRequest::Compare { records, .. } => (None, &[][..], &records[..]),
             DiskRequest::Sums { .. }
             | DiskRequest::Meta { .. }
             | DiskRequest::DropCorrupt { .. }

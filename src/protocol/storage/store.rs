@@ -37,9 +37,10 @@ pub struct StoreError(pub String);
 /// An ordered map from slot and key to stored values, plus an index of all keys in key order across slots.
 ///
 /// # Contract
-/// * `get`, `scan`, `page` and `keys` see every completed `replace` and `index`, through any handle.
-/// * Bytes are returned as they were written. The store need not detect corruption; [`StoredValue::check`]
-///   does.
+/// * All reads see every completed `replace` and `index`, through any handle.
+/// * An intact value is returned as it was written, and a corrupt one stays corrupt. The store need not detect
+///   corruption; [`StoredValue::check`] does.
+/// * `hash`, `page` and `keys` read no values, so they may report a record whose value is corrupt.
 /// * After a crash, each key holds its value as of the last `checkpoint` or any later one, and a key replaced
 ///   since then may also be corrupt. Index entries and records may roll back independently. `through` is at
 ///   least its value at that checkpoint, and at most the highest passed to `replace`. This weak guarantee is
@@ -48,6 +49,13 @@ pub struct StoreError(pub String);
 pub trait Store {
     /// Returns a key's value, or `None` if the key is absent.
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError>;
+
+    /// Hints that a key is about to be read, so that the disk can fetch several values in parallel.
+    fn prefetch(&self, _slot: Slot, _key: &[u8]) {}
+
+    /// Returns the hash of a key's record, or `None` if the key is absent. The hash of a corrupt record may be
+    /// zero.
+    fn hash(&self, slot: Slot, key: &[u8]) -> Result<Option<RecordHash>, StoreError>;
 
     /// Applies each replacement in order, then records that the log has been applied up to `through`. Not
     /// atomic, and not durable until the next checkpoint.
@@ -67,12 +75,13 @@ pub trait Store {
         visit: &mut dyn FnMut(Slot, &[u8], &StoredValue),
     ) -> Result<(), StoreError>;
 
-    /// Calls `visit` for each key of one slot after `after`, in order, until it returns false.
+    /// Calls `visit` for each key of one slot after `after` and its record's hash, in order, until it returns
+    /// false.
     fn page(
         &self,
         slot: Slot,
         after: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], &StoredValue) -> bool,
+        visit: &mut dyn FnMut(&[u8], RecordHash) -> bool,
     ) -> Result<(), StoreError>;
 
     /// Calls `visit` for each key in the index starting at `from`, in order, until it returns false.
@@ -171,6 +180,10 @@ impl Store for MemoryStore {
         Ok(self.live.get(&(slot, Bytes::copy_from_slice(key))).cloned())
     }
 
+    fn hash(&self, slot: Slot, key: &[u8]) -> Result<Option<RecordHash>, StoreError> {
+        Ok(self.get(slot, key)?.map(|value| value.hash()))
+    }
+
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError> {
         for new in batch {
             if new.value.is_none() {
@@ -216,14 +229,14 @@ impl Store for MemoryStore {
         &self,
         slot: Slot,
         after: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], &StoredValue) -> bool,
+        visit: &mut dyn FnMut(&[u8], RecordHash) -> bool,
     ) -> Result<(), StoreError> {
         let begin = match after {
             Some(after) => Bound::Excluded((slot, Bytes::copy_from_slice(after))),
             None => Bound::Included((slot, Bytes::new())),
         };
         let mut entries = self.live.range((begin, Bound::Unbounded)).take_while(|((of, _), _)| *of == slot);
-        entries.all(|((_, key), value)| visit(key, value));
+        entries.all(|((_, key), value)| visit(key, value.hash()));
         Ok(())
     }
 

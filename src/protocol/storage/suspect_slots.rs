@@ -6,7 +6,7 @@ use starling_core::causality::{Applied, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 
-use super::engine::{Engine, Verification};
+use super::engine::Engine;
 use super::op::{DamageKind, DiskReply, DiskRequest, Stored, Ticket};
 use super::store::{Store, StoreError};
 
@@ -44,7 +44,7 @@ impl SuspectSlots {
     ) -> Result<usize, StoreError> {
         let mut found = 0;
         for slot in request.slots() {
-            found += usize::from(self.verify_slot(slot, engine)?.damage.is_some());
+            found += usize::from(self.verify_slot(slot, engine)?);
         }
         Ok(found)
     }
@@ -58,17 +58,11 @@ impl SuspectSlots {
         Ok(())
     }
 
-    /// Verifies a slot, unless already verified since startup. The result reports corruption only if the slot
-    /// was not already suspect.
-    pub fn verify_slot<S: Store>(
-        &mut self,
-        slot: Slot,
-        engine: &mut Engine<S>,
-    ) -> Result<Verification, StoreError> {
-        let mut found = engine.verify(slot)?;
-        found.damage = found.damage.filter(|why| self.mark(slot, *why));
-        self.damaged += u64::from(found.damage == Some(DamageKind::Damaged));
-        Ok(found)
+    /// Verifies a slot, unless already verified since startup. Returns whether it became suspect.
+    pub fn verify_slot<S: Store>(&mut self, slot: Slot, engine: &mut Engine<S>) -> Result<bool, StoreError> {
+        let damage = engine.verify(slot)?.filter(|why| self.mark(slot, *why));
+        self.damaged += u64::from(damage == Some(DamageKind::Damaged));
+        Ok(damage.is_some())
     }
 
     /// Adds to the count of corrupt records.
@@ -113,7 +107,9 @@ impl SuspectSlots {
                 Some(DiskReply::Removed { ticket, lsn, is_gone: false })
             }
             // Even an intact record in a suspect slot may be older than one the node has acknowledged.
-            DiskRequest::Compare { records } if request.slots().any(|slot| self.slots.contains(&slot)) => {
+            DiskRequest::Compare { records, .. }
+                if request.slots().any(|slot| self.slots.contains(&slot)) =>
+            {
                 Some(DiskReply::Compared { ticket, lsn, is_equal: smallvec::smallvec![false; records.len()] })
             }
             DiskRequest::List { slot, .. } if self.slots.contains(slot) => {
@@ -213,7 +209,10 @@ mod tests {
         let mut suspects = SuspectSlots::default();
         let read = DiskRequest::Read { slot: of_key, key: key.clone() };
         assert_eq!(suspects.answer(TICKET, &read), None);
-        let compare = DiskRequest::Compare { records: [(key.clone(), Default::default())].into() };
+        let compare = DiskRequest::Compare {
+            records: [(key.clone(), Default::default())].into(),
+            verifies_values: false,
+        };
         assert_eq!(suspects.answer(TICKET, &compare), None);
         // A read that finds a corrupt record marks its slot as suspect.
         let mut reply = DiskReply::Read { ticket: TICKET, lsn: Lsn(1), stored: Stored::Lost };

@@ -27,7 +27,7 @@ impl ServerConfig {
         let secrets = secrets
             .iter()
             .map(|secret| secret.as_ref().map_or(FOUNDING.to_owned(), ClusterSecret::fingerprint));
-        by_name(&[
+        let mut settings = by_name(&[
             ("secrets", &Vec::from_iter(secrets).join(" ")),
             ("http.public_metrics", &self.http.public_metrics),
             ("http.origins", &format!("{:?}", self.http.origins)),
@@ -39,7 +39,6 @@ impl ServerConfig {
             ("disk.free_space_floor_bytes", &disk.free_space_floor),
             ("disk.warm_up_max_ms", &disk.warm_up_max.as_millis()),
             ("disk.history_bytes", &disk.history_bytes),
-            ("disk.blocks_from_records", &disk.blocks_from_records),
             ("disk.compact_percent", &disk.compact_percent),
             ("disk.compact_floor_bytes", &disk.compact_floor_bytes),
             ("disk.compact_bytes_per_second", &disk.compact_bytes_per_second),
@@ -58,7 +57,11 @@ impl ServerConfig {
             ("hints.bytes_per_target_max", &hints.bytes_per_target_max),
             ("hints.replay_every_ms", &hints.replay_every.as_millis()),
             ("hints.replay_batch", &hints.replay_batch),
-        ])
+        ]);
+        for (name, value, default) in self.ignored.all() {
+            settings.insert(name.to_owned(), value.unwrap_or(default).to_string());
+        }
+        settings
     }
 
     /// The settings that are only read at startup and are usually the same on all nodes.
@@ -74,7 +77,6 @@ impl ServerConfig {
             ("disk.segment_bytes", &disk.segment_bytes),
             ("disk.checkpoint_interval_ms", &disk.checkpoint_interval.as_millis()),
             ("disk.cache_bytes", &disk.cache_bytes),
-            ("disk.large_record_bytes", &disk.large_record_bytes),
             ("disk.scrub_bytes_per_second", &disk.scrub_bytes_per_second),
             ("membership.period_ms", &membership.period.as_millis()),
             ("membership.observers", &membership.observers),

@@ -56,15 +56,15 @@ settings_table! {
         cache_bytes: u64,
         /// Memory for the change history, from which watches resume.
         history_bytes: u64,
-        /// Store records of at least this size in separate files.
+        /// Obsolete; see [`IgnoredSettings`].
         large_record_bytes: u64,
-        /// Pack records into blocks once the node has this many.
+        /// Obsolete; see [`IgnoredSettings`].
         blocks_from_records: u64,
-        /// Compact the store when its size exceeds this percentage of the live data.
+        /// Compact the value log when its size exceeds this percentage of its live data.
         compact_percent: u64,
-        /// Never compact a store that is smaller than this.
+        /// Do not compact a value log that is smaller than this.
         compact_floor_bytes: u64,
-        /// Rate limit for compaction, in bytes of live data.
+        /// Rate limit for compaction, in bytes moved.
         compact_bytes_per_second: u64,
         /// Rate limit for the scrub, in bytes of live data.
         scrub_bytes_per_second: u64,
@@ -322,7 +322,41 @@ impl HintSettings {
     }
 }
 
+/// The settings with which earlier releases chose a storage layout. They are accepted and reported, but have
+/// no effect.
+#[derive(Clone, Copy, Debug)]
+pub struct IgnoredSettings {
+    large_record_bytes: Option<u64>,
+    blocks_from_records: Option<u64>,
+}
+
+impl IgnoredSettings {
+    /// The name, configured value and former default of each setting.
+    pub(super) fn all(self) -> [(&'static str, Option<u64>, u64); 2] {
+        [
+            ("disk.large_record_bytes", self.large_record_bytes, 32 << 10),
+            ("disk.blocks_from_records", self.blocks_from_records, 50_000),
+        ]
+    }
+
+    /// Logs a warning for each setting that is configured.
+    pub fn warn(self) {
+        for (name, ..) in self.all().into_iter().filter(|(_, value, _)| value.is_some()) {
+            tracing::warn!(
+                "{name} is ignored, because the store has only one layout; you can remove the setting"
+            );
+        }
+    }
+}
+
 impl DiskSettings {
+    pub(super) fn ignored(&self) -> IgnoredSettings {
+        IgnoredSettings {
+            large_record_bytes: self.large_record_bytes,
+            blocks_from_records: self.blocks_from_records,
+        }
+    }
+
     pub(super) fn resolve(self) -> Result<DiskOptions, ConfigError> {
         let default = DiskOptions::default();
         if self.segment_bytes.is_some_and(|bytes| bytes < 64 << 10) {
@@ -330,7 +364,8 @@ impl DiskSettings {
             return Err(ConfigError::Setting { setting: "disk.segment_bytes", reason });
         }
         if self.compact_bytes_per_second == Some(0) {
-            let reason = "must be at least 1; to disable compaction, set compact_percent = 0".to_owned();
+            let reason =
+                "must be at least 1; to compact only when space is short, set compact_percent = 0".to_owned();
             return Err(ConfigError::Setting { setting: "disk.compact_bytes_per_second", reason });
         }
         Ok(DiskOptions {
@@ -345,8 +380,6 @@ impl DiskSettings {
             warm_up_max: self.warm_up_max_ms.map_or(default.warm_up_max, Duration::from_millis),
             cache_bytes: self.cache_bytes.unwrap_or(default.cache_bytes),
             history_bytes: self.history_bytes.unwrap_or(default.history_bytes),
-            large_record_bytes: self.large_record_bytes.unwrap_or(default.large_record_bytes),
-            blocks_from_records: self.blocks_from_records.unwrap_or(default.blocks_from_records),
             compact_percent: self.compact_percent.unwrap_or(default.compact_percent),
             compact_floor_bytes: self.compact_floor_bytes.unwrap_or(default.compact_floor_bytes),
             compact_bytes_per_second: self

@@ -1,23 +1,14 @@
 //! The encoding of a block.
 //!
 //! ```text
-//! one entry   just the value, as in a store without blocks
+//! one entry   just the value
 //! several     0xfe, then for each in key order: key length (2 bytes) · value length (2), little-endian · key · value
 //! ```
 //!
-//! No value starts with 0xfe or with the address tag 0xfd: records start with their version, the placeholders
-//! ("stubs") of large records start with 0xff, and key index values are small numbers. A block in the block
-//! file is protected by the checksum in its address, and a block stored in sled by the checksum of sled's
-//! page.
+//! No value starts with 0xfe: record headers start with their version, and key index values are small numbers.
+//! A block is protected by the checksum of sled's page.
 
 const TAG: u8 = 0xfe;
-
-/// The first byte of an [address](super::super::block_file::Address), which sled may hold in place of a
-/// block.
-pub(in super::super) const ADDRESS_TAG: u8 = 0xfd;
-
-/// The placeholder that a map returns for a block with a bad checksum. It has no entries and is never stored.
-pub(in super::super) const LOST: &[u8] = &[ADDRESS_TAG];
 
 const LENGTHS_BYTES: usize = 4;
 
@@ -28,14 +19,11 @@ pub(in super::super) type Entry<'a> = (&'a [u8], &'a [u8]);
 #[derive(Debug, PartialEq, Eq)]
 pub(in super::super) struct DamagedBlock;
 
-/// Decodes the block stored under `last_key`. It has at least one entry unless it is [`LOST`].
+/// Decodes the block stored under `last_key`. It has at least one entry.
 pub(in super::super) fn decode<'a>(
     last_key: &'a [u8],
     block: &'a [u8],
 ) -> Result<Vec<Entry<'a>>, DamagedBlock> {
-    if block == LOST {
-        return Ok(Vec::new());
-    }
     let Some(mut rest) = block.strip_prefix(&[TAG]) else { return Ok(vec![(last_key, block)]) };
     let mut entries: Vec<Entry<'a>> = Vec::with_capacity(32);
     while !rest.is_empty() {
@@ -55,10 +43,7 @@ fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<Entry<'a>> {
 /// Encodes a group of entries produced by [`partition`], or a subset of one.
 pub(super) fn encode(entries: &[Entry<'_>]) -> Vec<u8> {
     if let [(_, value)] = entries {
-        assert!(
-            !matches!(value, [TAG | ADDRESS_TAG, ..]),
-            "the value would be mistaken for a block or a block address"
-        );
+        assert!(value.first() != Some(&TAG), "the value would be mistaken for a block");
         return value.to_vec();
     }
     let mut block = Vec::with_capacity(1 + entries.iter().map(encoded_len).sum::<usize>());

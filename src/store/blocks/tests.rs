@@ -36,14 +36,12 @@ impl BlockMap for CrashingMap {
         })
     }
 
-    fn write(&self, writes: &[Write]) -> Result<(), Crashed> {
-        for (last_key, block) in writes {
-            self.writes_left.set(self.writes_left.get().checked_sub(1).ok_or(Crashed)?);
-            match block {
-                Some(block) => self.blocks.borrow_mut().insert(last_key.to_vec(), block.to_vec()),
-                None => self.blocks.borrow_mut().remove(&last_key[..]),
-            };
-        }
+    fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> Result<(), Crashed> {
+        self.writes_left.set(self.writes_left.get().checked_sub(1).ok_or(Crashed)?);
+        match block {
+            Some(block) => self.blocks.borrow_mut().insert(last_key.to_vec(), block.to_vec()),
+            None => self.blocks.borrow_mut().remove(last_key),
+        };
         Ok(())
     }
 }
@@ -73,15 +71,12 @@ fn every_key_has_its_old_or_new_value_at_every_crash_point() {
             let new: BTreeMap<_, _> = (0..=step % 16).map(&mut change).collect();
             let changes: Vec<Change<'_>> =
                 new.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
-            let (before, mut reported) = (contents(&map), changes.iter());
+            let before = contents(&map);
             map.writes_left.set(rng.below(12));
-            // Start as a store from a release without blocks.
-            let block_bytes = if step < 5 { 0 } else { 80 };
-            let outcome = apply(&map, &changes, block_bytes, |old| {
-                assert_eq!(old, before.get(reported.next().unwrap().0).map(Vec::as_slice));
+            let outcome = apply(&map, &changes, 80, |(key, _), old| {
+                assert_eq!(old, before.get(key).map(Vec::as_slice));
             });
             let after = contents(&map);
-            assert!(block_bytes > 0 || *map.blocks.borrow() == after);
             for key in (0..KEYS).map(|key| [key]) {
                 let (old, found) = (before.get(&key[..]), after.get(&key[..]));
                 let wanted = new.get(&key).map_or(old, Option::as_ref);

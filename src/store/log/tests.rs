@@ -1,3 +1,5 @@
+use std::os::unix::fs::FileExt;
+
 use bytes::Bytes;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::log::{Entry, Tail, Untrusted};
@@ -59,7 +61,7 @@ fn recycled_segments_never_replay_their_old_entries() {
     log.free(Lsn(5), Lsn(5)).unwrap();
     assert_eq!(log.files(), (3, 1), "entry 6 is still needed");
     log.free(Lsn(9), Lsn(9)).unwrap();
-    assert_eq!(log.files(), (1, 2), "the log keeps as many spares as it freed at once");
+    assert_eq!(log.files(), (1, 3), "the log keeps one more spare than it freed at once");
     log.release_spares().unwrap();
     assert_eq!(log.files(), (1, 1));
     append(&mut log, 13, 300_000);
@@ -113,6 +115,8 @@ fn new_spare_keeps_pace_with_the_log_and_becomes_its_next_segment() {
     assert!(spare_bytes().is_some());
     log.free(Lsn(3), Lsn(3)).unwrap();
     write(&mut log, 7, 300_000);
+    assert!(spare_bytes().is_some(), "a busy log may still need it");
+    log.release_spares().unwrap();
     assert_eq!((spare_bytes(), log.files()), (None, (2, 1)), "a freed segment takes its place");
 }
 

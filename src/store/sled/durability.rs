@@ -13,8 +13,8 @@
 //! that one report could go to sled's flusher thread, which only logs it.
 //!
 //! On macOS, sled does a real sync after each write, so this module replaces no function. Blob files, in
-//! which sled stores oversized pages, are then synced only by our own calls to [`DatabaseSync::sync`]. With
-//! the default `large_record_bytes`, pages stay below the blob size.
+//! which sled stores oversized pages, are then synced only by our own calls to [`DatabaseSync::sync`]. Only
+//! keys of several KiB make pages that large.
 
 use std::collections::BTreeSet;
 #[cfg(target_os = "linux")]
@@ -29,8 +29,7 @@ use nix::errno::Errno;
 use nix::libc::{dev_t, ino_t};
 use nix::sys::stat::fstat;
 
-use super::super::log::sync_folder;
-use super::files_in;
+use crate::files::{files_in, if_exists, sync_folder};
 
 /// The databases that this process has open.
 static OPEN_DATABASES: Mutex<Vec<Weak<DatabaseSync>>> = Mutex::new(Vec::new());
@@ -85,6 +84,7 @@ impl DatabaseSync {
     }
 
     fn sync_new_blobs(&self, synced: &mut BTreeSet<(PathBuf, u64)>) -> io::Result<()> {
+        // sled creates its blob directory lazily, and its threads may delete a blob at any time.
         let mut blobs = BTreeSet::new();
         for path in if_exists(files_in(&self.blob_folder))?.unwrap_or_default() {
             // The length is part of the entry because another thread may still be writing the blob.
@@ -98,15 +98,6 @@ impl DatabaseSync {
         }
         *synced = blobs;
         Ok(())
-    }
-}
-
-/// Maps "not found" to `None`. sled creates its blob directory lazily, and its threads may delete a blob at
-/// any time.
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 

@@ -2,21 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
-use starling_core::stored_value::StoredValue;
-use starling_protocol::storage::store::{Replacement, Store};
 
 use super::*;
-use crate::sled::{APPLIED_LSN_KEY, SEGMENT_BYTES, SledStore};
+use crate::sled::Database;
+use crate::sled_store::{APPLIED_LSN_KEY, store_key};
+
+const SEGMENT_BYTES: usize = 8 << 20;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn replacement(number: u64, value: Option<Vec<u8>>) -> Replacement {
-    let key = Bytes::from(format!("key {number}"));
-    Replacement::new(Slot::of_key(&key), key, value.map(|value| StoredValue::from(Bytes::from(value))))
+type Write = (Vec<u8>, Option<Vec<u8>>);
+
+fn replacement(number: u64, value: Option<Vec<u8>>) -> Write {
+    let key = format!("key {number}").into_bytes();
+    (store_key(Slot::of_key(&key), &key), value)
+}
+
+fn open(folder: &Path) -> Database {
+    Database::open(folder, SEGMENT_BYTES as u64, 1 << 20).unwrap()
+}
+
+/// Writes values to sled as they are, without packing them into blocks.
+fn write(database: &Database, batch: &[Write], through: Lsn) {
+    for (key, value) in BTreeMap::from_iter(batch.iter().cloned()) {
+        database.set_metadata(&key, value.as_deref()).unwrap();
+    }
+    database.set_position(APPLIED_LSN_KEY, through).unwrap();
 }
 
 /// Inserts, replaces and removes random records in several runs of a database, and returns its contents. Some
@@ -25,7 +39,7 @@ fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents
     let mut rng = Rng::from_seed([seed as u8; 32]);
     let mut contents = Contents::new();
     for run in 1..=runs {
-        let mut store = SledStore::open(folder, 1 << 20, 1).unwrap();
+        let database = open(folder);
         for _ in 0..changes / 50 {
             let batch: Vec<_> = (0..50)
                 .map(|_| {
@@ -37,18 +51,17 @@ fn write_randomly(folder: &Path, seed: u64, runs: u64, changes: u64) -> Contents
                     replacement(rng.below(changes / 2), value)
                 })
                 .collect();
-            store.replace(&batch, Lsn(run - 1)).unwrap();
-            for Replacement { slot, key, value, .. } in batch {
-                let store_key = SledStore::store_key(slot, &key);
+            write(&database, &batch, Lsn(run - 1));
+            for (store_key, value) in batch {
                 match value {
-                    Some(value) => contents.insert(store_key, value.as_bytes().to_vec()),
+                    Some(value) => contents.insert(store_key, value),
                     None => contents.remove(&store_key),
                 };
             }
         }
-        store.replace(&[], Lsn(run)).unwrap();
-        store.checkpoint().unwrap();
-        store.close().unwrap();
+        write(&database, &[], Lsn(run));
+        database.sync().unwrap();
+        drop(database);
     }
     contents
 }
@@ -107,16 +120,14 @@ fn flipped_bit_is_detected_and_affects_one_page() {
 fn several_segments(folder: &Path, runs: u64) -> (Contents, File, Vec<u64>) {
     let mut contents = Contents::new();
     for run in 1..=runs {
-        let mut store = SledStore::open(folder, 1 << 20, 1).unwrap();
+        let database = open(folder);
         let keys = (0..600).filter(|number| number % runs == run - 1);
         let batch =
             Vec::from_iter(keys.map(|number| replacement(number, Some(vec![number as u8 / 2; 16_000]))));
-        store.replace(&batch, Lsn(run)).unwrap();
-        store.checkpoint().unwrap();
-        store.close().unwrap();
-        for Replacement { slot, key, value } in batch {
-            contents.insert(SledStore::store_key(slot, &key), value.unwrap().as_bytes().to_vec());
-        }
+        write(&database, &batch, Lsn(run));
+        database.sync().unwrap();
+        drop(database);
+        contents.extend(batch.into_iter().map(|(key, value)| (key, value.unwrap())));
     }
     let log = LogFile::open(folder, SEGMENT_BYTES as u64).unwrap().unwrap();
     assert!(log.segments.len() >= 3 && !is_corrupt(folder, runs));
@@ -199,13 +210,13 @@ fn large_values_on_the_last_page_are_not_reported_as_corruption() {
     let folder = tempfile::tempdir().unwrap();
     let last = Slot::all().next_back().unwrap();
     for run in 1..=25 {
-        let mut store = SledStore::open(folder.path(), 1 << 20, 1).unwrap();
-        let value = Some(StoredValue::from(Bytes::from(vec![run as u8; 300 << 10])));
-        let key = Bytes::from(format!("{}", run % 12));
-        store.replace(&[Replacement::new(last, key, value)], Lsn(run - 1)).unwrap();
-        store.replace(&[], Lsn(run)).unwrap();
-        store.checkpoint().unwrap();
-        store.close().unwrap();
+        let database = open(folder.path());
+        let value = Some(vec![run as u8; 300 << 10]);
+        let key = store_key(last, format!("{}", run % 12).as_bytes());
+        write(&database, &[(key, value)], Lsn(run - 1));
+        write(&database, &[], Lsn(run));
+        database.sync().unwrap();
+        drop(database);
         assert!(!is_corrupt(folder.path(), run), "run {run}");
     }
 }
@@ -214,10 +225,10 @@ fn large_values_on_the_last_page_are_not_reported_as_corruption() {
 fn log_ends_before_a_message_whose_blob_was_lost() {
     let folder = tempfile::tempdir().unwrap();
     let checkpointed = write_randomly(folder.path(), 1, 1, 50);
-    let mut store = SledStore::open(folder.path(), 1 << 20, 1).unwrap();
-    store.replace(&[replacement(1_000, Some(vec![1; 3 << 20]))], Lsn(1)).unwrap();
-    store.replace(&[replacement(1_001, Some(vec![2; 10]))], Lsn(1)).unwrap();
-    store.close().unwrap();
+    let database = open(folder.path());
+    write(&database, &[replacement(1_000, Some(vec![1; 3 << 20]))], Lsn(1));
+    write(&database, &[replacement(1_001, Some(vec![2; 10]))], Lsn(1));
+    drop(database);
     assert!(!is_corrupt(folder.path(), 1));
 
     let blobs = fs::read_dir(folder.path().join("blobs")).unwrap();

@@ -49,3 +49,19 @@ fn idle_disk_makes_a_checkpoint() {
     wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
     disk.close().unwrap();
 }
+
+#[test]
+fn resting_store_thread_flushes_only_when_the_memtable_is_full() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = DiskOptions { memtable_bytes: 1 << 20, ..small_options() };
+    let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
+    disk.store_rests_until = Instant::now() + 100 * TIMEOUT;
+    // These writes make a checkpoint due, but fit in the memtable.
+    for number in 0..600 {
+        update(&mut disk, key(number), put(number + 1, Some(&value(number))));
+    }
+    wait_until(&mut disk, |disk| disk.durable() == Lsn(600));
+    assert!(disk.checkpoints.wanted.is_some() && !disk.engine.is_flushing());
+    update(&mut disk, key(600), put(601, Some(&[1; 500_000])));
+    wait_until(&mut disk, |disk| disk.flushed_through() > Lsn(600));
+}

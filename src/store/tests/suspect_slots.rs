@@ -2,11 +2,10 @@
 //! and dropped.
 
 use starling_core::stored_value::StoredValue;
-use starling_core::wire::keys::KeyRange;
 use starling_protocol::storage::log::{Entry, LogId};
 
 use super::super::log::FoundLog;
-use super::compaction::{compact, listed};
+use super::compaction::compact;
 use super::*;
 
 /// Flips a bit in a stored record, or removes the record, without a log entry.
@@ -30,7 +29,7 @@ fn reported_doubts(disk: &mut Disk) -> Vec<DiskReply> {
     replies
 }
 
-fn drop_corrupt(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
+pub(super) fn drop_corrupt(disk: &mut Disk, slot: Slot) -> (Lsn, u64) {
     let mut replies = Vec::new();
     disk.submit(Ticket(77), DiskRequest::DropCorrupt { slot }, &mut replies).unwrap();
     let started = Instant::now();
@@ -84,7 +83,7 @@ fn reading_a_corrupt_record_makes_the_slot_suspect_until_it_is_dropped() {
 }
 
 #[test]
-fn hash_read_returns_the_hash_unless_the_record_is_corrupt() {
+fn hash_read_detects_a_corrupt_value_only_if_it_reads_the_record() {
     for with_record in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let mut disk = disk_with_200_keys(folder.path(), 0);
@@ -102,7 +101,11 @@ fn hash_read_returns_the_hash_unless_the_record_is_corrupt() {
         assert_eq!([read_hash(key(8)), read_hash(key(8))], [(found.clone(), vec![]), (found, vec![])]);
         assert_eq!(read_hash(key(999)), (Some((Default::default(), None)), vec![]));
         let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
-        assert_eq!([read_hash(key(7)), read_hash(key(7))], [(None, vec![doubted]), (None, vec![])]);
+        if with_record {
+            assert_eq!([read_hash(key(7)), read_hash(key(7))], [(None, vec![doubted]), (None, vec![])]);
+        } else {
+            assert_eq!(read_hash(key(7)), (Some((record(8, &value(7)).hash(&key(7)), None)), vec![]));
+        }
     }
 }
 
@@ -164,7 +167,7 @@ fn existing_corruption_is_reported_after_startup() {
     disk.close().unwrap();
     let mut disk = open(folder.path());
     let mut replies = Vec::new();
-    while !disk.is_verified() {
+    while disk.scrub.passes == 0 {
         disk.wait(Duration::from_millis(50), &mut replies).unwrap();
     }
     assert!(replies.contains(&DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged }));
@@ -220,14 +223,13 @@ fn verification_covers_slots_that_an_interrupted_warm_up_missed() {
 }
 
 #[test]
-fn verification_skips_slots_found_intact_at_startup() {
+fn verification_finds_a_stray_record() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 0);
     // A record that was never logged, in a slot that should be empty.
     let is_free = |key: &Bytes| disk.sums().get(Slot::of_key(key)).count == 0;
     let stray = (200..).map(key).find(is_free).unwrap();
     let (slot, encoded) = (Slot::of_key(&stray), StoredValue::encode(&stray, &record(1, b"v")));
-    let stray_bytes = (stray.len() + encoded.as_bytes().len()) as u64;
     let last = disk.engine.last();
     wait_until(&mut disk, |disk| disk.flushed_through() == last && disk.store_busy_since.is_none());
     disk.engine.store_mut().replace(&[Replacement::new(slot, stray, Some(encoded))], last).unwrap();
@@ -236,7 +238,6 @@ fn verification_skips_slots_found_intact_at_startup() {
     let options = DiskOptions { warm_up_max: TIMEOUT, scrub_bytes_per_second: 0, ..small_options() };
     let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
     wait_until(&mut disk, Disk::is_verified);
-    assert_eq!(disk.scrub.bytes, stray_bytes);
     assert!(disk.untrusted_slots().iter().eq([&slot]));
 }
 
@@ -255,7 +256,7 @@ fn store_size_is_correct_after_warm_up_and_replay() {
         let mut disk = Disk::open(folder.path(), options, || {}).unwrap();
         wait_until(&mut disk, Disk::is_verified);
         assert!(disk.untrusted_slots().is_empty());
-        let bytes = disk.store_size.live_bytes.load(Ordering::Relaxed);
+        let bytes = disk.store_size.live;
         disk.close().unwrap();
         bytes
     };
@@ -264,7 +265,7 @@ fn store_size_is_correct_after_warm_up_and_replay() {
 }
 
 #[test]
-fn scrub_covers_slots_that_verification_skipped() {
+fn scrub_continues_after_the_startup_verification() {
     let folder = tempfile::tempdir().unwrap();
     disk_with_200_keys(folder.path(), 0).close().unwrap();
     let mut disk =
@@ -295,69 +296,33 @@ fn corrupt_store_can_be_compacted_and_then_repaired() {
     assert_eq!(read(&mut disk, key(7)), Stored::Absent);
 }
 
-/// Whichever operation hits a corrupt block first, the disk keeps running and distrusts only the slots that
-/// had records in it.
 #[test]
-fn corrupt_block_affects_only_its_slots() {
-    let finders: [fn(&mut Disk); 4] = [
-        |disk| (0..200).for_each(|number| assert_ne!(read_lost(disk, number), Stored::Absent)),
-        |disk| disk.scrub.restart_verification(),
-        |disk| disk.compaction.request(),
-        |disk| (200..600).for_each(|number| try_put(disk, number)),
-    ];
-    for (round, find) in finders.into_iter().enumerate() {
-        let (folder, mut disk) = disk_with_a_corrupt_block(&value(7)[..100]);
-        find(&mut disk);
-        wait_until(&mut disk, |disk| {
-            !disk.untrusted_slots().is_empty() && disk.is_index_complete() && !disk.compaction.is_running()
-        });
-        let suspects = disk.untrusted_slots().clone();
-        assert!(
-            suspects.contains(&Slot::of_key(&key(7))) && suspects.len() < 20,
-            "round {round}: {suspects:?}"
-        );
-        suspects.iter().for_each(|slot| _ = drop_corrupt(&mut disk, *slot));
-        let is_lost = |number: &u64| read(&mut disk, key(*number)) == Stored::Absent;
-        let lost: Vec<u64> = (0..200).filter(is_lost).collect();
-        assert!(lost.contains(&7) && lost.len() <= 4, "round {round}: {lost:?}");
-        assert!(lost.iter().all(|number| suspects.contains(&Slot::of_key(&key(*number)))));
-        assert_eq!(listed(&mut disk), disk.sums().records(), "round {round}");
-        disk.close().unwrap();
-        assert!(open_verified(folder.path()).untrusted_slots().is_empty(), "round {round}");
-    }
-}
-
-#[test]
-fn corrupt_block_of_the_key_index_is_rebuilt() {
-    let (_folder, mut disk) = disk_with_a_corrupt_block(b"\xff\xfekey 77");
-    let range = KeyRange { from: Bytes::new(), to: None };
-    let mut replies = Vec::new();
-    disk.submit(Ticket(1), DiskRequest::ListKeys { range, keys_max: 1_000 }, &mut replies).unwrap();
-    assert!(matches!(replies[..], [DiskReply::KeysListed { page: None, .. }]), "{replies:?}");
-    wait_until(&mut disk, Disk::is_index_complete);
-    assert_eq!((listed(&mut disk), disk.untrusted_slots().len()), (200, 0));
-}
-
-/// A running disk with 200 keys, whose block file has a flipped bit wherever it contains these bytes.
-fn disk_with_a_corrupt_block(bytes: &[u8]) -> (tempfile::TempDir, Disk) {
+fn flipped_bit_in_the_value_log_costs_one_record() {
     let folder = tempfile::tempdir().unwrap();
-    let mut disk = disk_with_200_keys(folder.path(), 0);
-    // Compaction packs all records into blocks.
+    let mut disk = disk_with_200_keys(folder.path(), 1 << 30);
     wait_until(&mut disk, |disk| disk.flushed_through() >= Lsn(200));
+    flip_bit_in(&folder.path().join("store/values/0000000001"), &value(7));
     compact(&mut disk, |_| {});
-    disk.engine.clear_cache();
-    let file = fs::File::options().write(true).open(folder.path().join("store-2/blocks")).unwrap();
-    let contents = fs::read(folder.path().join("store-2/blocks")).unwrap();
-    for (at, _) in contents.windows(bytes.len()).enumerate().filter(|(_, window)| *window == bytes) {
-        file.write_all_at(&[bytes[0] ^ 1], at as u64).unwrap();
-    }
-    (folder, disk)
+    wait_until(&mut disk, |disk| !disk.untrusted_slots().is_empty());
+    assert_eq!(drop_corrupt(&mut disk, Slot::of_key(&key(7))).1, 1);
+    assert!((0..200).filter(|number| !matches!(read(&mut disk, key(*number)), Stored::Present(_))).eq([7]));
+    assert_eq!(listed(&mut disk), 199);
+    disk.close().unwrap();
+    assert!(open_verified(folder.path()).untrusted_slots().is_empty());
 }
 
-/// Writes a key, which is refused if its slot is suspect.
-fn try_put(disk: &mut Disk, number: u64) {
-    let (slot, change) = (Slot::of_key(&key(number)), put(number + 1, Some(b"v")));
-    disk.submit(Ticket(1), DiskRequest::Update { slot, key: key(number), change }, &mut Vec::new()).unwrap();
+#[test]
+fn records_in_a_missing_segment_or_value_log_are_lost_not_absent() {
+    for is_log_missing in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        disk_with_200_keys(folder.path(), 0).close().unwrap();
+        fs::remove_file(folder.path().join("store/values/0000000001")).unwrap();
+        if is_log_missing {
+            fs::remove_dir(folder.path().join("store/values")).unwrap();
+        }
+        let mut disk = open(folder.path());
+        assert!((0..200).all(|number| read_lost(&mut disk, number) == Stored::Lost));
+    }
 }
 
 fn read_lost(disk: &mut Disk, number: u64) -> Stored {

@@ -62,8 +62,6 @@ fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     );
     println!("{committed} committed, {unknown} unknown");
     assert!(committed > unknown, "{committed} committed, {unknown} unknown");
-    let format = std::fs::read_to_string(cluster.place.path("n1/format")).unwrap();
-    assert!(format.starts_with("starling-data 4 "), "the format must exclude older binaries");
 }
 
 #[test]

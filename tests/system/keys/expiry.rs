@@ -16,11 +16,8 @@ fn values(cluster: &Cluster, key: &str) -> usize {
 fn value_expires_on_every_node_including_a_killed_node() {
     let mut cluster = Cluster::found();
     run(&cluster, &["put", "stays", "v"]).ok();
-    let format = |cluster: &Cluster| std::fs::read_to_string(cluster.place.path("n1/format")).unwrap();
-    assert!(format(&cluster).starts_with("starling-data 1 "));
     run(&cluster, &["put", "later", "v", "--ttl", "1h", "--w", "all"]).ok();
     run(&cluster, &["put", "soon", "v", "--ttl", "8s", "--w", "all"]).ok();
-    assert!(format(&cluster).starts_with("starling-data 3 "), "the format must exclude older binaries");
     assert_eq!(values(&cluster, "soon"), 1);
     cluster.nodes[2].child.kill().unwrap();
     eventually("the value expires", || values(&cluster, "soon") == 0);

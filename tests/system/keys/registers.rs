@@ -58,8 +58,6 @@ fn concurrent_cas_loses_no_update_while_nodes_are_killed() {
     assert!((done..=done + unknown).contains(&number), "{number}: {done} done, {unknown} unknown");
     assert!(done > 10 * unknown, "{done} done, {unknown} unknown");
     println!("{done} done, {unknown} unknown");
-    let format = std::fs::read_to_string(cluster.place.path("n1/format")).unwrap();
-    assert!(format.starts_with("starling-data 5 "), "the format must exclude older binaries");
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 mod file_system;
 mod journal;
+pub(crate) mod old_directory;
 mod profiles;
 mod workload;
 
@@ -48,12 +49,18 @@ struct Recording {
 impl Recording {
     fn new(profile: &Profile, seed: u64) -> Recording {
         let place = Place::new();
+        let mut calls = Vec::new();
+        if profile.migrates {
+            old_directory::unpack(&place.path("live"));
+            old_directory::journal(&place.text("live"), "", &mut calls);
+        }
+        // No cut comes before the data directory exists.
+        let first_cut = calls.len().max(1);
         let history = workload::record(&place, profile, seed);
-        let calls = journal::parse(fs::read(place.path("journal")).unwrap().into());
+        calls.extend(journal::parse(fs::read(place.path("journal")).unwrap().into()));
         let (mut model, mut by_kind) = (FileSystem::default(), BTreeMap::<_, Vec<_>>::new());
         for (index, (position, call)) in calls.iter().enumerate() {
-            // The first call creates the data directory.
-            if let Some((kind, unsynced)) = model.describe(call).filter(|_| index > 0) {
+            if let Some((kind, unsynced)) = model.describe(call).filter(|_| index >= first_cut) {
                 by_kind.entry(kind).or_default().push((index, unsynced));
             }
             model.apply(*position, call);
@@ -130,8 +137,8 @@ impl Recording {
         let cut = Cut { call, loss: Loss::All, description: "at the end".to_owned() };
         let check = |ignored_syncs| self.check([cut.clone()].into(), ignored_syncs).next().unwrap();
         check(None).unwrap();
-        let files = ["/log/*.seg", "/store/db", "/store/blocks", "/large/*/*"];
-        for kind in files.into_iter().chain(["/", "/log", "/store", "/large/*"]) {
+        let files = ["/log/*.seg", "/store/db", "/store/values/*"];
+        for kind in files.into_iter().chain(["/", "/log", "/store", "/store/values"]) {
             assert!(check(Some(kind)).is_err(), "expected data loss with syncs of {kind} disabled");
         }
     }
@@ -162,6 +169,11 @@ fn power_cut_loses_no_acknowledged_write() {
         );
         recording.assert_missing_syncs_are_noticed();
         failures = recording.run(&profiles::MIXED, SHORT_RUN, seed);
+        failures.extend(Recording::new(&profiles::MIGRATION, seed).run(
+            &profiles::MIGRATION,
+            SHORT_RUN / 2,
+            seed,
+        ));
     } else {
         let wanted = std::env::var("STARLING_PROFILE").ok();
         let profiles = Vec::from_iter(

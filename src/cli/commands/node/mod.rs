@@ -162,6 +162,7 @@ impl NodeArgs {
         let sources = self.sources();
         let (settings, config) = sources.load().map_err(Failure::Failed)?;
         let (_log, log_filter) = log::start_log(&config.log)?;
+        config.ignored.warn();
         let loaded = Loaded::new(settings, config).map_err(Failure::Failed)?;
         let gateway = Gateway::start(loaded.config.node.name.clone(), loaded.for_gateway(None))
             .map_err(Failure::Failed)?;

@@ -113,7 +113,7 @@ impl Harness {
                 DiskReply::KeysListed { ticket, lsn: self.log_end, page }
             }
             DiskRequest::History(_) => panic!("this disk has no history"),
-            DiskRequest::Compare { records } => {
+            DiskRequest::Compare { records, .. } => {
                 let is_equal = |(key, hash): &(Bytes, RecordHash)| {
                     self.records.get(key).map_or(RecordHash::ABSENT, |record| record.hash(key)) == *hash
                 };

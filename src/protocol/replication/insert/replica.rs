@@ -73,7 +73,10 @@ pub fn on_probe(
     };
     let is_readable = keys.iter().map(is_readable).collect();
     let records = keys.into_iter().map(|(_, key)| (key, RecordHash::ABSENT)).collect();
-    env.node.ask_disk(DiskPurpose::Probe { from, request, is_readable }, DiskRequest::Compare { records });
+    env.node.ask_disk(
+        DiskPurpose::Probe { from, request, is_readable },
+        DiskRequest::Compare { records, verifies_values: false },
+    );
 }
 
 /// Builds the reply to a probe from the disk's result.

@@ -15,13 +15,13 @@ use super::super::store::{Store, StoreError};
 use super::super::sums::{SlotSum, Sums};
 use super::{Engine, Version};
 
-/// The result of [`Engine::verify`]. Empty if the slot had already been verified.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Verification {
-    /// The corruption found, if any.
-    pub damage: Option<DamageKind>,
-    /// The total size of the slot's keys and values in the store.
-    pub stored_bytes: Option<u64>,
+/// How much of each record a check reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Only the hash. This finds missing and outdated records.
+    Hashes,
+    /// The whole record. This also finds corrupt values, but costs a random read for each.
+    Values,
 }
 
 /// The actual contents of a slot.
@@ -33,8 +33,6 @@ struct Contents {
     fingerprints: Vec<u16>,
     /// The keys of the corrupt records.
     damaged: Vec<Bytes>,
-    /// The size of all keys and values in the store, including those superseded by the memtable.
-    stored_bytes: u64,
 }
 
 impl Contents {
@@ -42,55 +40,70 @@ impl Contents {
         self.sum = self.sum.with(hash);
         self.fingerprints.push(fingerprint(key));
     }
+
+    fn damage(&self, expected: SlotSum) -> Option<DamageKind> {
+        if self.damaged.is_empty() {
+            (self.sum != expected).then_some(DamageKind::Mismatch)
+        } else {
+            Some(DamageKind::Damaged)
+        }
+    }
 }
 
 impl<S: Store> Engine<S> {
     /// Checks a slot's records against its checksum, once per slot after each start, and builds its key
-    /// filter if it is intact.
+    /// filter if it is intact. Returns the corruption found, if any. Reads values only to warm up the cache.
     ///
     /// Call this before the first reply about the slot. The store may have silently lost keys when it was
     /// opened, and those keys would otherwise look *absent*.
     ///
     /// It is safe to call at any time, even during a flush or replay: anything the store may be missing is in
     /// the memtable, which takes precedence.
-    pub fn verify(&mut self, slot: Slot) -> Result<Verification, StoreError> {
+    pub fn verify(&mut self, slot: Slot) -> Result<Option<DamageKind>, StoreError> {
         if !self.verified.insert(slot) {
-            return Ok(Verification::default());
+            return Ok(None);
         }
-        planted!(LostAsAbsent => return Ok(Verification::default()));
-        let Contents { sum, fingerprints, damaged, stored_bytes } = self.contents(slot)?;
-        let damage = if damaged.is_empty() && sum == self.sums.get(slot) {
-            self.key_filter.set_slot(slot, fingerprints);
-            None
-        } else {
-            self.cache.remove_slot(slot);
-            Some(if damaged.is_empty() { DamageKind::Mismatch } else { DamageKind::Damaged })
-        };
-        Ok(Verification { damage, stored_bytes: Some(stored_bytes) })
+        planted!(LostAsAbsent => return Ok(None));
+        // Eviction leaves a little room even in a full cache.
+        let is_cache_warm = self.cache.bytes() >= self.cache_bytes_max() / 10 * 9;
+        let contents = self.contents(slot, if is_cache_warm { Depth::Hashes } else { Depth::Values })?;
+        let damage = contents.damage(self.sums.get(slot));
+        match damage {
+            None => self.key_filter.set_slot(slot, contents.fingerprints),
+            Some(_) => self.cache.remove_slot(slot),
+        }
+        Ok(damage)
     }
 
-    /// Makes the next [`verify`](Engine::verify) check the slot again.
-    pub fn forget_verification(&mut self, slot: Slot) {
-        self.verified.remove(slot);
+    /// Checks a slot's records against its checksum, however often it has been checked before.
+    pub fn find_damage(&mut self, slot: Slot, depth: Depth) -> Result<Option<DamageKind>, StoreError> {
+        Ok(self.contents(slot, depth)?.damage(self.sums.get(slot)))
     }
 
     /// Scans a slot, preferring the memtable to the store. Fills spare cache capacity on the way, so that a
     /// node warms up quickly after a start.
-    fn contents(&mut self, slot: Slot) -> Result<Contents, StoreError> {
+    fn contents(&mut self, slot: Slot, depth: Depth) -> Result<Contents, StoreError> {
         let (mut contents, cache_bytes_max) = (Contents::default(), self.cache_bytes_max());
-        self.store.scan(slot, slot, &mut |_, key, value| {
-            contents.stored_bytes += (key.len() + value.as_bytes().len()) as u64;
-            if self.memtable.get(slot, key).is_some() {
-                return;
-            }
-            let Ok(hash) = value.check(key) else {
-                return contents.damaged.push(Bytes::copy_from_slice(key));
-            };
-            contents.add(key, hash);
-            if self.cache.bytes() < cache_bytes_max {
-                self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
-            }
-        })?;
+        match depth {
+            Depth::Hashes => self.store.page(slot, None, &mut |key, hash| {
+                if self.memtable.get(slot, key).is_none() {
+                    contents.add(key, hash);
+                }
+                true
+            })?,
+            Depth::Values => self.store.scan(slot, slot, &mut |_, key, value| {
+                if self.memtable.get(slot, key).is_some() {
+                    return;
+                }
+                let Ok(hash) = value.check(key) else {
+                    return contents.damaged.push(Bytes::copy_from_slice(key));
+                };
+                contents.add(key, hash);
+                if self.cache.bytes() < cache_bytes_max {
+                    self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
+                }
+            })?,
+        }
         // Memtable values need no check: they came from requests or from the log, which has its own
         // checksums.
         for (key, hash) in self.memtable.page(slot, None, usize::MAX) {
@@ -117,7 +130,7 @@ impl<S: Store> Engine<S> {
             stored.insert(Bytes::copy_from_slice(key), value.check(key).ok());
         })?;
         self.memtable.correct_old(slot, &stored);
-        let Contents { sum, damaged, .. } = self.contents(slot)?;
+        let Contents { sum, damaged, .. } = self.contents(slot, Depth::Values)?;
         let dropped = damaged.len() as u64;
         for key in damaged {
             // A corrupt value was not counted above, whatever hash it claims.

@@ -12,11 +12,7 @@ use super::super::op::Page;
 use super::super::store::{Store, StoreError};
 use super::Engine;
 
-/// A slot page stops after this many bytes of records, because listing keys makes the store read their
-/// records too.
-const SLOT_PAGE_BYTES_MAX: usize = 1 << 20;
-
-/// A page of the key index stops after this many bytes of keys.
+/// A page stops after this many bytes of keys.
 const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// A page read from the store, and its last key if more may follow.
@@ -32,11 +28,11 @@ impl<S: Store> Engine<S> {
     ) -> Result<Page, StoreError> {
         let (mut found, mut until): StoredPage<RecordHash> = (BTreeMap::new(), None);
         let mut bytes = 0;
-        self.store.page(slot, after.map(|key| &key[..]), &mut |key, value| {
-            bytes += value.as_bytes().len();
+        self.store.page(slot, after.map(|key| &key[..]), &mut |key, hash| {
+            bytes += key.len();
             let key = Bytes::copy_from_slice(key);
-            found.insert(key.clone(), value.hash());
-            let goes_on = found.len() < keys_max && bytes < SLOT_PAGE_BYTES_MAX;
+            found.insert(key.clone(), hash);
+            let goes_on = found.len() < keys_max && bytes < KEY_PAGE_BYTES_MAX;
             if !goes_on {
                 until = Some(key);
             }

@@ -62,6 +62,12 @@ impl<S: Store> Engine<S> {
         self.cache.shrink_to(self.cache_bytes_max());
     }
 
+    /// See [`set_memory`](Engine::set_memory).
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
     /// The approximate size of the cache in bytes.
     #[must_use]
     pub fn cached_bytes(&self) -> u64 {
@@ -97,7 +103,7 @@ impl<S: Store> Engine<S> {
                 DiskRequest::ReadHash { slot, key, .. } => {
                     present.push(Location::of_head(*slot, key, PREFIX))
                 }
-                DiskRequest::Compare { records } => {
+                DiskRequest::Compare { records, .. } => {
                     for (key, hash) in records {
                         match Expectation::of(*hash) {
                             Expectation::Present => {
@@ -128,6 +134,20 @@ impl<S: Store> Engine<S> {
         self.memtable.prefetch(&present);
         self.cache.prefetch(&present);
         self.memtable.prefetch_new(&new);
+    }
+
+    /// Asks the store to [prefetch](Store::prefetch) the records that these requests will not find in memory.
+    pub fn prefetch_from_store<'a>(&self, requests: impl Iterator<Item = &'a DiskRequest>) {
+        let with_values =
+            requests.filter(|request| !matches!(request, DiskRequest::ReadHash { with_record: false, .. }));
+        self.prefetch_keys(with_values.filter_map(DiskRequest::slot_and_key));
+    }
+
+    pub(super) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (Slot, &'a Bytes)>) {
+        let missing =
+            keys.filter(|(slot, key)| self.value_in_memory(*slot, key, Expectation::Present).is_none());
+        // The first one is about to be read anyway.
+        missing.skip(1).for_each(|(slot, key)| self.store.prefetch(slot, key));
     }
 
     /// Returns a key's latest record, durable or not, for inspection. Bypasses the cache and does not react
@@ -162,10 +182,10 @@ impl<S: Store> Engine<S> {
         Ok(current)
     }
 
-    /// Like [`read`](Engine::read), but returns only the hash, or `None` if the record is corrupt. Does not
-    /// decode a record that is already in memory.
+    /// Returns the hash of a key's record without reading its values, or `None` if the store knows that the
+    /// record is corrupt.
     pub(super) fn read_hash(
-        &mut self,
+        &self,
         slot: Slot,
         key: &Bytes,
         expected: Expectation,
@@ -173,8 +193,11 @@ impl<S: Store> Engine<S> {
         if let Some((lsn, value)) = self.value_in_memory(slot, key, expected) {
             return Ok((lsn, Some(value.map_or(RecordHash::ABSENT, claimed_hash))));
         }
-        let Current { lsn, hash, stored } = self.read(slot, key)?;
-        Ok((lsn, (stored != Stored::Lost).then_some(hash)))
+        let hash = match self.store.hash(slot, key)? {
+            None => Some(RecordHash::ABSENT),
+            stored => stored.filter(|hash| *hash != RecordHash::ABSENT),
+        };
+        Ok((Lsn(0), hash))
     }
 
     /// Executes a [`DiskRequest::ReadHash`].

@@ -93,7 +93,7 @@ fn compare_matches_only_the_current_intact_record_in_memtable_cache_or_store() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     let slot = Slot::of_key(&key);
     let compare = |engine: &mut Engine<MemoryStore>, record: &Record| {
-        let (lsn, is_equal) = engine.compare([(key.clone(), record.hash(&key))].into()).unwrap();
+        let (lsn, is_equal) = engine.compare([(key.clone(), record.hash(&key))].into(), true).unwrap();
         (lsn, is_equal.into_vec())
     };
     let (held, other, unequal) = (record(1, b"v"), record(2, b"w"), (Lsn(0), vec![false]));
@@ -382,7 +382,7 @@ fn cache_serves_reads_until_corrupt_records_are_dropped() {
 #[test]
 fn absent_key_in_a_verified_slot_needs_no_store_lookup() {
     let mut engine = fresh();
-    assert_eq!(engine.verify(slot(1)).unwrap().damage, None);
+    assert_eq!(engine.verify(slot(1)).unwrap(), None);
     let value = StoredValue::encode(b"k", &record(1, b"v"));
     let unlogged = Replacement::new(slot(1), Bytes::from_static(b"k"), Some(value));
     engine.store_mut().replace(&[unlogged], Lsn(0)).unwrap();

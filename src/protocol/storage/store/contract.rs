@@ -102,6 +102,7 @@ fn what_is_put_in_comes_back(mut store: impl Store) {
     store.replace(&[holds(7, b"a", 3), lacks(7, b"b"), lacks(7, b"never there")], Lsn(5)).unwrap();
     assert_eq!(store.get(slot(7), b"a").unwrap(), holds(7, b"a", 3).value);
     assert_eq!(store.get(slot(7), b"b").unwrap(), None);
+    assert_eq!(store.hash(slot(7), b"b").unwrap(), None);
     store.checkpoint().unwrap();
     assert_eq!(store.get(slot(7), b"a").unwrap(), holds(7, b"a", 3).value);
 }
@@ -128,7 +129,7 @@ fn slots_do_not_run_into_each_other(mut store: impl Store) {
     assert_eq!(paged(&store, 256, None), [b""]);
     assert_eq!(paged(&store, 16_383, Some(b"y")), [b"z"]);
     let mut seen = 0;
-    let mut once = |_: &[u8], _: &StoredValue| {
+    let mut once = |_: &[u8], _| {
         seen += 1;
         false
     };
@@ -138,8 +139,9 @@ fn slots_do_not_run_into_each_other(mut store: impl Store) {
 
 fn paged(store: &impl Store, number: u16, after: Option<&[u8]>) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
-    let mut all = |key: &[u8], value: &StoredValue| {
-        assert!(value.check(key).is_ok());
+    let mut all = |key: &[u8], hash| {
+        assert_eq!(store.get(slot(number), key).unwrap().unwrap().check(key), Ok(hash));
+        assert_eq!(store.hash(slot(number), key), Ok(Some(hash)));
         keys.push(key.to_vec());
         true
     };

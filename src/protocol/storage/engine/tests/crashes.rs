@@ -368,7 +368,7 @@ impl World {
                 assert_eq!(found, self.engine.sums_in_store(first, last));
             }
             95..97 => self.crash(),
-            _ => assert_eq!(self.engine.verify(self.keys[key].0).unwrap().damage, None),
+            _ => assert_eq!(self.engine.verify(self.keys[key].0).unwrap(), None),
         }
     }
 }

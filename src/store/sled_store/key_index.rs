@@ -1,7 +1,6 @@
 //! Writes a store's key index, and rebuilds it if it is missing or incomplete.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use starling_core::causality::KeyState;
@@ -11,16 +10,10 @@ use starling_protocol::storage::store::{Store, StoreError};
 use super::SledStore;
 
 /// The prefix of key index entries, which makes them sort after all records.
-pub(super) const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
+const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
 
-/// The key that stores the LSN up to which the key index is complete. Stores from earlier releases do not
-/// have this key. If such a release writes to an indexed store, this LSN falls behind the applied LSN, which
-/// shows that the index must be rebuilt.
-pub(super) const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
-
-/// An index block is split when it exceeds this size. It is kept small because entries are tiny, and in a
-/// large index each new key rewrites a whole block.
-const INDEX_BLOCK_BYTES: u16 = 1 << 10;
+/// This metadata key exists while the key index needs to be rebuilt.
+const INCOMPLETE_KEY: &[u8] = b"\xff\xffunindexed";
 
 /// How many entries are removed per batch when the key index is rebuilt.
 const INDEX_REMOVALS_MAX: usize = 1 << 14;
@@ -32,22 +25,25 @@ impl SledStore {
         states: impl Iterator<Item = (&'a [u8], Option<KeyState>)>,
     ) -> Result<(), StoreError> {
         let entries = BTreeMap::from_iter(states.map(|(key, state)| (index_key(key), state.map(u8::from))));
-        self.apply(
-            INDEX_BLOCK_BYTES,
+        self.database.apply(
             entries.iter().map(|(key, state)| (&key[..], state.as_ref().map(std::slice::from_ref))),
-            |_| {},
+            |_, _| {},
         )
     }
 
-    /// Rebuilds the key index for these slots if the index is incomplete. That is the case after the store
-    /// has lost records, or after an earlier release has written to the store. Call this for all slots in
-    /// order; the last call completes the index.
-    pub(in super::super) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
-        if self.is_indexed.load(Ordering::Relaxed) {
+    /// Makes the next verification rebuild the key index.
+    pub(crate) fn invalidate_index(&self) -> Result<(), StoreError> {
+        self.database.set_metadata(INCOMPLETE_KEY, Some(&[]))
+    }
+
+    /// Rebuilds the key index for these slots, if it has been invalidated. Call this for all slots in order;
+    /// the last call completes the index.
+    pub(crate) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
+        if self.database.metadata(INCOMPLETE_KEY)?.is_none() {
             return Ok(());
         }
         if first.get() == 0 {
-            // An earlier release may have removed keys since the index was written.
+            // The old index may list keys that no longer exist.
             self.clear_index()?;
         }
         let mut states = Vec::new();
@@ -55,12 +51,8 @@ impl SledStore {
             states.push((Bytes::copy_from_slice(key), value.key_state()))
         })?;
         self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
-        if last.get() + 1 == SLOTS && !self.has_lost_blocks() {
-            let through = self.through()?;
-            // Sync first, so that the indexed LSN cannot survive a crash that loses the index entries.
-            self.flush()?;
-            self.call(|db| db.insert(INDEXED_LSN_KEY, &through.0.to_be_bytes()))?;
-            self.is_indexed.store(true, Ordering::Relaxed);
+        if last.get() + 1 == SLOTS {
+            self.database.set_metadata(INCOMPLETE_KEY, None)?;
         }
         Ok(())
     }
@@ -82,4 +74,12 @@ impl SledStore {
 
 pub(super) fn index_key(key: &[u8]) -> Vec<u8> {
     [&INDEX_PREFIX[..], key].concat()
+}
+
+/// Decodes an entry of the database; `None` if it is not part of the key index.
+pub(crate) fn decode<'a>(index_key: &'a [u8], state: &[u8]) -> Option<(&'a [u8], KeyState)> {
+    Some((
+        index_key.strip_prefix(&INDEX_PREFIX)?,
+        state.first().map_or(KeyState::Mixed, |byte| (*byte).into()),
+    ))
 }
