@@ -1,12 +1,13 @@
 //! Compaction: garbage collection of the value log.
 //!
 //! 1. Choose the *victims*: the segments with the smallest share of live data.
-//! 2. Scan the headers in sled. Append every body that is in a victim to the log again, and update its header.
+//! 2. Scan the headers in sled. Append every body that is in a victim to the log again, and update its
+//!    header.
 //! 3. Wait for a checkpoint, after which sled can no longer fall back to the old headers.
 //! 4. Delete the victims.
 //!
-//! The store thread does this in small steps between flush batches, so no key changes while it is being moved.
-//! The store is complete after every step, so a compaction can be abandoned at any time.
+//! The store thread does this in small steps between flush batches, so no key changes while it is being
+//! moved. The store is complete after every step, so a compaction can be abandoned at any time.
 
 pub(super) mod schedule;
 

@@ -120,8 +120,8 @@ pub struct Disk {
     /// every job, so that both make progress on a busy node.
     prefers_maintenance: bool,
     suspect_slots: SuspectSlots,
-    /// [`DiskRequest::DropCorrupt`] requests (drop a slot's corrupt records) waiting for the store thread to go
-    /// idle.
+    /// [`DiskRequest::DropCorrupt`] requests (drop a slot's corrupt records) waiting for the store thread to
+    /// go idle.
     pending_drops: VecDeque<(Ticket, Slot)>,
     store_size: StoreSize,
     space: FreeSpace,
@@ -206,8 +206,8 @@ impl Disk {
         self.check_space();
     }
 
-    /// Executes pending `DropCorrupt` requests if the store thread is idle. The slot must not change in the store
-    /// while they run.
+    /// Executes pending `DropCorrupt` requests if the store thread is idle. The slot must not change in the
+    /// store while they run.
     fn run_pending_drops(&mut self, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
         while self.store_busy_since.is_none()
             && let Some((ticket, slot)) = self.pending_drops.pop_front()

@@ -2,9 +2,10 @@
 //!
 //! 1. Measure the old store, and check that the copy fits on the disk.
 //! 2. Raise the directory's format, so that earlier releases no longer open it.
-//! 3. Copy the entries in key order. After a crash, sled keeps a prefix of its writes, so the copy resumes after
-//!    the last key in the new store.
-//! 4. [Verify the copy and switch to it](Opening::switch_to). Until then, the old store remains the current one.
+//! 3. Copy the entries in key order. After a crash, sled keeps a prefix of its writes, so the copy resumes
+//!    after the last key in the new store.
+//! 4. [Verify the copy and switch to it](Opening::switch_to). Until then, the old store remains the current
+//!    one.
 
 mod old_store;
 
@@ -128,7 +129,8 @@ impl Opening<'_> {
         Ok(store)
     }
 
-    /// Opens the copy that an interrupted migration has left, if it is intact, and returns it with its last key.
+    /// Opens the copy that an interrupted migration has left, if it is intact, and returns it with its last
+    /// key.
     fn partial_copy(&mut self, number: StoreNumber) -> Result<Option<(SledStore, Bytes)>, OpenError> {
         let folder = self.stores.folder(number);
         if self.directory.format == FORMAT

@@ -50,7 +50,8 @@ pub(super) struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// On a read error this fails without changing any data, since the files may be readable at the next start.
+    /// On a read error this fails without changing any data, since the files may be readable at the next
+    /// start.
     pub(super) fn open(&mut self) -> Result<OpenedStore, OpenError> {
         let (number, low_water) = (self.stores.current()?, self.low_water);
         let folder = self.stores.folder(number);
@@ -78,8 +79,8 @@ impl Opening<'_> {
     /// Whether sled can open a database without losing data.
     ///
     /// If the last run ended in a disk failure, the files are inspected in full regardless of size, and then
-    /// rewritten in place. The rewrite is needed because the failed write may have left pages in the page cache
-    /// that the OS will never write to disk; see [`rewrite_file`].
+    /// rewritten in place. The rewrite is needed because the failed write may have left pages in the page
+    /// cache that the OS will never write to disk; see [`rewrite_file`].
     pub(super) fn is_intact(&self, folder: &Path, segment_bytes: u64) -> Result<bool, OpenError> {
         let last_failure = self.directory.last_failure();
         let is_full_inspection =
@@ -112,8 +113,8 @@ impl Opening<'_> {
     }
 
     /// Verifies a salvaged or migrated store against the slot checksums in the log, and makes it the current
-    /// store. Returns the slots that differ. If there are any, the previous store is kept, because it may hold
-    /// the only copy of some records.
+    /// store. Returns the slots that differ. If there are any, the previous store is kept, because it may
+    /// hold the only copy of some records.
     pub(super) fn switch_to(
         &mut self,
         opened: &OpenedStore,

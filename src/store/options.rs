@@ -40,8 +40,8 @@ pub struct DiskOptions {
     pub cache_bytes: u64,
     /// Memory for the change history, from which watches resume. Default 32 MiB.
     pub history_bytes: u64,
-    /// Compact the value log when its size exceeds this percentage of its live data. Default 300; with zero, it
-    /// is compacted only when disk space is short.
+    /// Compact the value log when its size exceeds this percentage of its live data. Default 300; with zero,
+    /// it is compacted only when disk space is short.
     pub compact_percent: u64,
     /// Do not compact a value log that is smaller than this, unless disk space is short. Default 64 MiB.
     pub compact_floor_bytes: u64,
@@ -60,8 +60,8 @@ impl DiskOptions {
         self.cache_bytes - records.saturating_mul(CACHED_HEADER_BYTES).clamp(fifth, 3 * fifth)
     }
 
-    /// The cache size to configure in sled: its largest share of `cache_bytes`. sled rejects a tiny cache, hence
-    /// the minimum.
+    /// The cache size to configure in sled: its largest share of `cache_bytes`. sled rejects a tiny cache,
+    /// hence the minimum.
     pub(super) fn page_cache_bytes(&self) -> u64 {
         (self.cache_bytes / 5 * 3).max(1 << 20)
     }

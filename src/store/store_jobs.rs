@@ -1,7 +1,7 @@
 //! Chooses the store thread's next job: a flush batch, a checkpoint or maintenance.
 //!
-//! The store thread competes with requests for CPU time and for the disk. Its jobs are therefore short, and it
-//! rests after each one unless its work is urgent.
+//! The store thread competes with requests for CPU time and for the disk. Its jobs are therefore short, and
+//! it rests after each one unless its work is urgent.
 
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,8 @@ impl Disk {
     }
 
     /// Whether the node is waiting for the store thread, or a flush has fallen behind. A flush keeps up if it
-    /// frees memory twice as fast as new writes take it, so that it ends before the memtable is half full again.
+    /// frees memory twice as fast as new writes take it, so that it ends before the memtable is half full
+    /// again.
     fn is_store_work_urgent(&self) -> bool {
         let engine = &self.engine;
         let headroom = if engine.is_flushing() { engine.next_flush_bytes() } else { 0 };
@@ -103,7 +104,8 @@ impl Disk {
                 || checkpoints.after_replay && self.engine.is_replayed())
     }
 
-    /// Whether anything has been logged, flushed or moved since the last checkpoint, or still has to be flushed.
+    /// Whether anything has been logged, flushed or moved since the last checkpoint, or still has to be
+    /// flushed.
     pub(super) fn is_dirty(&self) -> bool {
         let checkpoints = &self.checkpoints;
         self.engine.last() > checkpoints.entry

@@ -1,6 +1,6 @@
-//! Counts the live data in the store. The counts are not stored: the startup verification adds up the slots in
-//! order, and writes adjust the counts of the slots that it has passed. They guide compaction and metrics, but
-//! no data is ever deleted because of them.
+//! Counts the live data in the store. The counts are not stored: the startup verification adds up the slots
+//! in order, and writes adjust the counts of the slots that it has passed. They guide compaction and metrics,
+//! but no data is ever deleted because of them.
 
 use std::collections::BTreeMap;
 

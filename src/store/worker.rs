@@ -1,5 +1,5 @@
-//! Code shared by the two disk threads, the log writer and the [store thread](super::store_thread). The log writer
-//! itself is also defined here.
+//! Code shared by the two disk threads, the log writer and the [store thread](super::store_thread). The log
+//! writer itself is also defined here.
 //!
 //! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
 //! thread. Nothing is retried, because the state after a failed write or sync is unknown.

@@ -5,8 +5,8 @@
 //! several     0xfe, then for each in key order: key length (2 bytes) · value length (2), little-endian · key · value
 //! ```
 //!
-//! No value starts with 0xfe: record headers start with their version, and key index values are small numbers.
-//! A block is protected by the checksum of sled's page.
+//! No value starts with 0xfe: record headers start with their version, and key index values are small
+//! numbers. A block is protected by the checksum of sled's page.
 
 const TAG: u8 = 0xfe;
 

@@ -25,14 +25,15 @@ enum State {
     Idle,
     /// The next step is due at this time.
     Running(Instant),
-    /// The victims may be deleted once a checkpoint has a low-water mark beyond this LSN. A sync of sled would
-    /// not be enough: corruption after the last checkpoint looks like a torn write, and rolls sled back.
+    /// The victims may be deleted once a checkpoint has a low-water mark beyond this LSN. A sync of sled
+    /// would not be enough: corruption after the last checkpoint looks like a torn write, and rolls sled
+    /// back.
     AwaitingCheckpoint(Lsn),
 }
 
 impl CompactionSchedule {
-    /// Starts a compaction if the value log is too large for its live data, or if its garbage exceeds the disk
-    /// space that is left for writes.
+    /// Starts a compaction if the value log is too large for its live data, or if its garbage exceeds the
+    /// disk space that is left for writes.
     pub(crate) fn start_if_needed(&mut self, size: StoreSize, free_bytes: u64, options: &DiskOptions) {
         let StoreSize { live_bodies, value_log, .. } = size;
         let garbage = value_log.saturating_sub(live_bodies);

@@ -1,4 +1,5 @@
-//! Reads a store of formats 1 to 8. Its sled database has the same keys as today's, but whole records as values.
+//! Reads a store of formats 1 to 8. Its sled database has the same keys as today's, but whole records as
+//! values.
 //!
 //! ```text
 //! since format 6   a record may be a stub: 0xff · hash (16 bytes) · length (8). The record is then in the file

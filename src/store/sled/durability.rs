@@ -107,7 +107,8 @@ fn file_id(file: BorrowedFd<'_>) -> Result<(dev_t, ino_t), Errno> {
 
 /// Replaces the C library's function in the whole executable. For a file that is not one of our databases it
 /// calls `fdatasync`, which guarantees everything that the original does.
-// SAFETY: the signature is that of the C function (`BorrowedFd` has the layout of an `int`), and no memory is passed.
+// SAFETY: the signature is that of the C function (`BorrowedFd` has the layout of an `int`), and no memory is
+// passed.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "exports a symbol; there is no unsafe block")]
 #[unsafe(no_mangle)]

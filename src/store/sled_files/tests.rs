@@ -116,7 +116,8 @@ fn flipped_bit_is_detected_and_affects_one_page() {
     assert!(noticed > 20, "only {noticed} flipped bits were detected");
 }
 
-/// Writes a database of several segments. Returns its records, its file, and the offset of each segment in use.
+/// Writes a database of several segments. Returns its records, its file, and the offset of each segment in
+/// use.
 fn several_segments(folder: &Path, runs: u64) -> (Contents, File, Vec<u64>) {
     let mut contents = Contents::new();
     for run in 1..=runs {
