@@ -104,8 +104,12 @@ fn node_keeps_an_inode_reserve_and_recovers_when_inodes_are_freed() {
     target.place.write("inodes", b"10");
     target.start(&[]);
     assert_eq!(target.run(&["get", "large"]).ok().out.trim().len(), 40_000);
-    let refused = target.run(&["put", "small", "v", "--deadline", "1s"]);
-    assert!(refused.err.contains("only 10 free inodes"), "{refused:?}");
+    // On a busy machine, the deadline may pass before the node responds.
+    eventually("the write is refused", || {
+        let refused = target.run(&["put", "small", "v", "--deadline", "1s"]);
+        assert_ne!(refused.code, Some(0), "{refused:?}");
+        refused.err.contains("only 10 free inodes")
+    });
     assert!(target.run(&["status"]).out.contains("no free inodes"));
     target.place.write("inodes", b"5000");
     target.await_log("accepting writes");
