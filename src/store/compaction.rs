@@ -114,6 +114,7 @@ impl Compaction {
 fn choose_victims(lengths: &BTreeMap<Segment, u64>, usage: &Usage, mut room: u64) -> BTreeSet<Segment> {
     let StoreSize { live_bodies, value_log, dead_segments, .. } = usage.size(lengths);
     if dead_segments > 0 && value_log.saturating_sub(live_bodies) <= value_log * GARBAGE_PERCENT_MIN / 100 {
+        // Too little garbage to justify moving values: only delete the segments without live data.
         room = 0;
     }
     let live_per_mille = |live: u64, length: u64| live * 1_000 / length.max(1);
