@@ -19,7 +19,7 @@ use std::fs::{self, File};
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
@@ -63,6 +63,7 @@ pub(super) struct Database {
     database_sync: Arc<DatabaseSync>,
     /// See [`BlockTree::sequence`].
     sequence: AtomicU64,
+    version: AtomicU64,
     /// The first failure, after which sled must not be called, and whether corrupt data caused it.
     failure: OnceLock<(StoreError, bool)>,
 }
@@ -92,6 +93,7 @@ impl Database {
                         folder: folder.to_owned(),
                         database_sync,
                         sequence: AtomicU64::new(0),
+                        version: AtomicU64::new(0),
                         failure: OnceLock::new(),
                     };
                     database.sync_folder().map_err(refused)?;
@@ -133,7 +135,14 @@ impl Database {
         changes: impl Iterator<Item = Change<'a>>,
         report: impl FnMut(Change<'_>, Option<&[u8]>),
     ) -> Result<(), StoreError> {
-        self.call(|db| blocks::apply(&self.tree(db), &Vec::from_iter(changes), BLOCK_BYTES, report))
+        self.call(|db| blocks::apply(&self.tree(db), &Vec::from_iter(changes), BLOCK_BYTES, report))?;
+        self.version.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// A number that changes whenever [`apply`](Database::apply) has completed.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::SeqCst)
     }
 
     /// The key of the last entry.

@@ -11,12 +11,13 @@
 
 pub(super) mod header;
 pub(super) mod key_index;
+mod prefetched;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use starling_core::causality::{KeyState, RecordHash};
@@ -26,9 +27,10 @@ use starling_core::stored_value::StoredValue;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 
 use self::header::Header;
+use self::prefetched::PrefetchedHeaders;
 use super::sled::Database;
 use super::usage::Usage;
-use super::value_log::ValueLog;
+use super::value_log::{ValueLog, lock};
 use super::{DiskOptions, OpenError};
 
 /// sled's segment size, which is part of the format. sled writes a page larger than a quarter of it to a
@@ -43,6 +45,7 @@ pub(super) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 pub(super) struct SledStore {
     pub(super) database: Arc<Database>,
     pub(super) values: Arc<ValueLog>,
+    prefetched: Arc<Mutex<PrefetchedHeaders>>,
 }
 
 impl SledStore {
@@ -52,7 +55,7 @@ impl SledStore {
         let values = ValueLog::open(folder, options.value_segment_bytes())
             .map_err(|source| OpenError::io("open the store in", folder, source))?;
         let database = Database::open(folder, SLED_SEGMENT_BYTES, options.page_cache_bytes())?;
-        Ok(SledStore { database: database.into(), values: values.into() })
+        Ok(SledStore { database: database.into(), values: values.into(), prefetched: Arc::default() })
     }
 
     /// Replaces or removes records, and updates `usage`. Leaves the applied LSN unchanged.
@@ -112,14 +115,18 @@ impl SledStore {
 
 impl Store for SledStore {
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
-        let header = self.database.get(&store_key(slot, key))?;
+        let store_key = store_key(slot, key);
+        let prefetched = lock(&self.prefetched).take(self.database.version(), &store_key);
+        let header = prefetched.map_or_else(|| self.database.get(&store_key), |header| Ok(Some(header)))?;
         header.map(|header| self.record(Header::decode(&header)).map_err(value_log_failed)).transpose()
     }
 
     /// Ignores errors, which the read itself will report.
     fn prefetch(&self, slot: Slot, key: &[u8]) {
-        if let Ok(Some(header)) = self.database.get(&store_key(slot, key)) {
+        let (version, store_key) = (self.database.version(), store_key(slot, key));
+        if let Ok(Some(header)) = self.database.get(&store_key) {
             self.values.prefetch(Header::decode(&header).body);
+            lock(&self.prefetched).insert(version, store_key, header);
         }
     }
 

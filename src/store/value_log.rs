@@ -192,7 +192,7 @@ pub(super) fn share(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
