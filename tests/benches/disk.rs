@@ -87,21 +87,25 @@ fn put(key: Bytes, sequence: u64, value: &Bytes) -> DiskRequest {
     DiskRequest::Update { slot: Slot::of_key(&key), key, change: Change::Put(put) }
 }
 
-/// Runs `count` requests, in groups that each wait for the log, and prints a row.
+/// Runs `count` requests, in batches as a node does, and prints a row.
 fn measure(phase: &str, disk: &mut Disk, count: u64, mut request: impl FnMut(u64) -> DiskRequest) {
     let (started, (cpu_before, written_before)) = (Instant::now(), resource_usage());
     let (mut replies, mut last) = (Vec::new(), disk.durable());
-    for number in 0..count {
-        while disk.is_saturated() {
-            wait(disk);
+    for first in (0..count).step_by(IN_FLIGHT as usize) {
+        let requests = Vec::from_iter((first..count.min(first + IN_FLIGHT)).map(&mut request));
+        disk.prefetch(requests.iter());
+        for request in requests {
+            while disk.is_saturated() {
+                wait(disk);
+            }
+            disk.submit(Ticket(0), request, &mut replies).unwrap();
+            match replies.pop() {
+                Some(DiskReply::Applied { lsn, applied: Applied::Changed { .. }, .. }) => last = lsn,
+                Some(DiskReply::ReadHash { found: Some(_), .. }) => {}
+                other => panic!("unexpected reply: {other:?}"),
+            }
         }
-        disk.submit(Ticket(0), request(number), &mut replies).unwrap();
-        match replies.pop() {
-            Some(DiskReply::Applied { lsn, applied: Applied::Changed { .. }, .. }) => last = lsn,
-            Some(DiskReply::ReadHash { found: Some(_), .. }) => {}
-            other => panic!("unexpected reply: {other:?}"),
-        }
-        while (number + 1) % IN_FLIGHT == 0 && disk.durable() < last {
+        while disk.durable() < last {
             wait(disk);
         }
     }
