@@ -54,12 +54,10 @@ impl Program {
             let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
             let target = source.join("target");
             let mut build = Command::new("cargo");
-            build
-                .args(["build", "--profile", "lto", "--locked", "--bin", "starling", "--target-dir"])
-                .arg(&target);
+            build.args(["build", "--release", "--locked", "--bin", "starling", "--target-dir"]).arg(&target);
             let is_built = build.current_dir(&source).status()?.success();
             return if is_built {
-                Ok(Some(target.join("lto/starling")))
+                Ok(Some(target.join("release/starling")))
             } else {
                 Err("Starling is not built".into())
             };

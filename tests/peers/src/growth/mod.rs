@@ -48,7 +48,7 @@ enum Experiment {
     Nodes,
     /// A growing number of imported keys with 100-byte values, with restarts at each size
     Keys,
-    /// With a node down, and while one joining
+    /// With a node down, and while one is joining
     Faults,
     /// Puts at fixed rates, up to three times the capacity
     Overload,
