@@ -65,8 +65,8 @@ use starling_protocol::storage::suspect_slots::SuspectSlots;
 use thiserror::Error;
 
 use self::checkpoint_schedule::CheckpointSchedule;
-use self::compaction::Progress;
 use self::compaction::schedule::CompactionSchedule;
+use self::compaction::{Progress, Target};
 use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
 use self::files::disk_usage;
@@ -442,9 +442,14 @@ impl Disk {
                 self.consider_compaction();
             }
             JobResult::Verified(comparison) => self.on_verified(&comparison),
-            JobResult::Compacted(progress) => {
+            JobResult::Compacted(progress, store) => {
+                *self.engine.store_mut() = store;
                 self.compaction.on_step(progress, self.engine.last(), &self.options);
                 if progress == Progress::Finished {
+                    if self.compaction.target == Target::Database {
+                        self.compaction.database.compacted =
+                            (self.database_bytes(), self.store_size.headers());
+                    }
                     self.consider_compaction();
                 }
             }
@@ -474,8 +479,13 @@ impl Disk {
         self.compaction_considered_at = Instant::now();
         if self.scrub.is_verified() && !self.is_closing {
             self.check_space();
-            self.compaction.start_if_needed(self.store_size, self.space.free_bytes(), &self.options);
+            self.compaction.collect_values_if_needed(self.store_size, self.space.free_bytes(), &self.options);
+            self.compaction.shrink_database_if_needed(self.database_bytes(), self.store_size, &self.options);
         }
+    }
+
+    fn database_bytes(&self) -> u64 {
+        self.engine.store().database.disk_bytes()
     }
 
     fn check_space(&mut self) {

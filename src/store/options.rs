@@ -43,7 +43,8 @@ pub struct DiskOptions {
     /// Compact the value log when its size exceeds this percentage of its live data. Default 300; with zero,
     /// it is compacted only when disk space is short.
     pub compact_percent: u64,
-    /// Do not compact a value log that is smaller than this, unless disk space is short. Default 64 MiB.
+    /// Do not compact sled's file if it is smaller than this, nor the value log unless disk space is short.
+    /// Default 64 MiB.
     pub compact_floor_bytes: u64,
     /// The rate limit for compaction, in bytes moved. Default 16 MiB.
     pub compact_bytes_per_second: u64,

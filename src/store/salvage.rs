@@ -16,7 +16,7 @@ impl Opening<'_> {
     /// Builds a new store from a corrupt store's readable headers and its value log.
     pub(super) fn salvage(&self, corrupt: StoreNumber) -> Result<OpenedStore, OpenError> {
         let (number, store) = self.salvage_with(corrupt, |from, to| {
-            value_log::share(from, to).map_err(|source| OpenError::io("write to", to, source))?;
+            value_log::link_or_copy(from, to).map_err(|source| OpenError::io("write to", to, source))?;
             let store = SledStore::open(to, self.options)?;
             store.invalidate_index()?;
             self.copy_readable_blocks(from, SLED_SEGMENT_BYTES, &store.database)?;

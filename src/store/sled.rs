@@ -6,7 +6,7 @@
 //!   and fail on every start, so it is deleted before opening.
 //! * Corrupt files make sled panic, even while opening. Every call runs under `catch_unwind`.
 //! * After an error `flush` may hang forever, and dropping the database flushes. So after an error we never
-//!   call sled again, and we leak the database; the process is about to exit anyway.
+//!   call sled again, and we leak the database.
 //! * Concurrent `flush_async` calls deadlock, and batches cost more than inserts. Neither is used.
 //! * A truncated file opens without an error but is missing keys. Only verifying the contents detects that;
 //!   see the [scrub](crate::scrub).
@@ -34,6 +34,7 @@ use self::tree::BlockTree;
 use super::OpenError;
 use super::blocks::{self, BlockMap, Change};
 use super::files::{files_in, sync_folder};
+use super::opening::database_bytes;
 
 /// A block is split when it exceeds this size before compression. Larger blocks save memory, but every update
 /// rewrites its whole block, and every cache miss reads a page of up to 16 blocks.
@@ -135,14 +136,20 @@ impl Database {
         changes: impl Iterator<Item = Change<'a>>,
         report: impl FnMut(Change<'_>, Option<&[u8]>),
     ) -> Result<(), StoreError> {
-        self.call(|db| blocks::apply(&self.tree(db), &Vec::from_iter(changes), BLOCK_BYTES, report))?;
-        self.version.fetch_add(1, Ordering::SeqCst);
+        let changes = Vec::from_iter(changes);
+        self.call(|db| blocks::apply(&self.tree(db), &changes, BLOCK_BYTES, report))?;
+        self.version.fetch_add(changes.len() as u64, Ordering::SeqCst);
         Ok(())
     }
 
-    /// A number that changes whenever [`apply`](Database::apply) has completed.
+    /// The number of changes that completed calls of [`apply`](Database::apply) have made.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::SeqCst)
+    }
+
+    /// The size of sled's files; zero if it is unknown.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        database_bytes(&self.folder).unwrap_or_default()
     }
 
     /// The key of the last entry.
@@ -153,6 +160,26 @@ impl Database {
     /// The first block whose last key is greater than `after`, still encoded, with that key.
     pub(super) fn block_after(&self, after: &[u8]) -> Result<Option<(Bytes, Bytes)>, StoreError> {
         self.call(|db| self.tree(db).first(Bound::Excluded(after)))
+    }
+
+    /// Copies about `bytes` of the blocks after the key `after` to another database. Returns the key of the
+    /// last block copied, or `None` at the end. This database must not be written meanwhile.
+    pub(super) fn copy_blocks(
+        &self,
+        after: &[u8],
+        bytes: usize,
+        to: &Database,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let range = (Bound::Excluded(after), Bound::Excluded(BLOCKS_END));
+        let (mut blocks, mut copied) = (self.call(|db| Ok(db.range::<&[u8], _>(range)))?, 0);
+        while let Some((last_key, block)) = self.call(|_| blocks.next().transpose())? {
+            copied += last_key.len() + block.len();
+            to.call(|db| db.insert(&last_key, block))?;
+            if copied >= bytes {
+                return Ok(Some(Bytes::from_owner(last_key)));
+            }
+        }
+        Ok(None)
     }
 
     /// Stores a value from the files of another database, unless it is not a valid block.

@@ -55,7 +55,11 @@ impl SledStore {
         let values = ValueLog::open(folder, options.value_segment_bytes())
             .map_err(|source| OpenError::io("open the store in", folder, source))?;
         let database = Database::open(folder, SLED_SEGMENT_BYTES, options.page_cache_bytes())?;
-        Ok(SledStore { database: database.into(), values: values.into(), prefetched: Arc::default() })
+        Ok(SledStore::new(database, values))
+    }
+
+    pub(super) fn new(database: Database, values: ValueLog) -> SledStore {
+        SledStore { database: database.into(), values: values.into(), prefetched: Arc::default() }
     }
 
     /// Replaces or removes records, and updates `usage`. Leaves the applied LSN unchanged.

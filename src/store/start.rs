@@ -12,6 +12,7 @@ use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 
 use super::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
+use super::compaction::database::DatabaseCompactor;
 use super::compaction::schedule::CompactionSchedule;
 use super::directory::{Directory, OpenError};
 use super::log::FoundLog;
@@ -90,7 +91,9 @@ impl Disk {
         let mut usage = Usage::default();
         usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
         let idle = options.checkpoint_interval.min(QUIET_SPAN);
-        let store_thread = store_thread::start(opened.store, usage, idle, reporter).map_err(no_thread)?;
+        let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
+        let store_thread =
+            store_thread::start(opened.store, usage, compactor, idle, reporter).map_err(no_thread)?;
         let mut disk = Disk {
             writer,
             store_thread,

@@ -70,7 +70,10 @@ impl Disk {
     }
 
     fn is_flush_due(&self) -> bool {
-        self.checkpoints.wanted.is_some()
+        // A checkpoint waits for a copy of the database, as long as the disk has room for the log.
+        let can_checkpoint_wait = self.compaction.is_copying_database()
+            && self.checkpoints.logged_bytes < self.space.deferred_bytes_max(&self.options);
+        self.checkpoints.wanted.is_some() && !can_checkpoint_wait
             || self.is_closing
             || self.engine.is_flushing()
             || !self.engine.is_replayed()
@@ -118,7 +121,8 @@ impl Disk {
     fn maintenance_job(&self) -> Option<StoreJob> {
         let due = self.maintenance_due().filter(|due| *due <= Instant::now())?;
         if self.compaction.due() == Some(due) {
-            return Some(StoreJob::Compact { room: self.space.room_for_compaction(&self.options) });
+            let room = self.space.room_for_compaction(&self.options);
+            return Some(StoreJob::Compact { target: self.compaction.target, room });
         }
         // The live bytes are still being counted during the verification.
         let bytes = if self.scrub.is_verified() { self.store_size.live } else { self.store_size.value_log };

@@ -14,7 +14,9 @@ use starling_protocol::storage::engine::{Depth, FlushBatch};
 use starling_protocol::storage::store::{Store, StoreError};
 use starling_protocol::storage::sums::Sums;
 
-use super::compaction::{Compaction, Progress};
+use super::compaction::database::DatabaseCompactor;
+use super::compaction::values::ValueCompaction;
+use super::compaction::{Progress, Target};
 use super::sled_store::{SledStore, store_key};
 use super::usage::Usage;
 use super::worker::{Event, Reporter, Worker};
@@ -28,7 +30,7 @@ pub(super) enum StoreJob {
     /// Verify these slots against `expected`, their checksums according to the log.
     Verify { first: Slot, last: Slot, depth: Depth, expected: Sums },
     /// Run the next step of a compaction, or start one. It may use `room` bytes of disk space.
-    Compact { room: u64 },
+    Compact { target: Target, room: u64 },
     /// Report [`Event::Idle`] after this time, unless another job arrives first.
     Sleep(Duration),
 }
@@ -39,7 +41,8 @@ pub(super) enum JobResult {
     /// The store is durable up to this LSN.
     Checkpointed(Lsn),
     Verified(Comparison),
-    Compacted(Progress),
+    /// Includes the store to use from now on, because a compaction may replace it.
+    Compacted(Progress, SledStore),
 }
 
 /// The result of verifying a range of slots.
@@ -55,7 +58,8 @@ pub(super) struct Comparison {
 struct StoreThread {
     store: SledStore,
     usage: Usage,
-    compaction: Option<Compaction>,
+    value_compaction: Option<ValueCompaction>,
+    database_compactor: DatabaseCompactor,
 }
 
 /// Starts the thread. It reports [`Event::Idle`] when it has had no job for the time `idle`, or for the time
@@ -63,11 +67,12 @@ struct StoreThread {
 pub(super) fn start(
     store: SledStore,
     usage: Usage,
+    database_compactor: DatabaseCompactor,
     idle: Duration,
     reporter: Reporter,
 ) -> io::Result<Worker<StoreJob>> {
     Worker::spawn("starling-store", reporter, move |jobs, reporter| {
-        let mut store_thread = StoreThread { store, usage, compaction: None };
+        let mut store_thread = StoreThread { store, usage, value_compaction: None, database_compactor };
         let outcome = store_thread.run(jobs, idle, reporter);
         if let Err(StoreError(reason)) = &outcome {
             store_thread.store.database.abandon(reason);
@@ -108,7 +113,16 @@ impl StoreThread {
                 StoreJob::Verify { first, last, depth, expected } => {
                     JobResult::Verified(self.verify(first, last, depth, &expected)?)
                 }
-                StoreJob::Compact { room } => JobResult::Compacted(self.compact(room)?),
+                StoreJob::Compact { target, room } => {
+                    let progress = match target {
+                        Target::ValueLog => self.compact_values(room)?,
+                        Target::Database => {
+                            let size = self.usage.size(&self.store.values.lengths());
+                            self.database_compactor.step(&mut self.store, size.headers(), room)?
+                        }
+                    };
+                    JobResult::Compacted(progress, self.store.clone())
+                }
                 StoreJob::Sleep(duration) => {
                     timeout = duration;
                     continue;
@@ -160,11 +174,12 @@ impl StoreThread {
         Ok(Comparison { last, bytes, differing })
     }
 
-    fn compact(&mut self, room: u64) -> Result<Progress, StoreError> {
-        let compaction =
-            self.compaction.get_or_insert_with(|| Compaction::start(&self.store, &self.usage, room));
+    fn compact_values(&mut self, room: u64) -> Result<Progress, StoreError> {
+        let compaction = self
+            .value_compaction
+            .get_or_insert_with(|| ValueCompaction::start(&self.store, &self.usage, room));
         let progress = compaction.step(&self.store, &mut self.usage, room)?;
-        self.compaction.take_if(|_| matches!(progress, Progress::Finished | Progress::OutOfSpace));
+        self.value_compaction.take_if(|_| matches!(progress, Progress::Finished | Progress::OutOfSpace));
         Ok(progress)
     }
 }

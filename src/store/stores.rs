@@ -1,5 +1,5 @@
-//! The stores in a data directory, and which of them is current. A salvage or a migration creates a store in
-//! a new subdirectory.
+//! The stores in a data directory, and which of them is current. A salvage, a migration or a compaction of
+//! sled's file creates a store in a new subdirectory.
 //!
 //! ```text
 //! DIR/store           the first store

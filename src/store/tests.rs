@@ -16,6 +16,7 @@ use super::*;
 
 mod checkpoints;
 mod compaction;
+mod database_compaction;
 mod migration;
 mod suspect_slots;
 
@@ -495,7 +496,7 @@ fn child_process_writes_until_killed() {
         disk.wait(TIMEOUT, &mut replies).unwrap();
         if rewrites && disk.is_verified() && !disk.compaction.is_running() {
             println!("rewritten {} times", disk.compaction.count);
-            disk.compaction.request();
+            disk.compaction.request([Target::ValueLog, Target::Database][disk.compaction.count as usize % 2]);
         }
         while let Some((_, version)) = waiting.pop_front_if(|(lsn, _)| *lsn <= disk.durable()) {
             println!("durable {version}");

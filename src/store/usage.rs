@@ -32,6 +32,13 @@ pub(super) struct StoreSize {
     pub(super) dead_segments: u64,
 }
 
+impl StoreSize {
+    /// The part of the live data that is in sled: keys, version vectors and hashes.
+    pub(super) fn headers(&self) -> u64 {
+        self.live.saturating_sub(self.live_bodies)
+    }
+}
+
 impl Usage {
     /// Notes that a key's header has changed.
     pub(super) fn replace(

@@ -178,17 +178,27 @@ impl ValueLog {
     }
 }
 
-/// Gives the store in `to` the segments of the closed store in `from`. They never change again, so they are
-/// shared through hard links if the file system supports those.
-pub(super) fn share(from: &Path, to: &Path) -> io::Result<()> {
+/// Gives the store in `to` the segments of the store in `from`, through hard links. The source store must
+/// not append to them afterwards.
+pub(super) fn link(from: &Path, to: &Path) -> io::Result<()> {
+    share_with(from, to, |segment, new| fs::hard_link(segment, new))
+}
+
+/// Like [`link`], but copies the segments if the file system has no hard links.
+pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+    share_with(from, to, |segment, new| {
+        fs::hard_link(segment, new).or_else(|_| fs::copy(segment, new).map(drop))
+    })
+}
+
+fn share_with(from: &Path, to: &Path, share: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
     let folder = to.join(FOLDER);
     fs::create_dir_all(&folder)?;
-    for path in files_in(&from.join(FOLDER))? {
-        let link = folder.join(path.file_name().unwrap_or_default());
-        fs::hard_link(&path, &link).or_else(|_| fs::copy(&path, &link).map(drop))?;
-        File::open(link)?.sync_all()?;
+    for segment in files_in(&from.join(FOLDER))? {
+        share(&segment, &folder.join(segment.file_name().unwrap_or_default()))?;
     }
-    Ok(())
+    // Syncing afterwards lets the file system commit all links at once.
+    files_in(&folder)?.iter().try_for_each(|segment| File::open(segment)?.sync_all())
 }
 
 /// Ignores lock poisoning: after a panic the store counts as failed and is not used again.

@@ -23,7 +23,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum { CREATE = 1, MKDIR, WRITE, TRUNCATE, SYNC_BEGIN, SYNC_END, RENAME, UNLINK, RANGE_SYNC };
+enum { CREATE = 1, MKDIR, WRITE, TRUNCATE, SYNC_BEGIN, SYNC_END, RENAME, UNLINK, RANGE_SYNC, LINK };
 enum { DESCRIPTORS_MAX = 65536 };
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
@@ -198,6 +198,17 @@ int rename(const char *from, const char *to) {
     lock();
     int result = renameat(AT_FDCWD, from, AT_FDCWD, to);
     if (old && new && !result) record(RENAME, 0, 0, both, sprintf(both, "%s\n%s", old, new));
+    unlock();
+    return result;
+}
+
+int linkat(int from_directory, const char *from, int to_directory, const char *to, int flags) {
+    char buffer[2 * PATH_MAX];
+    const char *name = relative(to_directory, to, buffer);
+    struct stat linked;
+    lock();
+    int result = syscall(SYS_linkat, from_directory, from, to_directory, to, flags);
+    if (name && !result && !fstatat(to_directory, to, &linked, 0)) record(LINK, linked.st_ino, 0, name, strlen(name));
     unlock();
     return result;
 }

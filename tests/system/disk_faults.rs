@@ -10,6 +10,10 @@ struct FaultyNode {
     place: Place,
     library: String,
     address: String,
+    /// The end of the path of the file that fails.
+    bad_file: &'static str,
+    /// The offset in that file of a byte that cannot be read.
+    bad_offset: Option<u64>,
     node: Option<Node>,
 }
 
@@ -23,7 +27,8 @@ impl FaultyNode {
     fn unstarted(settings: &str) -> FaultyNode {
         let place = Place::new();
         let library = place.preload_library("faulty_disk");
-        let node = FaultyNode { place, library, address: free_address().to_string(), node: None };
+        let address = free_address().to_string();
+        let node = FaultyNode { place, library, address, bad_file: "/db", bad_offset: None, node: None };
         node.configure(settings);
         node
     }
@@ -44,7 +49,8 @@ impl FaultyNode {
             .args(["--listen", &self.address])
             .args(flags)
             .env("LD_PRELOAD", &self.library)
-            .env("BAD_FILE", "/db");
+            .env("BAD_FILE", self.bad_file)
+            .envs(self.bad_offset.map(|offset| ("BAD_PLACE", offset.to_string())));
         command
             .env("FAILED_SYNC_TRIGGER", self.place.path("fail"))
             .env("FREE_BYTES_FILE", self.place.path("free"))
@@ -61,6 +67,15 @@ impl FaultyNode {
     #[track_caller]
     fn await_log(&self, text: &str) {
         eventually(text, || self.node.as_ref().unwrap().log().contains(text));
+    }
+
+    /// Waits until the node has exited with an error that contains `text`.
+    #[track_caller]
+    fn await_failure(&mut self, text: &str) {
+        self.await_log(text);
+        let node = self.node.as_mut().unwrap();
+        eventually("the node exits", || node.child.try_wait().unwrap().is_some());
+        assert_eq!(node.child.wait().unwrap().code(), Some(1), "{}", node.log());
     }
 
     fn run(&self, arguments: &[&str]) -> Ran {
@@ -81,13 +96,7 @@ fn sync_failure_that_sled_only_logs_stops_the_node() {
     let trigger = target.place.write("fail", b"");
     eventually("a sync fails", || !fs::exists(&trigger).unwrap());
     target.run(&["put", "after", "2", "--deadline", "1s"]);
-    let node = target.node.as_mut().unwrap();
-    eventually("the node exits", || node.child.try_wait().unwrap().is_some());
-    assert!(
-        node.child.wait().unwrap().code() == Some(1) && node.log().contains("Input/output error"),
-        "{}",
-        node.log()
-    );
+    target.await_failure("Input/output error");
     target.start(&[]);
     target.await_log("the disk failed during the last run");
     assert_eq!(target.run(&["get", "before"]).ok().out.trim(), "1");
@@ -180,8 +189,7 @@ fn migration_starts_only_if_there_is_enough_space() {
     crate::power_cuts::old_directory::unpack(&target.place.path("data"));
     target.place.write("free", b"3000000");
     target.spawn(&["--recover"]);
-    target.await_log("needs 6 MiB of free disk space, but only 2 MiB");
-    assert_eq!(target.node.as_mut().unwrap().child.wait().unwrap().code(), Some(1));
+    target.await_failure("needs 6 MiB of free disk space, but only 2 MiB");
     assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 8 "));
 
     target.place.write("free", b"7000000");
@@ -189,4 +197,52 @@ fn migration_starts_only_if_there_is_enough_space() {
     target.await_log("disk.blocks_from_records is ignored");
     assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 9 "));
     assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+fn migration_loses_nothing_to_a_failed_sync() {
+    for (bad_file, message) in
+        [("/store-2/values/0000000001", "The data is intact"), ("/store-2/db", "The data was not changed")]
+    {
+        let mut target = FaultyNode { bad_file, ..FaultyNode::unstarted("") };
+        crate::power_cuts::old_directory::unpack(&target.place.path("data"));
+        target.place.write("fail", b"");
+        target.spawn(&[]);
+        target.await_failure(message);
+        target.start(&[]);
+        assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
+    }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+fn failed_compaction_of_sleds_file_does_not_stop_the_node() {
+    let settings = "compact_floor_bytes = 0\ncheckpoint_interval_ms = 100";
+    let mut target = FaultyNode { bad_file: "/store-2/db", ..FaultyNode::unstarted(settings) };
+    target.place.write("fail", b"");
+    target.start(&[]);
+    target.await_log("cannot compact sled's file");
+    target.run(&["put", "key", "value"]).ok();
+    assert!(!target.place.path("data/store-2").exists());
+    target.stop();
+    target.start(&[]);
+    assert_eq!(target.run(&["get", "key"]).ok().out.trim(), "value");
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+fn unreadable_value_stops_the_node_until_the_disk_recovers() {
+    let mut target = FaultyNode::new("warm_up_max_ms = 0");
+    target.run(&["put", "key", "value"]).ok();
+    target.stop();
+    (target.bad_file, target.bad_offset) = ("/values/0000000001", Some(0));
+    target.spawn(&[]);
+    target.await_failure("Input/output error");
+    // The second failure comes at startup, where `--recover` can act on it.
+    target.spawn(&[]);
+    target.await_failure("The data was not changed");
+    target.bad_offset = None;
+    target.start(&[]);
+    assert_eq!(target.run(&["get", "key"]).ok().out.trim(), "value");
 }

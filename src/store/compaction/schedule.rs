@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
 
-use super::Progress;
+use super::{Progress, Target};
 use crate::DiskOptions;
 use crate::usage::StoreSize;
 
@@ -12,11 +12,33 @@ use crate::usage::StoreSize;
 /// Segments without live data are deleted regardless.
 pub(super) const GARBAGE_PERCENT_MIN: u64 = 2;
 
+/// sled's file is compacted when it exceeds this many times the size of the headers. In a store that has not
+/// shrunk, it is about five times their size.
+const DATABASE_FACTOR_MAX: u64 = 16;
+
+/// After an outdated copy of the database, the next one waits this many times as long as it took.
+const BACK_OFF_FACTOR: u32 = 10;
+
 #[derive(Debug, Default)]
 pub(crate) struct CompactionSchedule {
     state: State,
+    /// The target of the current or last compaction.
+    pub(crate) target: Target,
+    pub(crate) database: DatabaseHistory,
     /// Number of completed compactions.
     pub(crate) count: u64,
+}
+
+/// What earlier compactions of sled's file imply for the next one.
+#[derive(Debug, Default)]
+pub(crate) struct DatabaseHistory {
+    /// The size of the file and of the headers after the last compaction. The next one waits until the file
+    /// has doubled or the headers have halved.
+    pub(crate) compacted: (u64, u64),
+    started: Option<Instant>,
+    not_before: Option<Instant>,
+    /// A failed database stays in memory, so there is no second attempt.
+    has_failed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,9 +54,27 @@ enum State {
 }
 
 impl CompactionSchedule {
+    /// Starts a compaction if sled's file, which takes `bytes`, is much larger than its contents.
+    pub(crate) fn shrink_database_if_needed(&mut self, bytes: u64, size: StoreSize, options: &DiskOptions) {
+        let DatabaseHistory { compacted: (last_bytes, last_headers), not_before, has_failed, .. } =
+            self.database;
+        let is_too_large = bytes > (size.headers() * DATABASE_FACTOR_MAX).max(options.compact_floor_bytes);
+        let has_changed = bytes > 2 * last_bytes || 2 * size.headers() < last_headers;
+        let may_start = !self.is_running() && !has_failed && not_before <= Some(Instant::now());
+        if is_too_large && has_changed && may_start {
+            tracing::info!(bytes, live_bytes = size.headers(), "compacting sled's file");
+            self.request(Target::Database);
+        }
+    }
+
     /// Starts a compaction if the value log is too large for its live data, or if its garbage exceeds the
     /// disk space that is left for writes.
-    pub(crate) fn start_if_needed(&mut self, size: StoreSize, free_bytes: u64, options: &DiskOptions) {
+    pub(crate) fn collect_values_if_needed(
+        &mut self,
+        size: StoreSize,
+        free_bytes: u64,
+        options: &DiskOptions,
+    ) {
         let StoreSize { live_bodies, value_log, .. } = size;
         let garbage = value_log.saturating_sub(live_bodies);
         let limit =
@@ -46,13 +86,21 @@ impl CompactionSchedule {
             && (garbage > value_log * GARBAGE_PERCENT_MIN / 100 || size.dead_segments > 0)
         {
             tracing::info!(bytes = value_log, live_bytes = live_bodies, "compacting the value log");
-            self.request();
+            self.request(Target::ValueLog);
         }
     }
 
     /// Starts a compaction regardless of the store's size.
-    pub(crate) fn request(&mut self) {
-        self.state = State::Running(Instant::now());
+    pub(crate) fn request(&mut self, target: Target) {
+        (self.state, self.target) = (State::Running(Instant::now()), target);
+        if target == Target::Database {
+            self.database.started = Some(Instant::now());
+        }
+    }
+
+    /// Whether the database is being copied. A flush would make the copy outdated.
+    pub(crate) fn is_copying_database(&self) -> bool {
+        self.is_running() && self.target == Target::Database
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -79,6 +127,16 @@ impl CompactionSchedule {
             Progress::Finished => {
                 tracing::info!("compaction finished");
                 self.count += 1;
+                State::Idle
+            }
+            Progress::Outdated => {
+                tracing::info!("too many writes to compact sled's file now; the node will try again later");
+                let wait = self.database.started.map(|started| started.elapsed() * BACK_OFF_FACTOR);
+                self.database.not_before = wait.map(|wait| Instant::now() + wait);
+                State::Idle
+            }
+            Progress::Failed => {
+                self.database.has_failed = true;
                 State::Idle
             }
             Progress::OutOfSpace => {
@@ -111,7 +169,7 @@ mod tests {
                 dead_segments: 0,
             };
             let mut schedule = CompactionSchedule::default();
-            schedule.start_if_needed(size, free << 20, &options);
+            schedule.collect_values_if_needed(size, free << 20, &options);
             schedule.is_running()
         };
         assert!(starts(300, 301, 100, 1_000) && !starts(300, 300, 100, 1_000));
@@ -119,6 +177,26 @@ mod tests {
         assert!(starts(300, 150, 100, 149) && !starts(300, 150, 100, 150));
         assert!(starts(0, 500, 100, 499) && !starts(0, 500, 100, 1_000));
         assert!(starts(50, 103, 100, 0) && !starts(50, 101, 100, 0));
+    }
+
+    #[test]
+    fn database_is_compacted_again_only_if_it_has_changed_and_never_after_a_failure() {
+        let options = DiskOptions { compact_floor_bytes: 100, ..Default::default() };
+        let starts = |compacted, has_failed, bytes, headers| {
+            let database = DatabaseHistory { compacted, has_failed, ..Default::default() };
+            let mut schedule = CompactionSchedule { database, ..Default::default() };
+            schedule.shrink_database_if_needed(
+                bytes,
+                StoreSize { live: headers, ..Default::default() },
+                &options,
+            );
+            schedule.is_copying_database()
+        };
+        assert!(starts((0, 0), false, 161, 10) && !starts((0, 0), false, 160, 10));
+        assert!(starts((0, 0), false, 101, 0) && !starts((0, 0), false, 100, 0));
+        assert!(starts((500, 10), false, 1_001, 10) && !starts((500, 10), false, 1_000, 10));
+        assert!(starts((500, 10), false, 500, 4) && !starts((500, 0), false, 500, 0));
+        assert!(!starts((0, 0), true, 1_000, 0));
     }
 
     #[test]

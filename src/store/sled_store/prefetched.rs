@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// A batch of requests has at most this many keys.
+/// A node prefetches for this many requests at a time.
 const HEADERS_MAX: usize = 64;
 
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use super::*;
 
 /// The size of the value log's files.
 fn value_log_bytes(path: &Path) -> u64 {
-    files::files_in(&path.join("store/values"))
+    files::files_in(&path.join(&store_folders(path)[0]).join("values"))
         .unwrap()
         .iter()
         .map(|file| file.metadata().unwrap().len())
@@ -20,7 +20,7 @@ pub(super) fn compact(disk: &mut Disk, mut meanwhile: impl FnMut(&mut Disk)) {
     let before = disk.compaction.count;
     wait_until(disk, Disk::is_verified);
     flush(disk);
-    disk.compaction.request();
+    disk.compaction.request(Target::ValueLog);
     let started = Instant::now();
     while disk.compaction.is_running() {
         meanwhile(disk);
@@ -128,11 +128,11 @@ fn compaction_is_abandoned_on_close_and_when_space_runs_out() {
     }
     flush(&mut disk);
     let run_one_step = |disk: &mut Disk| {
-        disk.compaction.request();
+        disk.compaction.request(Target::ValueLog);
         wait_until(disk, |disk| disk.compaction.due() > Some(Instant::now() + TIMEOUT));
     };
     run_one_step(&mut disk);
-    disk.start_store_job(StoreJob::Compact { room: 1_000 });
+    disk.start_store_job(StoreJob::Compact { target: Target::ValueLog, room: 1_000 });
     wait_until(&mut disk, |disk| !disk.compaction.is_running());
     run_one_step(&mut disk);
     assert_eq!(disk.compaction.count, 0);

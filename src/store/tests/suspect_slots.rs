@@ -282,7 +282,7 @@ fn corrupt_store_can_be_compacted_and_then_repaired() {
     let mut disk = disk_with_200_keys(folder.path(), 0);
     let slot = corrupt(&mut disk, 7, false);
     assert_eq!(read_lost(&mut disk, 7), Stored::Lost);
-    disk.compaction.request();
+    disk.compaction.request(Target::ValueLog);
     wait_until(&mut disk, |disk| !disk.compaction.is_running());
     assert_eq!(disk.compaction.count, 1);
     assert_eq!(read_lost(&mut disk, 7), Stored::Lost);

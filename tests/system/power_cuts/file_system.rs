@@ -81,6 +81,7 @@ impl FileSystem {
         let (verb, inode) = match call {
             Call::Create { path, .. } => return Some((format!("create {}", kind_of(path)), 0)),
             Call::Rename { from, .. } => return Some((format!("rename {}", kind_of(from)), 0)),
+            Call::Link { path, .. } => return Some((format!("link {}", kind_of(path)), 0)),
             Call::Unlink { path } => return Some((format!("unlink {}", kind_of(path)), 0)),
             Call::SyncBegin { .. } | Call::RangeSync => return None,
             Call::Change { inode, .. } => ("write", &self.inodes[self.by_number[inode]]),
@@ -125,6 +126,7 @@ impl FileSystem {
                 self.inodes[index].kind = kind_of(to);
                 self.link(position, &[(from, None), (to, Some(index))]);
             }
+            Call::Link { inode, path } => self.link(position, &[(path, Some(self.by_number[inode]))]),
             Call::Unlink { path } => self.link(position, &[(path, None)]),
             Call::RangeSync => {}
         }

@@ -25,6 +25,11 @@ pub(super) enum Call {
         from: String,
         to: String,
     },
+    /// A hard link.
+    Link {
+        inode: u64,
+        path: String,
+    },
     Unlink {
         path: String,
     },
@@ -61,6 +66,7 @@ pub(super) fn parse(mut journal: Bytes) -> Vec<(u64, Call)> {
             }
             8 => Call::Unlink { path: text() },
             9 => Call::RangeSync,
+            10 => Call::Link { inode, path: text() },
             _ => panic!("unknown record {kind} at {position}"),
         };
         calls.push((position, call));

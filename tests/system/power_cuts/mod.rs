@@ -169,11 +169,9 @@ fn power_cut_loses_no_acknowledged_write() {
         );
         recording.assert_missing_syncs_are_noticed();
         failures = recording.run(&profiles::MIXED, SHORT_RUN, seed);
-        failures.extend(Recording::new(&profiles::MIGRATION, seed).run(
-            &profiles::MIGRATION,
-            SHORT_RUN / 2,
-            seed,
-        ));
+        for profile in [&profiles::MIGRATION, &profiles::SHRINK] {
+            failures.extend(Recording::new(profile, seed).run(profile, SHORT_RUN / 2, seed));
+        }
     } else {
         let wanted = std::env::var("STARLING_PROFILE").ok();
         let profiles = Vec::from_iter(

@@ -4,6 +4,7 @@
 pub(super) struct Profile {
     pub(super) name: &'static str,
     pub(super) keys: usize,
+    pub(super) key_bytes: usize,
     pub(super) writes: usize,
     /// The distribution of value sizes: weight, minimum bytes and maximum bytes.
     pub(super) sizes: &'static [(u64, u64, u64)],
@@ -19,6 +20,7 @@ pub(super) struct Profile {
 pub(super) const MIXED: Profile = Profile {
     name: "mixed",
     keys: 1_500,
+    key_bytes: 6,
     writes: 3_600,
     sizes: &[(88, 40, 600), (9, 1_000, 5_000), (3, 9_000, 20_000)],
     settings: "segment_bytes = 262144\ncheckpoint_bytes = 524288\nmemtable_bytes = 200000\ncache_bytes = 8388608\n\
@@ -39,10 +41,22 @@ pub(super) const MIGRATION: Profile = Profile {
     ..MIXED
 };
 
+/// So few keys that sled's file keeps outgrowing them, and is compacted.
+pub(super) const SHRINK: Profile = Profile {
+    name: "shrink",
+    keys: 240,
+    writes: 1_800,
+    sizes: &[(1, 40, 600)],
+    settings: "segment_bytes = 262144\ncheckpoint_bytes = 32768\ncompact_floor_bytes = 0",
+    focus: &["link /store/values/*", "rename /current.new", "sync /", "unlink /store/db"],
+    ..MIXED
+};
+
 /// Default settings, with a large flush after each restart.
 const DEFAULT: Profile = Profile {
     name: "default",
     keys: 16_000,
+    key_bytes: 6,
     writes: 4_500,
     sizes: &[(99, 16_000, 24_000), (1, 150_000, 350_000)],
     settings: "",
@@ -60,4 +74,16 @@ const REUSE: Profile = Profile {
     ..DEFAULT
 };
 
-pub(super) const ALL: [Profile; 4] = [MIXED, MIGRATION, DEFAULT, REUSE];
+/// Keys so long that sled keeps its pages in separate blob files.
+const BLOBS: Profile = Profile {
+    name: "blobs",
+    keys: 300,
+    key_bytes: 60_000,
+    writes: 540,
+    sizes: &[(1, 40, 200)],
+    settings: "segment_bytes = 1048576\ncheckpoint_bytes = 4194304\nmemtable_bytes = 1000000",
+    focus: &["sync /store/db", "sync /store/blobs/*"],
+    migrates: false,
+};
+
+pub(super) const ALL: [Profile; 6] = [MIXED, MIGRATION, SHRINK, DEFAULT, REUSE, BLOBS];

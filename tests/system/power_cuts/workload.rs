@@ -39,16 +39,15 @@ struct Writer {
 
 /// Runs the workload on a node in the directory `live`, with the journal in the file `journal`.
 pub(super) fn record(place: &Place, profile: &Profile, seed: u64) -> History {
-    place.write(
-        "node.toml",
-        format!("[disk]\nfree_space_floor_bytes = 1048576\n{}\n", profile.settings).as_bytes(),
-    );
+    let common = "[limits]\nkey_bytes_max = 65536\n[disk]\nfree_space_floor_bytes = 1048576";
+    place.write("node.toml", format!("{common}\n{}\n", profile.settings).as_bytes());
     let (library, journal) = (place.preload_library("disk_journal"), place.path("journal"));
     let environment =
         [("LD_PRELOAD", library), ("JOURNAL_ROOT", place.text("live")), ("JOURNAL", place.text("journal"))];
     let mut rng = Rng::from_number(seed);
+    let key = |index| format!("k{index:05}{}", "-".repeat(profile.key_bytes - 6));
     let mut writers = Vec::from_iter((0..WRITERS).map(|number| Writer {
-        keys: (number..profile.keys).step_by(WRITERS).map(|index| format!("k{index:05}")).collect(),
+        keys: (number..profile.keys).step_by(WRITERS).map(key).collect(),
         history: History::new(),
         contexts: BTreeMap::new(),
         rng: rng.fork(),
