@@ -2,6 +2,7 @@
 //!
 //! It works around these defects, all of which we have observed:
 //! * sled's writes are not durable on Linux, and it ignores some failed syncs. See [`durability`].
+//! * sled's background thread can keep rewriting an idle database forever. See [`cleaning`].
 //! * A kill during a snapshot leaves an empty `snap.*.generating`. sled would treat it as the newest snapshot
 //!   and fail on every start, so it is deleted before opening.
 //! * Corrupt files make sled panic, even while opening. Every call runs under `catch_unwind`.
@@ -11,6 +12,7 @@
 //! * A truncated file opens without an error but is missing keys. Only verifying the contents detects that;
 //!   see the [scrub](crate::scrub).
 
+mod cleaning;
 mod compression;
 mod durability;
 mod tree;
@@ -42,9 +44,6 @@ const BLOCK_BYTES: u16 = 768;
 
 /// Blocks sort before this key. The keys after it hold the store's metadata.
 const BLOCKS_END: &[u8] = b"\xff\xff";
-
-/// How often sled writes out buffered data. It can reuse old segments only after such a write.
-const FLUSH_MILLIS: u64 = 500;
 
 /// Part of sled's error message when the database is locked.
 const LOCK_ERROR_TEXT: &str = "could not acquire lock";
@@ -83,7 +82,7 @@ impl Database {
         let config = Config::new()
             .path(folder)
             .cache_capacity(cache_bytes)
-            .flush_every_ms(Some(FLUSH_MILLIS))
+            .flush_every_ms(None)
             .segment_size(segment_bytes as usize);
         let started = Instant::now();
         loop {
@@ -307,6 +306,25 @@ mod tests {
         assert_eq!(error, StoreError("a planted panic".to_owned()));
         assert_eq!(database.get(b"k"), Err(error));
         assert!(database.sync().is_err());
+    }
+
+    /// Mostly overwrites a few hot keys, so that every segment keeps some live pages.
+    #[test]
+    fn file_stays_bounded_under_skewed_overwrites() {
+        const KEYS: u64 = 4_000;
+        let folder = tempfile::tempdir().unwrap();
+        let database = Database::open(folder.path(), 1 << 17, 64 << 20).unwrap();
+        let mut rng = starling_core::rng::Rng::from_number(5);
+        for write in 0..30 * KEYS {
+            let keys = if rng.below(10) == 0 { KEYS } else { KEYS / 20 };
+            let key = if write < KEYS { write } else { rng.below(keys) }.to_be_bytes();
+            let value = Vec::from_iter((0..450).map(|_| rng.below(128) as u8));
+            database.apply([(&key[..], Some(&value[..]))].into_iter(), |_, _| {}).unwrap();
+            if write % 500 == 0 {
+                database.sync().unwrap();
+            }
+        }
+        assert!(database.disk_bytes() < 7 * KEYS * 450, "{} bytes", database.disk_bytes());
     }
 
     #[test]

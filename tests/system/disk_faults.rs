@@ -89,12 +89,10 @@ impl FaultyNode {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-fn sync_failure_that_sled_only_logs_stops_the_node() {
-    let mut target = FaultyNode::new("");
+fn failed_sync_of_sleds_file_stops_the_node() {
+    let mut target = FaultyNode::new("checkpoint_interval_ms = 100");
     target.run(&["put", "before", "1"]).ok();
-    // The store is idle, so sled's periodic sync is the first to get the error.
-    let trigger = target.place.write("fail", b"");
-    eventually("a sync fails", || !fs::exists(&trigger).unwrap());
+    target.place.write("fail", b"");
     target.run(&["put", "after", "2", "--deadline", "1s"]);
     target.await_failure("Input/output error");
     target.start(&[]);

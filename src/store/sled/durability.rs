@@ -10,7 +10,7 @@
 //!
 //! The sync uses its own file descriptor, opened before sled's, so that it sees every error. Linux reports a
 //! write-back error once to each descriptor that was open when it happened. If we shared sled's descriptor,
-//! that one report could go to sled's flusher thread, which only logs it.
+//! that one report could go to a sync of sled's own, whose result we never see.
 //!
 //! On macOS, sled does a real sync after each write, so this module replaces no function. Blob files, in
 //! which sled stores oversized pages, are then synced only by our own calls to [`DatabaseSync::sync`]. Only

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sled::{Db, Iter};
 
 use super::compression::{compress, decompress};
-use super::{BLOCK_BYTES, BLOCKS_END};
+use super::{BLOCK_BYTES, BLOCKS_END, cleaning};
 use crate::blocks::{BlockMap, DamagedBlock};
 
 /// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
@@ -58,6 +58,7 @@ impl BlockMap for BlockTree<'_> {
     }
 
     fn write(&self, last_key: &[u8], block: Option<&[u8]>) -> sled::Result<()> {
+        cleaning::advance(self.db)?;
         let Some(block) = block else {
             self.sequence.fetch_add(1, Ordering::SeqCst);
             return self.db.remove(last_key).map(drop);
