@@ -13,7 +13,7 @@ use crate::usage::StoreSize;
 pub(super) const GARBAGE_PERCENT_MIN: u64 = 2;
 
 /// sled's file is compacted when it exceeds this many times the size of the headers. In a store that has not
-/// shrunk, it is about five times their size.
+/// shrunk, it is a few times their size.
 const DATABASE_FACTOR_MAX: u64 = 16;
 
 /// After an outdated copy of the database, the next one waits this many times as long as it took.
