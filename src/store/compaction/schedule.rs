@@ -29,7 +29,7 @@ pub(crate) struct CompactionSchedule {
     pub(crate) count: u64,
 }
 
-/// What earlier compactions of sled's file imply for the next one.
+/// The outcome of earlier compactions of sled's file, which can delay the next one.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseHistory {
     /// The size of the file and of the headers after the last compaction. The next one waits until the file

@@ -1,7 +1,7 @@
 //! Makes sled clean its segments in proportion to our writes, instead of on its own thread.
 //!
 //! To reuse a segment of its file, sled first rewrites the pages that are still live in it. Its background
-//! thread does this without ever finishing: once less than half of the file's largest size is in use, every
+//! thread may never finish this work: once less than half of the file's largest size is in use, every
 //! new segment makes sled clean another one, however full. An idle node then writes about 4 MB/s. We
 //! therefore do not start that thread.
 //!
