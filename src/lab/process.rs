@@ -2,9 +2,12 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -71,6 +74,8 @@ pub struct NodeProcess {
 struct Running {
     child: Child,
     identity: Identity,
+    /// The other end of the process's stdin. The node exits if it is closed, and reports messages over it.
+    socket: Arc<UnixStream>,
 }
 
 /// Returns `preferred` if that loopback port is free, and otherwise one that the system chooses.
@@ -206,16 +211,18 @@ impl NodeProcess {
         for seed in record.nodes.iter().filter(|node| node.name != self.name) {
             command.args(["--seed", &seed.address.to_string()]);
         }
+        let (socket, stdin) = UnixStream::pair().map_err(failed)?;
         let child = command
             .env(variable, config_dir)
-            .stdin(Stdio::piped())
+            .stdin(OwnedFd::from(stdin))
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)
             // Keep terminal signals away from the node; only the lab handles them.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
-        let mut running = Running { identity: Identity { pid: child.id(), started: 0 }, child };
+        let identity = Identity { pid: child.id(), started: 0 };
+        let mut running = Running { identity, child, socket: Arc::new(socket) };
         // On Linux, a child that has already exited still has an identity, as a zombie.
         match Identity::of(running.child.id()) {
             Some(identity) => running.identity = identity,
@@ -231,6 +238,12 @@ impl NodeProcess {
         self.running = Some(running);
         self.paused = false;
         watched
+    }
+
+    /// The socket over which the process reports messages.
+    #[must_use]
+    pub fn socket(&self) -> Option<Arc<UnixStream>> {
+        self.running.as_ref().map(|running| Arc::clone(&running.socket))
     }
 
     /// Whether the log says that another process took the HTTP port while the node was starting.

@@ -26,3 +26,4 @@ pub mod replication;
 pub mod ring_change;
 pub mod slots;
 pub mod storage;
+pub mod tap;

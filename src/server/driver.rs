@@ -26,6 +26,7 @@ use starling_transport::link::{CloseCode, LinkSender, PushError};
 use super::RunError;
 use super::clock::Clock;
 use super::dialling::PROGRAM_VERSION;
+use super::lab_tap::LabTap;
 use super::metrics::{self, RequestMetrics};
 use super::peers::Peers;
 use super::process_status;
@@ -71,6 +72,8 @@ struct DriverState {
     timer_deadline: Moment,
     settings: NodeSettings,
     requests: RequestMetrics,
+    /// Only the nodes of a lab have a tap.
+    tap: Option<LabTap>,
 }
 
 impl Driver {
@@ -93,6 +96,7 @@ impl Driver {
             timer_deadline: Moment::NEVER,
             settings: NodeSettings::default(),
             requests: RequestMetrics::new(),
+            tap: None,
         };
         let driver = Driver {
             state: Mutex::new(state),
@@ -115,7 +119,10 @@ impl Driver {
         // Read the clock once for the whole batch, which takes well under a millisecond.
         let now = self.clock.now();
         for input in inputs {
-            let DriverState { node, outputs, requests, .. } = &mut *state;
+            let DriverState { node, outputs, requests, tap, .. } = &mut *state;
+            if let Some(tap) = tap {
+                tap.observe(|tap| tap.input(node, &input));
+            }
             if let Input::Client { session, id, request, .. } = &input {
                 requests.begin((*session, *id), request, now.monotonic);
             }
@@ -222,6 +229,10 @@ impl Driver {
         if let Some(disk) = state.disk.as_mut() {
             disk.reconfigure(options);
         }
+    }
+
+    pub(super) fn set_tap(&self, tap: LabTap) {
+        self.lock().tap = Some(tap);
     }
 
     pub(super) fn peers(&self) -> &Peers {
@@ -360,6 +371,9 @@ impl Driver {
     }
 
     fn execute_output(&self, state: &mut DriverState, output: Output, now: Now, answered_at: Moment) {
+        if let Some(tap) = &state.tap {
+            tap.observe(|tap| tap.output(&state.node, &output));
+        }
         match output {
             Output::Send { to, message } => {
                 let addresses = |id| state.node.membership().addresses(id).to_vec();

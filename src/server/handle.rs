@@ -10,6 +10,7 @@ use starling_transport::{BindError, CloseCode, Credentials};
 
 use super::config::ServerConfig;
 use super::driver::Driver;
+use super::lab_tap::LabTap;
 
 /// A handle to a node in this process. It does not keep the node alive, and does nothing once the node has
 /// stopped.
@@ -53,6 +54,13 @@ impl NodeHandle {
         if let Some(driver) = self.driver.upgrade() {
             driver.handle([Input::Reconfigure(Box::new(config.node.clone()))]);
             driver.reconfigure(&config.disk, settings);
+        }
+    }
+
+    /// Shows the node's messages to a lab from now on.
+    pub fn set_tap(&self, tap: LabTap) {
+        if let Some(driver) = self.driver.upgrade() {
+            driver.set_tap(tap);
         }
     }
 

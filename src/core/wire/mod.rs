@@ -27,4 +27,5 @@ pub mod reap;
 pub mod ring;
 pub mod ring_request;
 pub mod settings;
+pub mod tap;
 mod write;

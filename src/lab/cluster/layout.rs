@@ -1,11 +1,12 @@
 //! A snapshot of the lab's state that other threads can read while it runs a long command.
 
 use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use starling_check::scenario::link_faults::LinkFaults;
 
-use super::super::process::State;
+use super::super::process::{NodeProcess, State};
 use super::Lab;
 
 /// The processes of a lab, and the faults between them.
@@ -15,6 +16,8 @@ pub struct Layout {
     pub nodes: Vec<(String, SocketAddr, State)>,
     /// The link faults in effect.
     pub faults: LinkFaults,
+    /// The sockets over which the processes report messages.
+    pub sockets: Vec<Arc<UnixStream>>,
 }
 
 /// The layout that the lab most recently published.
@@ -41,7 +44,9 @@ impl Lab {
         let nodes = self.nodes.iter_mut().zip(&self.record.nodes);
         let nodes = nodes
             .map(|(node, record)| (record.name.clone(), record.address, node.state(&mut self.supervisor)));
-        let layout = Layout { nodes: nodes.collect(), faults: self.faults.clone() };
+        let nodes = nodes.collect();
+        let sockets = self.nodes.iter().filter_map(NodeProcess::socket).collect();
+        let layout = Layout { nodes, faults: self.faults.clone(), sockets };
         *self.layout.0.lock().unwrap_or_else(PoisonError::into_inner) = layout;
     }
 }

@@ -1,19 +1,19 @@
 //! `starling node`: runs one node in the foreground.
 
 mod expiry;
+mod lab;
 mod loading;
 mod recovery;
 mod redis;
 mod reload;
 
-use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_lite::future::{block_on, zip};
 use starling_gateway::Gateway;
 use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, Settings};
-use starling_server::{NodeHandle, Observer, Recovery, ServerOptions};
+use starling_server::{LabTap, NodeHandle, Observer, Recovery, ServerOptions};
 
 use self::loading::{Loaded, Sources};
 use self::redis::RedisService;
@@ -170,14 +170,12 @@ impl NodeArgs {
         let launch = launch(loaded.clone(), &gateway);
         let reloader = Reloader::start(sources, loaded, log_filter, Arc::clone(&gateway), redis.clone())
             .map_err(Failure::failed)?;
+        let (stdin_ended, ended) = async_std::channel::bounded::<()>(1);
+        let tap = exit_with_stdin.then(|| lab::watch_stdin(stdin_ended.clone())).flatten();
         let until = async move {
-            if exit_with_stdin {
-                stdin_ended().await;
-            } else {
-                std::future::pending().await
-            }
+            let _ = ended.recv().await;
         };
-        block_on(recovery::run(launch, Services { reloader, gateway, redis }, until))
+        block_on(recovery::run(launch, Services { reloader, gateway, redis, tap }, until))
     }
 
     fn sources(self) -> Sources {
@@ -221,10 +219,14 @@ struct Services {
     reloader: Reloader,
     gateway: Arc<Gateway>,
     redis: Option<Arc<RedisService>>,
+    tap: Option<LabTap>,
 }
 
 impl Observer for Services {
     fn listening(&mut self, node: NodeHandle) {
+        if let Some(tap) = &self.tap {
+            node.set_tap(tap.clone());
+        }
         self.reloader.listening(node);
     }
 
@@ -250,16 +252,4 @@ fn launch(Loaded { config, credentials, .. }: Loaded, gateway: &Gateway) -> Serv
         http3: gateway.http3.clone(),
         recovery: if config.recover { Recovery::Wanted } else { Recovery::Off },
     }
-}
-
-/// Completes when stdin reaches EOF.
-async fn stdin_ended() {
-    let (ended, end) = async_std::channel::bounded::<()>(1);
-    std::thread::spawn(move || {
-        // Discard any input, and treat an error as EOF.
-        let mut sink = [0; 64];
-        while matches!(std::io::stdin().read(&mut sink), Ok(1..)) {}
-        drop(ended);
-    });
-    let _ = end.recv().await;
 }

@@ -1,0 +1,30 @@
+//! `--exit-with-stdin`, which ties a node to the lab that started it.
+
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileTypeExt;
+
+use async_std::channel::Sender;
+use starling_server::LabTap;
+
+/// Closes `ended` when stdin reaches EOF. A lab passes a socket as stdin, and the node then also reports its
+/// messages there.
+pub(super) fn watch_stdin(ended: Sender<()>) -> Option<LabTap> {
+    let close = move || {
+        ended.close();
+    };
+    if let Some(socket) = stdin_socket() {
+        return Some(LabTap::start(socket.into(), close));
+    }
+    std::thread::spawn(move || {
+        // Discard any input, and treat an error as EOF.
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        close();
+    });
+    None
+}
+
+fn stdin_socket() -> Option<OwnedFd> {
+    let stdin = File::from(std::io::stdin().as_fd().try_clone_to_owned().ok()?);
+    stdin.metadata().ok()?.file_type().is_socket().then(|| stdin.into())
+}
