@@ -8,6 +8,7 @@
 //! | `prompt` | the interactive prompt of the shell and the lab |
 //! | `cluster` | the state of a cluster: node statuses, ring changes, waiting for both |
 //! | `requests` | runs operations on keys, and formats their results |
+//! | `child` | forwards signals to a user's command, and tracks its descendants |
 //! | `args` | flags that several commands share |
 //! | `failure`, `output` | exit codes; lines, tables and progress bars |
 
@@ -25,6 +26,7 @@ macro_rules! eprintln {
 }
 
 mod args;
+mod child;
 mod cluster;
 mod commands;
 mod executor;

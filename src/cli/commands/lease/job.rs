@@ -9,10 +9,10 @@ use nix::unistd::{Pid, getpgrp};
 use starling_client::Lease;
 use starling_lab::process_table::Process;
 
-use super::processes::Descendants;
-use super::signals::Received;
 use super::watchdog::{Report, Watchdog};
 use super::{GRACE_DEFAULT, LeaseArgs, POLL_INTERVAL};
+use crate::child::processes::Descendants;
+use crate::child::signals::Received;
 use crate::failure::Failure;
 
 /// How long descendants may outlive the command before the user is told about them.

@@ -1,8 +1,6 @@
 //! `starling lease`: acquires a lease, and renews it while a [`job`] runs.
 
 mod job;
-mod processes;
-mod signals;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -15,9 +13,9 @@ use starling_lab::process_table::Process;
 use starling_text::{parse_ttl, parse_wait};
 
 use self::job::Job;
-use self::signals::Signals;
 pub(crate) use self::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
 use crate::args::connection::ConnectionArgs;
+use crate::child::signals::Signals;
 use crate::failure::{CommandResult, Failure};
 use crate::requests::session::Session;
 

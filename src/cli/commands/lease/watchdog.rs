@@ -29,8 +29,8 @@ use starling_client::Lease;
 use starling_lab::process_table::Process;
 use starling_text::to_line;
 
-use super::processes::{ProcessTree, become_subreaper};
 use super::{LeaseArgs, POLL_INTERVAL};
+use crate::child::processes::{ProcessTree, become_subreaper};
 use crate::executor::THREADS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
 

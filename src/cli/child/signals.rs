@@ -1,4 +1,4 @@
-//! Receives the signals that `starling lease` forwards to its job.
+//! Receives the signals that are forwarded to a job.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use self::queue::Queue;
 /// `nohup` does with SIGHUP, it stays ignored.
 const FORWARDED: [Signal; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-pub(super) struct Signals(Queue);
+pub(crate) struct Signals(Queue);
 
-pub(super) struct Received {
-    pub(super) signal: Signal,
+pub(crate) struct Received {
+    pub(crate) signal: Signal,
     /// Whether the terminal sent the signal, in which case the whole foreground process group received it.
-    pub(super) is_from_terminal: bool,
+    pub(crate) is_from_terminal: bool,
 }
 
 impl Signals {
     /// Must be called before the first thread is spawned, because threads inherit the signal mask.
-    pub(super) fn catch(is_foreground: bool) -> std::io::Result<Signals> {
+    pub(crate) fn catch(is_foreground: bool) -> std::io::Result<Signals> {
         if !is_foreground {
             // Block Ctrl-Z, which would suspend this process and its lease renewals while the job keeps
             // running.
@@ -34,12 +34,12 @@ impl Signals {
     }
 
     /// Drains the pending signals.
-    pub(super) fn pending(&self) -> impl Iterator<Item = Received> {
+    pub(crate) fn pending(&self) -> impl Iterator<Item = Received> {
         std::iter::from_fn(|| self.0.pop())
     }
 
-    /// Drains the pending signals, and returns whether one of them cancels the wait for the lease.
-    pub(super) fn is_cancelled(&self) -> bool {
+    /// Drains the pending signals, and returns whether one of them cancels a job that has not started yet.
+    pub(crate) fn is_cancelled(&self) -> bool {
         self.pending().any(|received| !matches!(received.signal, SIGUSR1 | SIGUSR2))
     }
 }

@@ -19,15 +19,15 @@ const HAS_SUBREAPERS: bool = cfg!(target_os = "linux");
 const SCAN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Makes this process adopt its orphaned descendants, if the system supports that.
-pub(super) fn become_subreaper() -> std::io::Result<()> {
+pub(crate) fn become_subreaper() -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_child_subreaper(true)?;
     Ok(())
 }
 
 /// Tracks the descendants of a process.
-pub(super) struct ProcessTree {
-    pub(super) root: Pid,
+pub(crate) struct ProcessTree {
+    pub(crate) root: Pid,
     /// Without subreapers: the PID and start time of each descendant at the last scan.
     seen: BTreeSet<(Pid, u64)>,
     /// Without subreapers: the process groups that descendants have created.
@@ -36,20 +36,20 @@ pub(super) struct ProcessTree {
 }
 
 impl ProcessTree {
-    pub(super) fn new(root: Pid) -> ProcessTree {
+    pub(crate) fn new(root: Pid) -> ProcessTree {
         ProcessTree { root, seen: BTreeSet::new(), groups: BTreeSet::new(), scanned_at: Instant::now() }
     }
 
     /// Remembers the process group of `leader`, so that its children are found even if it exits before the
     /// next scan.
-    pub(super) fn add_group(&mut self, leader: Pid) {
+    pub(crate) fn add_group(&mut self, leader: Pid) {
         if !HAS_SUBREAPERS {
             self.groups.insert(leader);
         }
     }
 
     /// Scans the process table if that is due. Must be called regularly.
-    pub(super) fn track(&mut self) {
+    pub(crate) fn track(&mut self) {
         if !HAS_SUBREAPERS && self.scanned_at.elapsed() >= SCAN_INTERVAL {
             self.descendants();
         }
@@ -57,13 +57,13 @@ impl ProcessTree {
 
     /// Whether a remembered descendant is still running. Always false on systems with subreapers, where the
     /// `wait` system call reports whether any descendant is left.
-    pub(super) fn has_orphans(&self) -> bool {
+    pub(crate) fn has_orphans(&self) -> bool {
         let runs =
             |&(pid, started): &(Pid, u64)| Process::find(pid).is_some_and(|found| found.started == started);
         self.groups.iter().any(group_exists) || self.seen.iter().any(runs)
     }
 
-    pub(super) fn descendants(&mut self) -> Descendants {
+    pub(crate) fn descendants(&mut self) -> Descendants {
         self.groups.retain(group_exists);
         let (mut processes, mut children) = (Vec::new(), BTreeMap::<Pid, Vec<Process>>::new());
         for process in Process::all() {
@@ -95,8 +95,8 @@ fn group_exists(group: &Pid) -> bool {
 }
 
 /// A snapshot of the descendants of a process.
-pub(super) struct Descendants {
-    pub(super) processes: Vec<Process>,
+pub(crate) struct Descendants {
+    pub(crate) processes: Vec<Process>,
     /// Process groups that also contain processes which are not descendants.
     shared_groups: BTreeSet<Pid>,
 }
@@ -104,7 +104,7 @@ pub(super) struct Descendants {
 impl Descendants {
     /// Sends a signal to each descendant once. Whole process groups are signalled where possible, which also
     /// reaches children that were forked after the snapshot.
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         let mut signalled = BTreeSet::new();
         for process in &self.processes {
             if self.shared_groups.contains(&process.group) {
