@@ -118,8 +118,8 @@ pub use starling_core::ring::member::{BadWeight, BadZone, Weight, Zone};
 pub use starling_core::ring::replicas::{BadReplicas, Replicas};
 pub use starling_core::ring::slot::{NoSuchSlot, Slot};
 pub use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, Direction, Explanation, Fault, FaultRule, Health, Injected, MemberView,
-    Obstacle, ReapCause, ReapWait, Reaping, ReplicaView, Status, Topology,
+    AdminAnswer, AdminRequest, ClientFault, ClientFaultSource, Direction, Explanation, Fault, FaultRule,
+    Health, Injected, MemberView, Obstacle, ReapCause, ReapWait, Reaping, ReplicaView, Status, Topology,
 };
 
 // Certificates and sockets.

@@ -1,6 +1,7 @@
 //! HTTP/1.1 over TCP, with or without TLS, and over Unix sockets.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use super::access::{Carrier, Peer};
 use super::limits::{BODY_TIMEOUT, CLOSE_GRACE, HEAD_BYTES_MAX, IDLE_TIMEOUT, READ_TIMEOUT};
 use super::message::{Body, Request, set_header};
 use super::write_timeout::WriteTimeout;
-use super::{Gateway, routes};
+use super::{Gateway, faults};
 
 /// When authenticated clients hold every connection slot, a few extra connections are accepted for a single
 /// response each. This is their maximum number, and the time limit for each.
@@ -168,12 +169,14 @@ impl Connection {
         &self,
         peer: &Arc<Peer>,
         request: hyper::Request<Incoming>,
-    ) -> Result<hyper::Response<UnsyncBoxBody<Bytes, Infallible>>, Infallible> {
+    ) -> io::Result<hyper::Response<UnsyncBoxBody<Bytes, Infallible>>> {
         let (head, body) = request.into_parts();
         let has_body = !body.is_end_stream();
         let body = StreamExt::map(body.into_data_stream(), |chunk| chunk.map_err(|error| error.to_string()));
         let mut request = Request { head, body: body.fuse().boxed() };
-        let mut response = routes::respond(&self.gateway, peer, &mut request, self.is_overflow).await;
+        let response = faults::respond(&self.gateway, peer, &mut request, self.is_overflow).await;
+        // An error makes hyper close the connection.
+        let mut response = response.ok_or(io::ErrorKind::ConnectionAborted)?;
         let is_closing = self.gateway.draining.is_set() || peer.closing.is_set();
         set_header(&mut response, "connection", is_closing.then_some("close"));
         if has_body && !response.status().is_success() {

@@ -23,7 +23,7 @@ use super::limits::{
     STREAMS_MAX,
 };
 use super::message::{Body, Request, Response};
-use super::{Gateway, routes};
+use super::{Gateway, faults};
 
 /// How many bytes h3 may read ahead on a stream. This is larger than the header limit, so that slightly
 /// oversized headers still get an error status.
@@ -116,7 +116,11 @@ async fn answer(
     let (mut sending, receiving) = stream.split();
     let body = stream::try_unfold((receiving, budget), next_chunk).fuse().boxed();
     let mut request = Request { head: head.into_parts().0, body };
-    let response = routes::respond(&gateway, &peer, &mut request, false).await;
+    let response = faults::respond(&gateway, &peer, &mut request, false).await;
+    let Some(response) = response else {
+        sending.stop_stream(Code::H3_REQUEST_CANCELLED);
+        return None;
+    };
     let (sent, ()) = future::zip(send(&mut sending, response), request.skip_body(SKIP_PAUSE_MAX)).await;
     if sent.is_none() {
         // Simply dropping the stream would make the response look complete.

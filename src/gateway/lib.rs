@@ -15,6 +15,7 @@ mod access;
 mod backend;
 mod batch;
 mod error;
+mod faults;
 mod http1;
 mod http3;
 mod idempotency;

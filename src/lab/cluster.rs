@@ -1,6 +1,7 @@
 //! A lab cluster: its node processes, the faults on the links between them, and the commands that control
 //! both.
 
+pub mod client_faults;
 mod faults;
 pub mod layout;
 mod members;
@@ -18,6 +19,7 @@ use starling_client::{Client, ConnectOptions};
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, RingRequest, Status, Topology};
 
+use self::client_faults::ClientFaults;
 use super::process::{NodeProcess, STOP_DEADLINE, State};
 use super::record::{LabError, LabLock, LabRecord, free_addresses, is_free};
 use super::supervisor::Supervisor;
@@ -34,6 +36,9 @@ const POLL: Duration = Duration::from_millis(50);
 /// The status text for a node that has left.
 const LEFT: &str = "has left the cluster";
 
+/// The name in the certificate of the lab's own clients, which client faults do not affect.
+const OWN_CLIENT: &str = "lab-internal";
+
 /// How many ports are tried for a node.
 const PORT_ATTEMPTS: usize = 3;
 
@@ -44,6 +49,9 @@ pub struct Lab {
     record: LabRecord,
     nodes: Vec<NodeProcess>,
     faults: LinkFaults,
+    client_faults: ClientFaults,
+    /// The port at which nodes ask for client faults, once any has been set.
+    client_fault_port: Option<u16>,
     layout: layout::SharedLayout,
     clients: BTreeMap<String, Client>,
     /// The pending membership change, which is resent until it completes.
@@ -114,6 +122,8 @@ impl Lab {
             record,
             nodes,
             faults,
+            client_faults: ClientFaults::default(),
+            client_fault_port: None,
             layout: layout::SharedLayout::default(),
             clients,
             wanted: RingRequest::QUESTION,
@@ -421,7 +431,7 @@ impl Lab {
         }
         if self.record.addresses() == addresses {
             self.apply_faults_after_start(names)?;
-        } else if !self.faults.is_empty() {
+        } else if self.has_faults() {
             // Faults are keyed by address, so every node must be updated when an address changes.
             self.apply_faults_after_start(&self.record.names())?;
         }
@@ -515,9 +525,9 @@ impl Lab {
         Ok(client)
     }
 
-    /// The options for a client of this cluster.
+    /// The options for one of the lab's own clients.
     pub fn connect_options(&self, seeds: Vec<SocketAddr>) -> Result<ConnectOptions, String> {
-        let credentials = self.record.client_credentials().map_err(|error| error.to_string())?;
+        let credentials = self.record.credentials_named(OWN_CLIENT).map_err(|error| error.to_string())?;
         Ok(ConnectOptions::new(seeds, credentials))
     }
 

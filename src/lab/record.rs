@@ -205,8 +205,12 @@ impl LabRecord {
 
     /// Issues admin credentials from the lab's CA.
     pub fn client_credentials(&self) -> Result<Credentials, LabError> {
+        self.credentials_named("lab")
+    }
+
+    pub(super) fn credentials_named(&self, name: &str) -> Result<Credentials, LabError> {
         let authority = Authority::load_or_create(&self.config_dir.join("authority"))?;
-        Ok(authority.issue_client("lab", Role::Admin)?.credentials()?)
+        Ok(authority.issue_client(name, Role::Admin)?.credentials()?)
     }
 
     /// The environment variable, and its value, that points the nodes to the lab's CA.

@@ -1,8 +1,11 @@
 //! Runs a connection's requests in order: checks each one, and passes it to the module that handles its kind.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use async_io::Timer;
 use bytes::{Bytes, BytesMut};
+use starling_client::ClientFault;
 
 use crate::commands::{Command, Control, Kind};
 use crate::error::Result;
@@ -10,7 +13,7 @@ use crate::plan::Plan;
 use crate::resp::{Reply, Request};
 use crate::session::Session;
 use crate::transaction::Transaction;
-use crate::{access, keyspace};
+use crate::{access, faults, keyspace};
 
 pub(crate) struct Dispatcher {
     pub(crate) session: Session,
@@ -24,15 +27,43 @@ impl Dispatcher {
     }
 
     /// Runs `request`, and any requests at the front of `pipeline` that can share its update.
-    ///
-    /// Every failure becomes an error reply. Closing the connection instead would make clients send the
-    /// command again, even though it may have taken effect.
     pub(crate) async fn run(
         &mut self,
         request: Request,
         pipeline: &mut VecDeque<Request>,
         output: &mut BytesMut,
     ) {
+        if self.session.gateway.faults.as_ref().is_some_and(|faults| faults.is_active()) {
+            Box::pin(self.run_with_faults(request, output)).await;
+        } else {
+            self.respond(request, pipeline, output).await;
+        }
+    }
+
+    /// Runs `request` on its own, so that a fault hits exactly one command.
+    async fn run_with_faults(&mut self, request: Request, output: &mut BytesMut) {
+        let gateway = &self.session.gateway;
+        let is_write =
+            |command| faults::is_write(command, &request, self.transaction.is_open(), &gateway.scripts);
+        let injector = gateway.faults.as_ref().filter(|_| self.check(&request).is_ok_and(is_write));
+        let fault = injector.and_then(|injector| injector.next_write());
+        let mut reply = BytesMut::new();
+        if fault != Some(ClientFault::LoseRequest) {
+            self.respond(request, &mut VecDeque::new(), &mut reply).await;
+        }
+        match fault {
+            Some(ClientFault::LoseRequest | ClientFault::LoseReply) => self.has_quit = true,
+            Some(ClientFault::DelayReply { millis }) => {
+                Timer::after(Duration::from_millis(millis.into())).await;
+                output.unsplit(reply);
+            }
+            None => output.unsplit(reply),
+        }
+    }
+
+    /// Every failure becomes an error reply. Closing the connection instead would make clients send the
+    /// command again, even though it may have taken effect.
+    async fn respond(&mut self, request: Request, pipeline: &mut VecDeque<Request>, output: &mut BytesMut) {
         let replies = self.dispatch(request, pipeline).await.unwrap_or_else(|error| {
             self.transaction.fail();
             vec![Reply::Error(error)]

@@ -20,6 +20,7 @@ mod cursors;
 mod dispatch;
 mod error;
 mod executor;
+mod faults;
 mod glob;
 mod keyspace;
 mod limits;
@@ -45,6 +46,7 @@ pub use starling_transport::listener::{Address, Listener};
 
 pub use self::access::{Access, Authenticator};
 use self::cursors::Cursors;
+pub use self::faults::FaultInjector;
 pub use self::listener::Port;
 use self::namespace::Namespace;
 use self::script::ScriptCache;
@@ -71,6 +73,8 @@ struct Gateway {
     authenticator: Option<Authenticator>,
     /// Runs the connections. `None` selects async-std's global executor.
     executor: Option<Arc<Executor<'static>>>,
+    /// Only the lab's gateway has one.
+    faults: Option<Box<dyn FaultInjector>>,
     admission: Admission,
     next_id: AtomicI64,
     connections: AtomicUsize,
@@ -83,12 +87,13 @@ struct Gateway {
 }
 
 impl Gateway {
-    fn new(client: Client, options: Options, executor: Option<Arc<Executor<'static>>>) -> Arc<Gateway> {
-        Arc::new(Gateway {
+    fn new(client: Client, options: Options, executor: Option<Arc<Executor<'static>>>) -> Gateway {
+        Gateway {
             client,
             namespace: Namespace::new(options.prefix),
             authenticator: options.authenticator,
             executor,
+            faults: None,
             admission: Admission::default(),
             next_id: AtomicI64::new(1),
             connections: AtomicUsize::new(0),
@@ -98,14 +103,26 @@ impl Gateway {
             scripts: ScriptCache::default(),
             cursors: Cursors::new(),
             started: Instant::now(),
-        })
+        }
     }
 }
 
 /// Serves Redis clients until `stop` resolves, then answers the commands that were already received.
 pub async fn serve(listener: Listener, client: Client, options: Options, stop: impl Future<Output = ()>) {
     let ports = vec![Port { listener, credentials: None }];
-    listener::serve(ports, Gateway::new(client, options, None), stop).await;
+    listener::serve(ports, Arc::new(Gateway::new(client, options, None)), stop).await;
+}
+
+/// Like [`serve`], but injects faults into the clients' writes, and never stops.
+pub async fn serve_with_faults(
+    listener: Listener,
+    client: Client,
+    options: Options,
+    faults: Box<dyn FaultInjector>,
+) {
+    let gateway = Gateway { faults: Some(faults), ..Gateway::new(client, options, None) };
+    listener::serve(vec![Port { listener, credentials: None }], Arc::new(gateway), std::future::pending())
+        .await;
 }
 
 /// Like [`serve`], but blocks, and runs all connections and scripts on the calling thread, so that they
@@ -119,7 +136,7 @@ pub fn serve_on_this_thread(
     let executor = Arc::new(Executor::new());
     let for_updates = Arc::clone(&executor);
     client.spawn_updates_with(move |task| for_updates.spawn(task).detach());
-    let gateway = Gateway::new(client.clone(), options, Some(Arc::clone(&executor)));
+    let gateway = Arc::new(Gateway::new(client.clone(), options, Some(Arc::clone(&executor))));
     // Unlike the `block_on` of async-io or async-std, this one never takes over the process's I/O reactor.
     futures_lite::future::block_on(executor.run(async {
         listener::serve(ports, gateway, stop).await;

@@ -13,7 +13,7 @@ use starling_core::id::{Incarnation, NodeId, SessionId};
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{
-    Answer, AnswerFrame, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
+    Answer, AnswerFrame, ClientFault, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
 };
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_protocol::input::Input;
@@ -24,6 +24,7 @@ use starling_store::{Disk, DiskOptions, Poisoned};
 use starling_transport::link::{CloseCode, LinkSender, PushError};
 
 use super::RunError;
+use super::client_faults::{self, ClientFaults};
 use super::clock::Clock;
 use super::dialling::PROGRAM_VERSION;
 use super::lab_tap::LabTap;
@@ -44,6 +45,7 @@ const UNSENT_ANSWER_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Driver {
     state: Mutex<DriverState>,
     peers: Peers,
+    client_faults: ClientFaults,
     clock: Clock,
     /// Wakes the timer task when the node's next deadline moves earlier.
     deadline_moved: Arc<Event>,
@@ -60,6 +62,8 @@ struct DriverState {
     disk: Option<Disk>,
     /// Client connections.
     sessions: BTreeMap<SessionId, LinkSender>,
+    /// The requests in flight whose replies the lab wants lost or delayed.
+    faulty_replies: BTreeMap<(SessionId, u64), ClientFault>,
     /// The number of the latest session.
     last_session: u64,
     /// Outputs that have not been executed yet.
@@ -89,6 +93,7 @@ impl Driver {
             node,
             disk: Some(disk),
             sessions: BTreeMap::new(),
+            faulty_replies: BTreeMap::new(),
             last_session: 0,
             outputs,
             spare_outputs: Vec::new(),
@@ -101,6 +106,7 @@ impl Driver {
         let driver = Driver {
             state: Mutex::new(state),
             peers,
+            client_faults: ClientFaults::default(),
             clock,
             deadline_moved: Arc::default(),
             stopped: bounded(1),
@@ -151,7 +157,18 @@ impl Driver {
 
     /// Removes a client's session. Later responses to it are dropped.
     pub(super) fn close_session(&self, session: SessionId) {
-        self.lock().sessions.remove(&session);
+        let mut state = self.lock();
+        state.sessions.remove(&session);
+        state.faulty_replies.retain(|(owner, _), _| *owner != session);
+    }
+
+    pub(super) fn client_faults(&self) -> &ClientFaults {
+        &self.client_faults
+    }
+
+    /// Loses or delays the reply to a request that is about to be passed to the node.
+    pub(super) fn inject_into_reply(&self, session: SessionId, id: u64, fault: ClientFault) {
+        self.lock().faulty_replies.insert((session, id), fault);
     }
 
     /// The first message to send on a link to a peer. `None` while the node must not communicate: before its
@@ -406,6 +423,9 @@ impl Driver {
             answer = Answer::Refused(Problem::new(Code::Overloaded, why));
         }
         let frame = AnswerFrame { id, answer };
+        if let Some(fault) = state.faulty_replies.remove(&(session, id)) {
+            return client_faults::reply(fault, link, frame);
+        }
         match link.push(|out| frame.encode(link.version(), out)) {
             Ok(()) => {}
             Err(error @ PushError::TooLong { .. }) => {

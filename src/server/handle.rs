@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use prometheus::proto::MetricFamily;
-use starling_core::wire::client::{NodeSettings, Status};
+use starling_core::wire::client::{ClientFault, NodeSettings, Status};
 use starling_protocol::input::Input;
 use starling_transport::{BindError, CloseCode, Credentials};
 
+use super::client_faults;
 use super::config::ServerConfig;
 use super::driver::Driver;
 use super::lab_tap::LabTap;
@@ -47,6 +48,12 @@ impl NodeHandle {
     #[must_use]
     pub fn metrics(&self) -> Vec<MetricFamily> {
         self.driver.upgrade().map(|driver| driver.metrics()).unwrap_or_default()
+    }
+
+    /// The fault to inject into a client's write. Always `None` outside a lab.
+    pub async fn next_client_fault(&self) -> Option<ClientFault> {
+        let port = self.driver.upgrade()?.client_faults().source()?.port;
+        client_faults::ask(port).await
     }
 
     /// Applies the settings that need no restart. `settings` is reported to clients from now on.

@@ -38,6 +38,7 @@ use starling_transport::identity::Identity;
 use starling_transport::tls::Protocol;
 use thiserror::Error;
 
+mod client_faults;
 mod clock;
 pub mod cluster_name;
 pub mod config;

@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
 use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFrame, Code, Direction, Problem, Request,
+    AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFrame, Code, Direction, Problem,
+    Request,
 };
 use starling_core::wire::client_frame::{ReceivedRequest, unsupported};
 use starling_protocol::input::Input;
@@ -16,6 +17,7 @@ use starling_transport::link::{CloseCode, Link, LinkSender};
 use starling_transport::scope::Scope;
 use starling_transport::validity::Lifetime;
 
+use super::client_faults::{self, ClientFaults};
 use super::driver::Driver;
 
 const EXPIRED: &str =
@@ -71,6 +73,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     while receiver.next_batch(&mut frames).await.is_ok() {
         let Some(driver) = driver.upgrade() else { break };
         let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
+        let fault_port = driver.client_faults().port_for(&identity);
         for frame in frames.drain(..) {
             let frame = match ClientFrame::decode(sender.version(), &frame) {
                 Ok(ReceivedRequest::Known(frame)) => frame,
@@ -104,10 +107,17 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 {
                     Answer::Refused(problem)
                 }
-                (_, Request::Admin(request)) => admin.handle(request),
+                (_, Request::Admin(request)) => admin.handle(request, driver.client_faults()),
                 (_, Request::Programs) => Answer::Programs(driver.programs()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
+                    if let (Some(port), Request::Write(_) | Request::Insert(_)) = (fault_port, &request) {
+                        match client_faults::ask(port).await {
+                            Some(ClientFault::LoseRequest) => continue,
+                            Some(fault) => driver.inject_into_reply(session, id, fault),
+                            None => {}
+                        }
+                    }
                     inputs.push(Input::Client { session, id, deadline_ms, request });
                     continue;
                 }
@@ -166,7 +176,7 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
 }
 
 impl AdminHandler {
-    fn handle(&self, request: AdminRequest) -> Answer {
+    fn handle(&self, request: AdminRequest, client_faults: &ClientFaults) -> Answer {
         match (request, &self.faults) {
             (AdminRequest::Stop, _) => {
                 let _ = self.stop.try_send(());
@@ -187,6 +197,10 @@ impl AdminHandler {
             }
             (AdminRequest::ClearFaults, Some(faults)) => {
                 faults.clear_all();
+                Answer::Admin(AdminAnswer::Done)
+            }
+            (AdminRequest::SetClientFaults(source), Some(_)) => {
+                client_faults.set(source);
                 Answer::Admin(AdminAnswer::Done)
             }
             (AdminRequest::ListFaults, Some(faults)) => Answer::Admin(AdminAnswer::Faults(faults.list())),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub use super::changes::{ChangePage, PollChanges};
+pub use super::client_fault::{ClientFault, ClientFaultSource};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::direct_read::{DirectRead, DirectReply};
 pub use super::encoding::InvalidWrite;
@@ -515,6 +516,9 @@ pub enum AdminRequest {
     ListFaults,
     /// Shuts the node down gracefully.
     Stop,
+    /// Starts injecting faults into client writes, or with `None`, stops. The node must have been started with
+    /// `--faults`. Requires protocol version 2.
+    SetClientFaults(Option<ClientFaultSource>),
 }
 
 /// The response to an [`AdminRequest`].

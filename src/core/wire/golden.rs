@@ -143,12 +143,14 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ("insert", Request::Insert(insert)),
     ];
     let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
+    let source = ClientFaultSource { port: 7, exempt_client: "lab".into() };
     let without_deadline = vec![
         ("programs", Request::Programs),
         ("settings", Request::Settings),
         ("ring", Request::Ring(ring)),
         ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
         ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true })),
+        ("set-client-faults", Request::Admin(AdminRequest::SetClientFaults(Some(source)))),
     ];
     let frames = |requests: Vec<_>, deadline_ms| {
         requests.into_iter().map(move |(name, request)| (name, ClientFrame { id: 3, deadline_ms, request }))

@@ -4,6 +4,7 @@
 pub mod boot;
 pub mod changes;
 pub mod client;
+pub mod client_fault;
 pub mod client_frame;
 pub mod digest_read;
 pub mod direct_read;

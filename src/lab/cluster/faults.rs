@@ -1,4 +1,4 @@
-//! Pushes link faults to the lab's nodes.
+//! Pushes link faults and client faults to the lab's nodes.
 
 use std::time::{Duration, Instant};
 
@@ -6,14 +6,43 @@ use futures_lite::future::block_on;
 use starling_check::scenario::link_faults::LinkFaults;
 use starling_client::{AdminError, Client};
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{AdminAnswer, AdminRequest, Code};
+use starling_core::wire::client::{AdminAnswer, AdminRequest, ClientFaultSource, Code};
 
 use super::super::process::State;
-use super::{Lab, START_DEADLINE};
+use super::client_faults::ClientFaults;
+use super::client_faults::command::Rule;
+use super::{Lab, OWN_CLIENT, START_DEADLINE};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Lab {
+    /// The faults between clients and the cluster.
+    #[must_use]
+    pub fn client_faults(&self) -> &ClientFaults {
+        &self.client_faults
+    }
+
+    /// Sets a client fault. The result is as for [`change_faults`](Lab::change_faults).
+    pub fn set_client_fault(&mut self, rule: Rule) -> Result<Vec<String>, String> {
+        if self.client_fault_port.is_none() {
+            let port = self.client_faults.start_responder();
+            self.client_fault_port =
+                Some(port.map_err(|error| format!("cannot open a port for client faults: {error}"))?);
+        }
+        self.client_faults.set(rule);
+        self.change_faults(|_, _| {})
+    }
+
+    /// Removes all link faults and client faults. The result is as for [`change_faults`](Lab::change_faults).
+    pub fn heal(&mut self) -> Result<Vec<String>, String> {
+        self.client_faults.heal();
+        self.change_faults(|faults, _| faults.heal())
+    }
+
+    pub(super) fn has_faults(&self) -> bool {
+        !self.faults.is_empty() || !self.client_faults.is_empty()
+    }
+
     /// Changes the link faults and applies them on the running nodes. Paused and stopped nodes get them when
     /// they run again; the result has a message for each such node.
     pub fn change_faults(
@@ -54,11 +83,11 @@ impl Lab {
         }
     }
 
-    /// Applies the link faults on these running nodes, in parallel.
+    /// Applies the link faults and client faults on these running nodes, in parallel.
     pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
         let mut tasks = Vec::new();
         for name in names {
-            let requests: Vec<AdminRequest> = if self.faults.is_empty() {
+            let mut requests: Vec<AdminRequest> = if self.faults.is_empty() {
                 vec![AdminRequest::ClearFaults]
             } else {
                 let peers = self.record.nodes.iter().filter(|peer| peer.name != *name);
@@ -69,6 +98,11 @@ impl Lab {
                     })
                     .collect()
             };
+            if let Some(port) = self.client_fault_port {
+                let source = ClientFaultSource { port, exempt_client: OWN_CLIENT.to_owned() };
+                requests
+                    .push(AdminRequest::SetClientFaults((!self.client_faults.is_empty()).then_some(source)));
+            }
             let client = self.client(name);
             let wanted = name.clone();
             tasks.push((

@@ -230,7 +230,7 @@ impl Lab {
         let name = self.nodes[index].name.clone();
         self.faults.add_node(&name, &self.record.names());
         self.start_empty(index, joins).map_err(|error| error.to_string())?;
-        if !self.faults.is_empty() {
+        if self.has_faults() {
             let running = self.running_names();
             self.apply_faults(&running)?;
         }

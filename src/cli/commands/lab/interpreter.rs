@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_check::scenario::command::{Command, VERBS, node};
+use starling_lab::cluster::client_faults::command::{self as client_faults, Rule};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{ControlReply, ControlRequest};
 use starling_lab::load::Load;
@@ -37,6 +38,9 @@ pub(super) const WORDS: &[&str] = &[
     "loss",
     "duplicate",
     "reorder",
+    "lose-reply",
+    "lose-request",
+    "delay-reply",
     "heal",
     "kill",
     "wipe",
@@ -71,6 +75,9 @@ pub(super) const WORDS: &[&str] = &[
 
 /// The usage and description of the commands that [`Command`] does not cover.
 const OTHERS: &[(&str, &str)] = &[
+    client_faults::COMMANDS[0],
+    client_faults::COMMANDS[1],
+    client_faults::COMMANDS[2],
     ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
     ("set KEY VALUE [w=one] [via=n1] [ttl=10m] ..", "store a value, replacing the current one"),
     (
@@ -140,6 +147,9 @@ struct NodeJson {
     slots_owned: Option<u32>,
     keys: Option<u64>,
     faults: Vec<String>,
+    /// The same for every node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    client_faults: Vec<String>,
     note: Option<String>,
 }
 
@@ -254,6 +264,14 @@ impl Interpreter {
         if let Some(command) = Command::parse_noting(&words, &names, assumed) {
             return self.command(command?, &verb, shown);
         }
+        if let Some(rule) = Rule::parse(&words) {
+            let later = self.lab.set_client_fault(rule?)?;
+            return Ok(done(
+                &verb,
+                &prepend(client_faults_line(&self.lab.client_faults().described()), later),
+                shown,
+            ));
+        }
         let rest: Vec<&str> = words.iter().skip(1).map(String::as_str).collect();
         match (verb.as_str(), rest.as_slice()) {
             ("members", []) => self.members(None, shown),
@@ -270,7 +288,7 @@ impl Interpreter {
             ("redis", []) => {
                 let url = match self.redis_url.take() {
                     Some(url) => url,
-                    None => redis::start_gateway(self.lab.connect_options(self.lab.record().addresses())?)?,
+                    None => redis::start_gateway(&self.lab)?,
                 };
                 Ok(done("redis", &redis::describe(self.redis_url.insert(url)), shown))
             }
@@ -294,8 +312,14 @@ impl Interpreter {
     fn command(&mut self, command: Command, verb: &str, shown: OutputOptions) -> Result<Outcome, String> {
         let said = match command {
             Command::Status => {
-                let report = self.lab.report();
-                let out = if shown.json { reports_json(report) } else { reports_table(&report) };
+                let (report, client_faults) = (self.lab.report(), self.lab.client_faults().described());
+                let out = match (shown.json, client_faults.is_empty()) {
+                    (true, _) => reports_json(report, &client_faults),
+                    (false, true) => reports_table(&report),
+                    (false, false) => {
+                        format!("{}\n{}", reports_table(&report), client_faults_line(&client_faults))
+                    }
+                };
                 return Ok(Outcome { out, ok: true });
             }
             Command::Partition(groups) => {
@@ -306,10 +330,7 @@ impl Interpreter {
             Command::Fault(links, change) => {
                 self.lab.change_faults(|faults, nodes| faults.change(&links, change, nodes))?
             }
-            Command::Heal => prepend(
-                "removed all network faults".to_owned(),
-                self.lab.change_faults(|faults, _| faults.heal())?,
-            ),
+            Command::Heal => prepend("removed all network faults".to_owned(), self.lab.heal()?),
             Command::Kill(names) => self.lab.kill(&names),
             Command::Wipe(names) => self.lab.wipe(&names)?,
             Command::Backup(names) => self.lab.backup(&names)?,
@@ -497,7 +518,11 @@ fn reports_table(reports: &[NodeReport]) -> String {
     columns.text()
 }
 
-fn reports_json(reports: Vec<NodeReport>) -> String {
+fn client_faults_line(faults: &[String]) -> String {
+    format!("client faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join("; ") })
+}
+
+fn reports_json(reports: Vec<NodeReport>, client_faults: &[String]) -> String {
     let lines = reports.into_iter().map(|report| {
         let (process, pid) = process_of(&report.state);
         let note = note_of(&report);
@@ -511,6 +536,7 @@ fn reports_json(reports: Vec<NodeReport>) -> String {
             slots_owned: status.as_ref().map(|status| status.slots_owned),
             keys: status.as_ref().and_then(|status| status::counter(status, "keys")),
             faults: report.faults,
+            client_faults: client_faults.to_vec(),
             note,
         })
     });
@@ -563,7 +589,7 @@ mod tests {
         };
         assert!(reports_table(std::slice::from_ref(&report)).contains("killed"));
         assert_eq!(
-            reports_json(vec![report]),
+            reports_json(vec![report], &[]),
             r#"{"node":"n2","address":"127.0.0.1:7000","process":"down","pid":null,"serving":false,"slots_owned":null,"keys":null,"faults":["cut > n1"],"note":"killed"}"#
         );
     }

@@ -3,15 +3,17 @@
 use std::net::Ipv4Addr;
 
 use futures_lite::future::block_on;
-use starling_client::{Client, ConnectOptions, Role};
+use starling_client::{Client, Role};
 use starling_gateway::tokens::{self, Tokens};
+use starling_lab::cluster::Lab;
 use starling_redis::{Address, Listener, Options};
 
 use crate::commands::gateway::{DEADLINE, access_of};
 
 /// Starts a gateway that runs until the lab exits, and returns its URL. The URL contains a token, because
 /// every user of this machine can reach the port.
-pub(super) fn start_gateway(mut connection: ConnectOptions) -> Result<String, String> {
+pub(super) fn start_gateway(lab: &Lab) -> Result<String, String> {
+    let mut connection = lab.connect_options(lab.record().addresses())?;
     connection.deadlines.request = DEADLINE;
     let client = block_on(Client::connect(connection)).map_err(|error| error.to_string())?;
     let (token, line) = tokens::generate("lab", &Role::Writer.into()).map_err(|error| error.to_string())?;
@@ -23,7 +25,8 @@ pub(super) fn start_gateway(mut connection: ConnectOptions) -> Result<String, St
     let listener = Listener::bind(&Address::Tcp((Ipv4Addr::LOCALHOST, 0).into()))
         .map_err(|error| format!("cannot open a port for the gateway: {error}"))?;
     let url = listener.address().url("redis").replace("://", &format!("://default:{token}@"));
-    async_std::task::spawn(starling_redis::serve(listener, client, options, std::future::pending()));
+    let faults = Box::new(lab.client_faults().clone());
+    async_std::task::spawn(starling_redis::serve_with_faults(listener, client, options, faults));
     Ok(url)
 }
 

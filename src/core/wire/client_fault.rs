@@ -1,0 +1,27 @@
+//! Faults that the lab injects between clients and the cluster.
+//!
+//! The rules live in the lab's process, so that "the next three writes" means three in the whole cluster.
+//! While any rule is set, a node asks the lab what to do with each client write.
+
+use serde::{Deserialize, Serialize};
+
+/// What happens to one client write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientFault {
+    /// The write is not executed, and the client gets no reply.
+    LoseRequest,
+    /// The write is executed, but the client gets no reply.
+    LoseReply,
+    /// The write is executed at once, and its reply is held back.
+    DelayReply { millis: u32 },
+}
+
+/// Where a node asks for the fault to inject into each client write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientFaultSource {
+    /// The lab's UDP port on 127.0.0.1. For each write, the node sends it one byte, and receives an
+    /// `Option<ClientFault>`, encoded by [`codec::encode`](crate::codec::encode).
+    pub port: u16,
+    /// The name in the certificate of the lab's own clients, whose writes are left alone.
+    pub exempt_client: String,
+}
