@@ -43,6 +43,14 @@ pub struct ControlRequest {
     pub is_for_person: bool,
 }
 
+impl ControlRequest {
+    /// A command from a program that wants the reply as text.
+    #[must_use]
+    pub fn plain(line: &str) -> ControlRequest {
+        ControlRequest { line: line.to_owned(), json: false, base64: false, is_for_person: false }
+    }
+}
+
 /// The result of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlReply {

@@ -15,6 +15,7 @@
 //! soak cannot be reproduced: the seed determines the faults and requests, but the operating system
 //! determines their timing. The history is therefore saved as [`evidence`], which can be checked again.
 
+pub mod chaos;
 pub mod evidence;
 pub mod fault;
 pub mod final_reads;

@@ -1,4 +1,5 @@
-//! Runs a detached lab in a background process with its own session, until it receives `stop`.
+//! Runs a detached lab in a background process with its own session, until it receives `stop`. `--exec` runs
+//! its lab in the same way, but ties it to its own process.
 //!
 //! The background process is called the "supervisor" in the names of its hidden command and its log file. Do
 //! not confuse it with the [supervisor](starling_lab::supervisor), a separate process that kills the nodes if
@@ -7,8 +8,10 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Child, Stdio};
+use std::sync::Arc;
 
+use nix::sys::signal::SigSet;
 use starling_lab::cluster::Lab;
 use starling_lab::program;
 use starling_lab::record::LabRecord;
@@ -16,6 +19,7 @@ use starling_lab::web;
 
 use super::events::Events;
 use super::interpreter::Interpreter;
+use super::{LabArgs, TemporaryDirectory};
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 
@@ -44,16 +48,45 @@ pub(crate) struct DetachedLabArgs {
     replicas: Option<u8>,
     #[arg(long)]
     web: Option<u16>,
+    #[arg(long, default_value = "detached")]
+    lifetime: Lifetime,
+}
+
+/// When a background lab ends, other than by `stop` or a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Lifetime {
+    /// Never.
+    Detached,
+    /// When its standard input is closed.
+    Attached,
+    /// Likewise, and it then deletes its directory.
+    Temporary,
+}
+
+/// A background lab whose nodes are running.
+pub(super) struct Started {
+    pub(super) process: Child,
+    /// An absolute path.
+    pub(super) dir: PathBuf,
+    pub(super) record: LabRecord,
+    pub(super) page: Option<String>,
+    /// Warnings for the user.
+    pub(super) notes: Vec<String>,
+}
+
+/// Starts a lab, and leaves it running.
+pub(super) fn detach(dir: &Path, args: &LabArgs) -> CommandResult {
+    let Started { dir, record, page, notes, .. } = start(dir, args, Lifetime::Detached)?;
+    output::line(&super::greeting(&dir, &record, page.as_deref()));
+    output::line(&format!("to stop:       starling lab --dir {} stop", dir.display()));
+    notes.iter().for_each(|note| eprintln!("{note}"));
+    Ok(())
 }
 
 /// Starts a lab in a background process, and waits until all of its nodes are running.
-pub(super) fn detach(
-    dir: &Path,
-    nodes: Option<u16>,
-    replicas: Option<u8>,
-    web: Option<u16>,
-) -> CommandResult {
-    std::fs::create_dir_all(dir).map_err(Failure::failed)?;
+pub(super) fn start(dir: &Path, args: &LabArgs, lifetime: Lifetime) -> Result<Started, Failure> {
+    let LabArgs { nodes, replicas, web, .. } = args;
+    std::fs::create_dir_all(dir).map_err(|error| Failure::Failed(format!("{}: {error}", dir.display())))?;
     let log = dir.join("supervisor.log");
     let log = File::options().create(true).append(true).open(&log).map_err(Failure::failed)?;
     let mut command = program::command().map_err(Failure::failed)?;
@@ -67,9 +100,14 @@ pub(super) fn detach(
     if let Some(port) = web {
         command.args(["--web", &port.to_string()]);
     }
+    match lifetime {
+        Lifetime::Detached => command.stdin(Stdio::null()),
+        Lifetime::Attached => command.stdin(Stdio::piped()).arg("--lifetime=attached"),
+        Lifetime::Temporary => command.stdin(Stdio::piped()).arg("--lifetime=temporary"),
+    };
     // The child must not inherit our stdout or stderr: a caller that reads them to EOF would block until the
     // lab exits.
-    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
+    let child = command.stdout(Stdio::piped()).stderr(log).spawn();
     let mut child = child.map_err(Failure::failed)?;
     let progress = output::spinner("starting");
     let mut error = "the lab exited during startup; see supervisor.log in its directory".to_owned();
@@ -98,10 +136,7 @@ pub(super) fn detach(
     }
     let record = LabRecord::load(dir).map_err(Failure::failed)?;
     let dir = dir.canonicalize().map_err(Failure::failed)?;
-    output::line(&super::greeting(&dir, &record, page.as_deref()));
-    output::line(&format!("to stop:       starling lab --dir {} stop", dir.display()));
-    notes.iter().for_each(|note| eprintln!("{note}"));
-    Ok(())
+    Ok(Started { process: child, dir, record, page, notes })
 }
 
 impl DetachedLabArgs {
@@ -109,6 +144,10 @@ impl DetachedLabArgs {
         // A new session lets the lab outlive the terminal. `setsid` fails only for a process group leader,
         // and a newly spawned child is not one.
         let _ = nix::unistd::setsid();
+        // `--exec` blocks the signals that it forwards, and the nodes must not inherit that.
+        let _ = SigSet::empty().thread_set_mask();
+        // The parent deletes the directory too, unless it is killed.
+        let _temporary = (self.lifetime == Lifetime::Temporary).then(|| TemporaryDirectory(self.dir.clone()));
         match self.start() {
             Ok((interpreter, mut events)) => {
                 send(READY);
@@ -127,13 +166,16 @@ impl DetachedLabArgs {
     fn start(&self) -> Result<(Interpreter, Events), Failure> {
         let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
         let interrupted = super::catch_signals()?;
-        let mut lab =
-            Lab::open(&self.dir, self.nodes, self.replicas, interrupted).map_err(Failure::failed)?;
+        let mut lab = Lab::open(&self.dir, self.nodes, self.replicas, Arc::clone(&interrupted))
+            .map_err(Failure::failed)?;
         if let Err(error) = lab.start(&mut send) {
             lab.shutdown();
             return Err(Failure::failed(error));
         }
         let events = Events::new(lab.dir())?;
+        if self.lifetime != Lifetime::Detached {
+            events.end_with_standard_input(interrupted);
+        }
         super::refusals(&mut lab).iter().for_each(|refusal| send(&format!("{NOTE}{refusal}")));
         let mut interpreter = Interpreter::new(lab, events.web_commands(), None);
         if let Some(listener) = listener {

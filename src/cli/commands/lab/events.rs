@@ -185,6 +185,16 @@ impl Events {
         Ok(())
     }
 
+    /// Stops the lab when stdin is closed, and sets `interrupted` to abort the current command.
+    pub(super) fn end_with_standard_input(&self, interrupted: Arc<AtomicBool>) {
+        let events = self.sender.clone();
+        std::thread::spawn(move || {
+            let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            interrupted.store(true, Ordering::Relaxed);
+            let _ = events.send(Event::End { failed: false });
+        });
+    }
+
     /// Closes the prompt and restores the terminal. From now on, Ctrl-C stops the lab.
     pub(super) fn close_prompt(&mut self) {
         self.sigint_is_for_command.store(false, Ordering::Relaxed);

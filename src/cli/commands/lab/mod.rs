@@ -1,5 +1,6 @@
 //! `starling lab`: a cluster on this machine, with commands to inject faults.
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,14 +19,17 @@ use crate::prompt::completion::Completion;
 use crate::prompt::editor::say;
 use crate::prompt::terminal::Terminal;
 
+mod chaos;
 mod detached;
 mod events;
+mod exec;
 mod http;
 mod interpreter;
 mod load;
 mod redis;
 mod rolling_restart;
 
+use chaos::Chaos;
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
 use events::{Event, Events, Origin};
 use interpreter::{Interpreter, WORDS};
@@ -43,6 +47,9 @@ deletes it on exit.
 A running lab, detached or not, also accepts commands from other processes: starling lab --dir DIR \
 COMMAND.
 
+--exec tests an application. Its shell command gets the variables STARLING_LAB, STARLING_SEEDS and \
+REDIS_URL, and for HTTP, TOKEN, CA, N1, N1_H3, N2 and so on. It can inject faults with starling lab COMMAND.
+
 Examples:
   # Five nodes and a prompt, without and with the web page
   starling lab
@@ -56,6 +63,10 @@ Examples:
   starling lab --dir ./lab 'partition n1,n2 | n3,n4,n5'
   starling lab --dir ./lab kill n2
   starling lab --dir ./lab stop
+
+  # Test an application, without and with random faults
+  starling lab --exec 'pytest -x'
+  starling lab --exec 'pytest -x' --chaos 7
 
   # Run a scenario
   starling lab --scenario tests/scenarios/split_brain.scenario
@@ -81,20 +92,42 @@ pub(crate) struct LabArgs {
     /// Run the scenario in this file on a lab of the size that it specifies, then exit
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "detach", "command"])]
     scenario: Option<PathBuf>,
+    /// Run this shell command against the lab, then stop the lab and exit with the command's exit code
+    #[arg(long, value_name = "SHELL_COMMAND", conflicts_with_all = ["detach", "scenario", "command"])]
+    exec: Option<OsString>,
+    /// Inject random faults, and print each one to stderr. The same seed gives the same schedule
+    #[arg(long, value_name = "SEED", conflicts_with_all = ["detach", "scenario", "command"])]
+    chaos: Option<u64>,
     #[command(flatten)]
     shown: OutputOptions,
-    /// Command to send to the lab that is running in --dir
-    #[arg(requires = "dir", trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas"])]
+    /// Command to send to the lab that is running in --dir, or else in $STARLING_LAB
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas"])]
     command: Vec<String>,
 }
 
 impl LabArgs {
     pub(crate) fn run(self) -> CommandResult {
-        match (&self.dir, self.detach) {
-            (Some(dir), _) if !self.command.is_empty() => ask(dir, &self.command, self.shown),
-            (Some(dir), true) => detached::detach(dir, self.nodes, self.replicas, self.web),
-            _ => self.run_here(),
+        match (&self.exec, &self.dir) {
+            _ if !self.command.is_empty() => ask(&self.running_lab()?, &self.command, self.shown),
+            // An unset variable in a CI script must not look like a test suite that passed.
+            (Some(line), _) if line.as_encoded_bytes().trim_ascii().is_empty() => {
+                Err(Failure::Usage("--exec needs a command, such as --exec 'pytest -x'".to_owned()))
+            }
+            (Some(line), _) => exec::run(&self, line),
+            (None, Some(dir)) if self.detach => detached::detach(dir, &self),
+            (None, _) => self.run_here(),
         }
+    }
+
+    /// The directory of the lab that a command is sent to.
+    fn running_lab(&self) -> Result<PathBuf, Failure> {
+        let of_environment = || std::env::var_os("STARLING_LAB").filter(|dir| !dir.is_empty());
+        self.dir.clone().or_else(|| of_environment().map(PathBuf::from)).ok_or_else(|| {
+            let command = &self.command[0];
+            Failure::Usage(format!(
+                "to send {command:?} to a running lab, pass --dir <DIR> or set STARLING_LAB"
+            ))
+        })
     }
 
     fn run_here(mut self) -> CommandResult {
@@ -147,6 +180,7 @@ impl LabArgs {
             eprintln!("{greeting}");
         }
         refusals.iter().for_each(|refusal| eprintln!("{refusal}"));
+        let _chaos = self.chaos.map(|seed| Chaos::start(&dir, seed, record.names()));
         events.read_standard_input(terminal, self.shown, Completion::new(WORDS, record.names()))?;
         if serve(interpreter, &mut events) { Err(Failure::AlreadyReported) } else { Ok(()) }
     }

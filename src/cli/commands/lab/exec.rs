@@ -1,0 +1,88 @@
+//! `--exec`: runs a shell command against a lab, and then stops the lab.
+//!
+//! ```text
+//! starling lab --exec ──┬── sh -c COMMAND    shares our terminal and process group
+//!                       └── the lab ── nodes  in its own session; stops when our pipe to it closes
+//! ```
+//!
+//! The lab is a separate process so that Ctrl-C reaches only the command, which can then still use the
+//! cluster while it shuts down.
+
+mod job;
+
+use std::ffi::OsStr;
+use std::path::Path;
+use std::process::Command;
+
+use starling_lab::control::{self, ControlRequest};
+use starling_lab::record::LabRecord;
+
+use super::chaos::Chaos;
+use super::detached::{self, Lifetime};
+use super::{LabArgs, TemporaryDirectory};
+use crate::child::signals::Signals;
+use crate::executor::THREADS_VARIABLE;
+use crate::failure::{CommandResult, Failure};
+
+pub(super) fn run(args: &LabArgs, line: &OsStr) -> CommandResult {
+    let signals = Signals::catch(true).map_err(Failure::failed)?;
+    let temporary;
+    let (dir, lifetime) = match &args.dir {
+        Some(dir) => (dir.as_path(), Lifetime::Attached),
+        None => {
+            temporary = TemporaryDirectory::new("starling-lab")?;
+            (temporary.path(), Lifetime::Temporary)
+        }
+    };
+    let mut lab = detached::start(dir, args, lifetime)?;
+    let code = run_in(&lab, args, line, &signals);
+    // `wait` first closes the lab's standard input.
+    let _ = lab.process.wait();
+    match code? {
+        0 => Ok(()),
+        code => Err(Failure::Command(code)),
+    }
+}
+
+/// Returns the command's exit code.
+fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signals) -> Result<u8, Failure> {
+    let mut command = Command::new("/bin/sh");
+    command.arg("-c").arg(line).env("STARLING_LAB", &lab.dir).envs(variables(&lab.dir, &lab.record)?);
+    // `starling` refuses to run if both `STARLING_CONNECT` and `STARLING_LAB` are set.
+    command.env_remove("STARLING_CONNECT").env_remove(THREADS_VARIABLE);
+    let nodes = lab.record.names();
+    eprintln!("lab: {} nodes are running in {}", nodes.len(), lab.dir.display());
+    lab.page.iter().for_each(|page| eprintln!("lab: in a browser: {page}"));
+    lab.notes.iter().for_each(|note| eprintln!("lab: {note}"));
+    let chaos = args.chaos.map(|seed| Chaos::start(&lab.dir, seed, nodes.clone()));
+    chaos.iter().for_each(Chaos::wait_for_first_fault);
+    let code = job::run(&mut command, signals, lab.process.id());
+    chaos.into_iter().for_each(Chaos::stop);
+    if let (Ok(code @ 1..), Some(seed)) = (&code, args.chaos) {
+        eprintln!(
+            "lab: the command exited with code {code}; to rerun it under the same faults:\n  \
+             starling lab --nodes {} --replicas {} --chaos {seed} --exec {}",
+            nodes.len(),
+            lab.record.replicas,
+            shell_words::quote(&line.to_string_lossy())
+        );
+    }
+    code
+}
+
+/// The variables that the lab's `redis` and `http` commands print, and the addresses of all nodes.
+fn variables(dir: &Path, record: &LabRecord) -> Result<Vec<(String, String)>, Failure> {
+    let mut variables = Vec::new();
+    for command in ["redis", "http"] {
+        let reply = control::ask(dir, &ControlRequest::plain(command)).map_err(Failure::failed)?;
+        if !reply.ok {
+            return Err(Failure::Failed(format!("the command was not run: {}", reply.err)));
+        }
+        for assignment in shell_words::split(&reply.out).map_err(Failure::failed)? {
+            variables.extend(assignment.split_once('=').map(|(name, value)| (name.into(), value.into())));
+        }
+    }
+    let seeds = Vec::from_iter(record.addresses().iter().map(ToString::to_string));
+    variables.push(("STARLING_SEEDS".to_owned(), seeds.join(",")));
+    Ok(variables)
+}
