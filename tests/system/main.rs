@@ -40,6 +40,7 @@ mod repair;
 mod ring_changes;
 mod scenarios;
 mod soak;
+mod testing;
 mod tutorial;
 mod web;
 
