@@ -5,9 +5,9 @@
 //!                ◀──reports────
 //! ```
 //!
-//! The watchdog [tracks](super::processes) the command's descendants, including orphans, and exits when the
-//! last one has exited. It kills them all if `starling lease` dies, or if the lease expires without a
-//! renewal, for example because `starling lease` is suspended.
+//! The watchdog [tracks](crate::child::processes) the command's descendants, including orphans, and exits
+//! when the last one has exited. It kills them all if `starling lease` dies, or if the lease expires without
+//! a renewal, for example because `starling lease` is suspended.
 
 use std::ffi::OsString;
 use std::fs::File;
