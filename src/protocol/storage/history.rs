@@ -24,6 +24,11 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 /// cause cache misses.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// The size of a [`LoggedChange`] with 64-bit pointers. It is used on every platform, so that simulations do
+/// not depend on the pointer size.
+const CHANGE_BYTES: usize = 64;
+const _: () = assert!(usize::BITS != 64 || size_of::<LoggedChange>() == CHANGE_BYTES);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LoggedChange {
     lsn: Lsn,
@@ -57,7 +62,7 @@ impl LoggedChange {
 
     /// Approximate memory in bytes, allowing for the queue being half empty.
     fn memory(&self) -> u64 {
-        (self.bytes.len() + 2 * size_of::<LoggedChange>()) as u64
+        (self.bytes.len() + 2 * CHANGE_BYTES) as u64
     }
 }
 

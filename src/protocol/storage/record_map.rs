@@ -23,6 +23,11 @@ const PREFETCH_BYTES_MAX: usize = 2 << 10;
 /// The measured allocator overhead for a small record, from rounding and partly filled pages.
 const ALLOCATION_OVERHEAD_BYTES: usize = 48;
 
+/// The size of a [`KeyValue`] with 64-bit pointers. Memory limits decide when the engine flushes and evicts,
+/// so they use this size on every platform, and a simulation in WebAssembly takes the same course.
+const KEY_VALUE_BYTES: usize = 24;
+const _: () = assert!(usize::BITS != 64 || size_of::<KeyValue>() == KEY_VALUE_BYTES);
+
 /// A prefetch target: a key's slot and hash, and how many bytes of its record will be read. All maps use the
 /// same slot and hash for a key, so one target works for any map.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +118,8 @@ impl<T> RecordMap<T> {
 
     /// The approximate memory of one record in bytes, allowing for tables being half empty.
     pub(super) fn bytes_of(record: &KeyValue) -> u64 {
-        (record.bytes.len() + ALLOCATION_OVERHEAD_BYTES + 2 * size_of::<(KeyValue, T)>()) as u64
+        let entry_bytes = KEY_VALUE_BYTES + size_of::<T>().next_multiple_of(8);
+        (record.bytes.len() + ALLOCATION_OVERHEAD_BYTES + 2 * entry_bytes) as u64
     }
 
     pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&(KeyValue, T)> {

@@ -37,7 +37,7 @@ impl Feature {
         let all =
             Vec::from_iter(FEATURES.into_iter().filter(|feature| uses_expiry || *feature != Feature::Expiry));
         let pairs = pairs(&all);
-        let pair = pairs[(seed as usize % pairs.len() + key) % pairs.len()];
+        let pair = pairs[((seed % pairs.len() as u64) as usize + key) % pairs.len()];
         let mut rng = Rng::from_number(seed ^ key as u64);
         all.into_iter().filter(|feature| rng.chance(300) || pair.contains(feature)).collect()
     }
