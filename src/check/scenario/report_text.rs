@@ -116,6 +116,10 @@ fn written(outcome: Outcome, found: &StepResult) -> String {
         Outcome::Committed => format!("committed by {}{siblings}", found.acks.len()),
         Outcome::Unknown if found.acks.is_empty() => format!("unknown{}", because(found)),
         Outcome::Unknown => format!("unknown{}; on disk at {}", because(found), found.acks.len()),
+        Outcome::NotApplied if let Some(values) = &found.values => match values.is_empty() {
+            true => "not applied: the key has no value".to_owned(),
+            false => format!("not applied: the key holds {}", quoted(values.iter())),
+        },
         Outcome::NotApplied => format!("not applied{}", because(found)),
     }
 }

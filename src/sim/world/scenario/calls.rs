@@ -201,7 +201,7 @@ impl Calls {
             Answer::Written(written) if self.updates.contains_key(&number) && is_final(&written) => {
                 return self.continue_updates(number, written, now, actions);
             }
-            Answer::Written(written) if written.outcome != Written::Committed => {
+            Answer::Written(written) if !is_final(&written) => {
                 call.in_doubt |= written.outcome == Written::Unknown;
                 call.partial_answer.dot = call.partial_answer.dot.or(written.dot);
                 call.partial_answer.acks.extend(written.acks);
@@ -209,7 +209,9 @@ impl Calls {
                 call.partial_answer.acks.dedup();
                 written.problem
             }
-            Answer::Written(_) if let Some(Repeat::Times(left @ 2..)) = self.repeats.get_mut(&number) => {
+            Answer::Written(WriteAnswer { found: None, .. })
+                if let Some(Repeat::Times(left @ 2..)) = self.repeats.get_mut(&number) =>
+            {
                 *left -= 1;
                 *call = Call::new(call.hosts.clone(), call.request.clone(), now, call.until);
                 return actions.push(ClientAction::Wake { client: number, at: now });
