@@ -40,12 +40,13 @@ fn complain(found: &[String]) {
 }
 
 #[test]
-fn unsafe_code_is_allowed_in_one_place() {
+fn unsafe_code_is_allowed_only_to_export_symbols() {
     let mut allowed = Vec::new();
     for (path, text) in sources("src") {
+        assert!(!code(&text).any(|(_, code)| code.contains("unsafe {")), "{path} has an unsafe block");
         allowed.extend(code(&text).filter(|(_, code)| code.contains("unsafe_code")).map(|_| path.clone()));
     }
-    assert_eq!(allowed, ["src/store/sled/durability.rs"]);
+    assert_eq!(allowed, ["src/course/wasm.rs", "src/store/sled/durability.rs"]);
 }
 
 #[test]

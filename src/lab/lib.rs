@@ -14,7 +14,9 @@
 
 pub mod cluster;
 pub mod control;
+pub mod journal;
 pub mod load;
+pub mod messages;
 pub mod monitor;
 pub mod process;
 pub mod process_table;

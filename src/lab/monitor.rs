@@ -6,20 +6,28 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_lite::future::zip;
+use serde::Serialize;
 use starling_check::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, Placement, ProcessState, Rings, Snapshot,
+    self, ActorNames, FaultyLink, Held, KeySnapshot, Message, NodeSnapshot, Placement, ProcessState, Rings,
+    ShownOperation, Snapshot,
 };
 use starling_client::{Client, ConnectOptions};
 use starling_core::codec;
 use starling_core::ring::entry::Name;
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::{LocalRecord, RingRequest, Status, Topology};
+use starling_core::wire::tap::Follow;
 
-use super::cluster::layout::SharedLayout;
+use super::cluster::layout::{Layout, SharedLayout};
+use super::journal::{self, Journal};
+use super::messages::Messages;
 use super::process::State;
 
 /// A node that takes longer than this is shown as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);
+
+/// The nodes of a lab accept no longer keys.
+const FOLLOWED_KEY_BYTES_MAX: usize = 4 << 10;
 
 /// Connections to a lab's nodes, and the ring versions and actor IDs that those nodes have reported.
 #[derive(Debug)]
@@ -30,6 +38,17 @@ pub struct Monitor {
     clients: BTreeMap<u32, Client>,
     rings: Rings,
     actors: ActorNames,
+    messages: Messages,
+    journal: Journal,
+}
+
+/// The state of the lab, and what has happened recently. Times are in microseconds since the Unix epoch.
+#[derive(Debug, Serialize)]
+pub struct Observation {
+    at_us: u64,
+    snapshot: Snapshot,
+    messages: Vec<Message>,
+    operations: Vec<ShownOperation>,
 }
 
 /// One node's replies.
@@ -45,7 +64,7 @@ struct Answers {
 impl Monitor {
     /// Creates a monitor that connects on first use, with the credentials in `options`.
     #[must_use]
-    pub fn new(layout: SharedLayout, mut options: ConnectOptions) -> Monitor {
+    pub fn new(layout: SharedLayout, journal: Journal, mut options: ConnectOptions) -> Monitor {
         options.deadlines.connect = ANSWER_DEADLINE;
         options.deadlines.request = ANSWER_DEADLINE;
         Monitor {
@@ -54,6 +73,8 @@ impl Monitor {
             clients: BTreeMap::new(),
             rings: Rings::default(),
             actors: ActorNames::default(),
+            messages: Messages::default(),
+            journal,
         }
     }
 
@@ -64,9 +85,21 @@ impl Monitor {
         self.rings.placement(number)
     }
 
-    /// Queries all running nodes concurrently for their own state and for one key.
-    pub async fn snapshot(&mut self, key: &str) -> Snapshot {
+    /// Takes a snapshot that includes `key`. From now on, the nodes report their messages about that key.
+    pub async fn observe(&mut self, key: &str, gossip: bool) -> Observation {
         let layout = self.layout.get();
+        let keys = (key.len() <= FOLLOWED_KEY_BYTES_MAX).then(|| key.to_owned().into());
+        self.messages.follow(&layout.sockets, &Follow { keys: keys.into_iter().collect(), gossip });
+        let snapshot = self.snapshot(&layout, key).await;
+        let mut messages = self.messages.recent();
+        self.journal.name_clients(&mut messages);
+        let operations = self.journal.operations().into_iter();
+        let operations = operations.map(|operation| ShownOperation::of(operation, &self.actors)).collect();
+        Observation { at_us: journal::now_us(), snapshot, messages, operations }
+    }
+
+    /// Queries all running nodes concurrently for their own state and for one key.
+    async fn snapshot(&mut self, layout: &Layout, key: &str) -> Snapshot {
         let mut tasks = Vec::new();
         for (name, address, state) in &layout.nodes {
             if let State::Running { pid } = state {

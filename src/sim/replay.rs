@@ -1,4 +1,4 @@
-//! A simulated run as a series of snapshots, which the lab's web page plays back.
+//! A simulated run as a series of snapshots, messages and operations, which the lab's web page plays back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use starling_check::history::{Ending, History};
+use starling_check::history::{self, Action, Ending, History};
 use starling_check::scenario::Scenario;
-use starling_check::snapshot::{Placement, Snapshot, Traffic};
+use starling_check::scenario::script::{Step, StepAction};
+use starling_check::snapshot::{
+    Message, Operation, OperationEnding, Placement, ShownOperation, Snapshot, Traffic, Verdict,
+};
+use starling_core::causality::VersionVector;
 use starling_core::time::Moment;
 
 use super::options::{Options, Recording};
 use super::world::recorder::Recorder;
 use super::world::{self, scenario};
+
+/// The timeline of a seed shows this many operations on the tracked key.
+const OPERATIONS_MAX: usize = 5_000;
+
+/// How to record a run.
+#[derive(Debug, Default)]
+pub struct ReplayOptions {
+    pub progress: Arc<Progress>,
+    /// Whether to record heartbeats and gossip too.
+    pub follows_gossip: bool,
+}
 
 /// Lets another thread monitor and cancel a run.
 #[derive(Debug, Default)]
@@ -29,32 +44,52 @@ pub struct Progress {
 #[derive(Debug, Serialize)]
 pub struct Frame {
     /// Virtual time.
-    pub at_ms: u64,
+    pub at_us: u64,
     /// The number of scenario steps that have started. The final checks count as a step.
     pub step: usize,
     /// The cluster.
     pub snapshot: Snapshot,
 }
 
-/// A message with its virtual time.
+/// A fault, a start or a stop.
 #[derive(Debug, Serialize)]
 pub struct Event {
-    at_ms: u64,
+    at_us: u64,
     text: String,
+}
+
+/// The part of a run that belongs to one step of a scenario.
+#[derive(Debug, Serialize)]
+pub struct StepSpan {
+    pub from_us: u64,
+    pub until_us: u64,
+    /// The index of the frame that shows the step's result.
+    pub frame: usize,
+    /// The index of the step's operation, if it is a request.
+    pub operation: Option<usize>,
 }
 
 /// A recorded run.
 #[derive(Debug, Default, Serialize)]
 pub struct Replay {
-    frames: Vec<Frame>,
+    pub frames: Vec<Frame>,
     /// Indexed by the placement numbers in the frames.
     placements: Vec<Placement>,
-    /// For a scenario: responses and errors, by step index.
-    answers: BTreeMap<usize, Event>,
+    /// The messages about the tracked keys.
+    pub messages: Vec<Message>,
+    /// Whether the earliest messages were dropped, because there were too many.
+    is_truncated: bool,
+    pub operations: Vec<ShownOperation>,
+    /// For a scenario: the steps that ran, followed by the final checks.
+    pub steps: Vec<StepSpan>,
+    /// For a scenario: why its last step failed.
+    step_error: Option<String>,
     /// For a seed: faults, starts and stops.
     events: Vec<Event>,
     /// For a seed: the operations in each second.
     traffic: Vec<Traffic>,
+    /// For a seed: the hash of all events.
+    trace_hash: Option<String>,
     /// Violated invariants, unmet expectations and steps that failed.
     findings: Vec<String>,
 }
@@ -65,45 +100,119 @@ impl Replay {
         scenario: &Scenario,
         seed: u64,
         pause: Duration,
-        progress: Arc<Progress>,
+        options: ReplayOptions,
     ) -> Result<Replay, String> {
-        let mut recorder = Recorder::new(progress);
+        let mut recorder = Recorder::new(options);
         recorder.pause = (!pause.is_zero()).then_some((scenario.steps.len(), pause));
+        let client = |step: &Step| match &step.action {
+            StepAction::Request(request) => request.client_name().to_owned(),
+            StepAction::Command(_) | StepAction::SimFault(_) => String::new(),
+        };
+        recorder.taps.names.clients = Some(scenario.steps.iter().map(client).collect());
         let (outcome, recorder) = scenario::record(scenario, seed, recorder);
-        let replay = Replay::of_frames(recorder)?;
+        let steps = step_spans(&recorder, &outcome.operations);
+        let replay = Replay::of_recording(recorder, outcome.operations.into_values())?;
         if replay.frames.is_empty() {
             return Err(outcome.failures.join("; "));
         }
-        let answer = |(step, (at, text))| (step, Event { at_ms: millis(at), text });
         Ok(Replay {
-            answers: outcome.answers.into_iter().map(answer).collect(),
+            steps,
+            step_error: outcome.step_error,
             findings: outcome.violations.iter().map(ToString::to_string).chain(outcome.failures).collect(),
             ..replay
         })
     }
 
     /// Runs a seed and tracks one key.
-    pub fn of_seed(options: &Options, key: Bytes, progress: Arc<Progress>) -> Result<Replay, String> {
+    pub fn of_seed(options: &Options, key: Bytes, replay_options: ReplayOptions) -> Result<Replay, String> {
         let options = Options { recording: Recording::Faults, ..options.clone() };
-        let (report, recorder) = world::record(&options, key, Recorder::new(progress));
+        let (report, recorder) = world::record(&options, key.clone(), Recorder::new(replay_options));
         let events = report.timeline.iter().map(|line| Event {
-            at_ms: millis(line.at.since(Moment::default())),
+            at_us: line.at.0,
             text: format!("{} {}", line.who, line.text).trim_start().to_owned(),
         });
+        let operations = report.history.operations.iter().filter(|operation| operation.key == key);
         Ok(Replay {
             events: events.collect(),
             traffic: traffic(&report.history, report.simulated),
+            trace_hash: Some(format!("{:016x}", report.trace_hash)),
             findings: report.violations.iter().map(ToString::to_string).collect(),
-            ..Replay::of_frames(recorder)?
+            ..Replay::of_recording(recorder, operations.take(OPERATIONS_MAX).map(operation_of))?
         })
     }
 
-    fn of_frames(recorder: Recorder) -> Result<Replay, String> {
+    fn of_recording(
+        recorder: Recorder,
+        operations: impl Iterator<Item = Operation>,
+    ) -> Result<Replay, String> {
         if let Some(error) = recorder.error {
             return Err(error);
         }
-        let placements = (0..).map_while(|number| recorder.rings.placement(number)).collect();
-        Ok(Replay { frames: recorder.frames, placements, ..Replay::default() })
+        Ok(Replay {
+            placements: (0..).map_while(|number| recorder.rings.placement(number)).collect(),
+            messages: recorder.taps.log.messages(),
+            is_truncated: recorder.taps.log.is_truncated(),
+            operations: operations.map(|operation| ShownOperation::of(operation, &recorder.actors)).collect(),
+            frames: recorder.frames,
+            ..Replay::default()
+        })
+    }
+}
+
+/// A step lasts until the next one starts. If that is another request and starts at the same moment, the two
+/// are concurrent, and the first lasts until its response.
+fn step_spans(recorder: &Recorder, operations: &BTreeMap<usize, Operation>) -> Vec<StepSpan> {
+    let (frames, starts) = (&recorder.frames, &recorder.step_starts);
+    let span = |(number, &from_us): (usize, &u64)| {
+        let operation = operations.keys().position(|step| *step == number);
+        let is_concurrent =
+            starts.get(number + 1) == Some(&from_us) && operations.contains_key(&(number + 1));
+        let ending = operations.get(&number).and_then(|operation| operation.ending.as_ref());
+        let (until_us, frame) = match (ending.filter(|_| is_concurrent), starts.get(number + 1)) {
+            (Some(ending), _) => {
+                (ending.at_us, frames.iter().rposition(|frame| frame.at_us <= ending.at_us)?)
+            }
+            (None, Some(&next)) => (next, frames.iter().rposition(|frame| frame.step <= number + 1)?),
+            (None, None) => (frames.last()?.at_us, frames.len() - 1),
+        };
+        Some(StepSpan { from_us, until_us, frame, operation })
+    };
+    starts.iter().enumerate().filter_map(span).collect()
+}
+
+/// Converts an operation of a simulated client.
+fn operation_of(operation: &history::Operation) -> Operation {
+    let request = match &operation.action {
+        Action::Write { deletes: true, .. } => "delete".to_owned(),
+        Action::Write { id, .. } => format!("put {id}"),
+        Action::Read { .. } => "get".to_owned(),
+        Action::Compare => "explain".to_owned(),
+    };
+    let ending = match &operation.ending {
+        Ending::Open => None,
+        Ending::Committed(_) => Some((Verdict::Ok, "committed".to_owned())),
+        Ending::Unknown => Some((Verdict::Unknown, "unknown".to_owned())),
+        Ending::NotApplied => Some((Verdict::Failed, "not applied".to_owned())),
+        Ending::Unavailable => Some((Verdict::Failed, "unavailable".to_owned())),
+        Ending::Equal => Some((Verdict::Ok, "replicas equal".to_owned())),
+        Ending::Answered(seen) if seen.values.is_empty() => Some((Verdict::Ok, "no value".to_owned())),
+        Ending::Answered(seen) => {
+            Some((Verdict::Ok, Vec::from_iter(seen.values.iter().map(|(id, _)| id.to_string())).join(", ")))
+        }
+    };
+    let at_us = operation.ended.0;
+    Operation {
+        client: format!("c{}", operation.client),
+        via: None,
+        key: Some(String::from_utf8_lossy(&operation.key).into_owned()),
+        request,
+        started_us: operation.invoked.0,
+        ending: ending.map(|(verdict, response)| OperationEnding {
+            at_us,
+            verdict,
+            response,
+            context: VersionVector::new(),
+        }),
     }
 }
 
@@ -118,8 +227,8 @@ fn traffic(history: &History, span: Duration) -> Vec<Traffic> {
     seconds.iter().map(|operations| Traffic::of(operations)).collect()
 }
 
-pub(super) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+pub(super) fn micros(span: Duration) -> u64 {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -130,8 +239,9 @@ mod tests {
     fn recording_does_not_change_a_run() {
         for seed in 1..=6 {
             let options = Options { duration: Duration::from_secs(10), ..Options::new(seed) };
-            let (recorded, recorder) = world::record(&options, "k0".into(), Recorder::default());
-            assert!(recorder.frames.len() > 2);
+            let recorder = Recorder::new(ReplayOptions { follows_gossip: true, ..ReplayOptions::default() });
+            let (recorded, recorder) = world::record(&options, "k0".into(), recorder);
+            assert!(recorder.frames.len() > 2 && !recorder.taps.log.messages().is_empty());
             assert_eq!(recorded.trace_hash, world::run(&options).trace_hash, "seed {seed}");
         }
     }
@@ -139,7 +249,7 @@ mod tests {
     #[test]
     fn frames_show_hints_until_they_are_delivered() {
         let scenario = Scenario::parse(include_str!("../../tests/scenarios/sloppy_quorum.scenario")).unwrap();
-        let replay = Replay::of_scenario(&scenario, 1, Duration::ZERO, Arc::default()).unwrap();
+        let replay = Replay::of_scenario(&scenario, 1, Duration::ZERO, ReplayOptions::default()).unwrap();
         let held_after = |step: usize| -> Vec<String> {
             let frame = replay.frames.iter().rfind(|frame| frame.step == step).unwrap();
             frame.snapshot.keys[0].held.values().map(|held| held.values().collect()).collect()
@@ -147,7 +257,8 @@ mod tests {
         assert_eq!(held_after(0), [""; 5]);
         assert_eq!(held_after(4), ["apple", "milk", "milk", "apple", "apple"]);
         assert_eq!(held_after(9), ["apple", "apple", "apple", "", ""]);
-        assert_eq!(replay.answers[&4].text, "milk");
+        let read = &replay.operations[replay.steps[4].operation.unwrap()].operation;
+        assert_eq!(read.ending.as_ref().unwrap().response, "milk");
         assert_eq!(replay.findings, [""; 0]);
     }
 
@@ -155,9 +266,13 @@ mod tests {
     fn frames_distinguish_departed_nodes_from_down_nodes() {
         use starling_check::snapshot::ProcessState::{Down, Left, Running};
         let script = "then leave n1\nthen wait\nthen kill n2\nthen remove n2\nthen wait\nthen wipe n3";
-        let replay =
-            Replay::of_scenario(&Scenario::parse(script).unwrap(), 1, Duration::ZERO, Arc::default())
-                .unwrap();
+        let replay = Replay::of_scenario(
+            &Scenario::parse(script).unwrap(),
+            1,
+            Duration::ZERO,
+            ReplayOptions::default(),
+        )
+        .unwrap();
         let nodes = &replay.frames.iter().rfind(|frame| frame.step == 6).unwrap().snapshot.nodes;
         assert_eq!(
             nodes.iter().map(|node| node.process).collect::<Vec<_>>(),
@@ -168,9 +283,10 @@ mod tests {
     #[test]
     fn runs_end_when_they_are_too_long_or_cancelled() {
         let scenario = Scenario::parse("nodes 2\nat 1s put k v\nat 700h leave n2\nthen wait").unwrap();
-        let error = Replay::of_scenario(&scenario, 1, Duration::ZERO, Arc::default()).unwrap_err();
+        let error = Replay::of_scenario(&scenario, 1, Duration::ZERO, ReplayOptions::default()).unwrap_err();
         assert!(error.contains("too long"), "{error}");
-        let cancelled = Arc::new(Progress { is_cancelled: true.into(), ..Progress::default() });
+        let progress = Arc::new(Progress { is_cancelled: true.into(), ..Progress::default() });
+        let cancelled = ReplayOptions { progress, follows_gossip: false };
         assert!(Replay::of_seed(&Options::new(1), "k0".into(), cancelled).unwrap_err().contains("cancelled"));
     }
 }

@@ -30,6 +30,7 @@ mod run;
 pub(super) mod scenario;
 mod schedule_runner;
 mod setup;
+mod taps;
 #[cfg(test)]
 mod tests;
 mod zombies;
@@ -473,6 +474,9 @@ impl World {
         let Some(process) = &mut host.process else { return };
         let admission = checkers.input(index, &process.node, queue.now(), &input);
         let cause = Cause::of(&input);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.observe(index, queue.now(), |tap| tap.input(&process.node, &input));
+        }
         let mut outputs = std::mem::take(&mut self.outputs);
         process.node.handle(host.clock.now(queue.now()), input, &mut outputs);
         checkers.check_bounds(index, &process.node, admission, &outputs);
@@ -485,6 +489,9 @@ impl World {
     fn execute_outputs(&mut self, index: usize, mut outputs: Vec<Output>) {
         for output in outputs.drain(..) {
             let cluster = &mut self.cluster;
+            if let (Some(recorder), Some(node)) = (&mut self.recorder, cluster.hosts[index].node()) {
+                recorder.observe(index, cluster.now(), |tap| tap.output(node, &output));
+            }
             match output {
                 Output::Send { to, message } => self.send(index, &to, message),
                 Output::Respond { session, id, answer } => {

@@ -6,6 +6,8 @@
 pub enum Dialect {
     /// `starling shell` or the lab's prompt.
     Prompt,
+    /// The lab's prompt, which also has named clients.
+    Lab,
     /// A step of a scenario.
     Scenario,
 }
@@ -104,6 +106,7 @@ impl Verb {
     pub fn options(&self, dialect: Dialect) -> Vec<&'static str> {
         match dialect {
             Dialect::Prompt => [self.shared, self.prompt_only, &["via", "deadline"]].concat(),
+            Dialect::Lab => [self.shared, self.prompt_only, &["via", "as", "deadline"]].concat(),
             Dialect::Scenario => [self.shared, self.scenario_only, &["via", "as", "deadline"]].concat(),
         }
     }

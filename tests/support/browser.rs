@@ -16,6 +16,7 @@ pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const END: &str = "\u{e010}";
 pub(crate) const RIGHT: &str = "\u{e014}";
+pub(crate) const DOWN: &str = "\u{e015}";
 const SELECT_ALL: &str = "\u{e009}a\u{e000}";
 
 /// The JSON field in which WebDriver returns an element reference.
@@ -120,6 +121,11 @@ impl Browser {
         text.as_str().unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
+    /// The number of matching elements.
+    pub(crate) fn count(&self, selector: &str) -> u64 {
+        self.evaluate(&format!("document.querySelectorAll({}).length", json!(selector))).as_u64().unwrap()
+    }
+
     /// Repeats an attempt until it succeeds.
     #[track_caller]
     fn retry(&self, attempt: impl Fn() -> Result<(), String>) {
@@ -179,6 +185,14 @@ impl Browser {
     pub(crate) fn press(&self, key: &str) {
         let actions = json!([{"type": "keyDown", "value": key}, {"type": "keyUp", "value": key}]);
         self.post("/actions", json!({"actions": [{"type": "key", "id": "keyboard", "actions": actions}]}))
+            .unwrap();
+    }
+
+    /// Moves the mouse over an element.
+    pub(crate) fn hover(&self, selector: &str) {
+        let element = self.post("/element", json!({"using": "css selector", "value": selector})).unwrap();
+        let actions = json!([{"type": "pointerMove", "origin": element, "x": 0, "y": 0}]);
+        self.post("/actions", json!({"actions": [{"type": "pointer", "id": "mouse", "actions": actions}]}))
             .unwrap();
     }
 

@@ -234,8 +234,13 @@ pub(crate) fn signal(pid: u64, signal: &str) {
 /// With `STARLING_TOOLS=required`, a missing tool fails the test instead.
 pub(crate) fn is_installed(command: &[&str], remedy: &str) -> bool {
     let works = Command::new(command[0]).args(&command[1..]).output().is_ok_and(|ran| ran.status.success());
+    is_available(works, command[0], remedy)
+}
+
+/// Returns `works`. If it is false, reports that a test is skipped, or fails the test if all tools are required.
+pub(crate) fn is_available(works: bool, what: &str, remedy: &str) -> bool {
     if !works {
-        let why = format!("a test needs {}: {remedy}", command[0]);
+        let why = format!("a test needs {what}: {remedy}");
         assert!(!std::env::var("STARLING_TOOLS").is_ok_and(|value| value == "required"), "{why}");
         // The test runner would hide `eprintln!`.
         writeln!(std::io::stderr().lock(), "NOT RUN: {why}").unwrap();

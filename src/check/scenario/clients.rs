@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{ContextToken, Record, Sibling};
+use starling_core::causality::{ContextToken, Record, Sibling, VersionVector};
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Problem, ReadAnswer, Written};
@@ -126,6 +126,12 @@ impl Clients {
     /// Every key name with its actual key.
     pub(super) fn keys(&self) -> Vec<(String, Bytes)> {
         self.keys.iter().map(|(key_name, key)| (key_name.clone(), key.clone())).collect()
+    }
+
+    /// The context that a step's client holds for the step's key.
+    pub(super) fn context(&self, step: &Step) -> Option<VersionVector> {
+        let StepAction::Request(request) = &step.action else { return None };
+        self.held(request.client.as_deref(), &ContextSource::Own, step.action.key()?)?.token.peek()
     }
 
     /// Whether the client has a request in flight.

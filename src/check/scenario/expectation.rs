@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_core::wire::client::{Health, Outcome};
 
+use super::super::snapshot::Verdict;
 use super::target::{ReplicaContent, TargetKind};
 
 /// One `expect` line.
@@ -102,6 +103,17 @@ pub struct StepResult {
     pub members: Vec<(String, Health, bool)>,
     /// The error code, if the request failed or only partly succeeded.
     pub problem: Option<&'static str>,
+}
+
+impl StepResult {
+    pub(super) fn verdict(&self) -> Verdict {
+        match self.outcome {
+            Some(Outcome::Unknown) => Verdict::Unknown,
+            Some(Outcome::NotApplied) => Verdict::Failed,
+            None if self.unavailable => Verdict::Failed,
+            Some(Outcome::Committed) | None => Verdict::Ok,
+        }
+    }
 }
 
 impl Expectation {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use starling_core::wire::client::{Health, Outcome};
 
 use super::expectation::StepResult;
-use super::script::StepStart;
+use super::script::{AtomicChange, ClientOperation, StepStart};
 use super::target::ReplicaContent;
 
 /// Responses that are faster than this are shown without a duration. Longer durations are rounded to half a
@@ -53,6 +53,24 @@ fn halves(span: Duration) -> String {
 /// An indented detail line under a step.
 pub(super) fn detail(label: &str, text: &str) -> String {
     format!("          {label:<7} {text}").trim_end().to_owned()
+}
+
+/// A request in a word or two, without its key and options.
+pub(super) fn request(operation: &ClientOperation) -> String {
+    match operation {
+        ClientOperation::Put { value, .. } => format!("put {value}"),
+        ClientOperation::Delete { .. } => "delete".to_owned(),
+        ClientOperation::Atomic { updates, .. } => match &updates.change {
+            AtomicChange::Add(number) => format!("increment {number}"),
+            AtomicChange::Overwrite(value) => format!("set {value}"),
+        },
+        ClientOperation::Increment { number, .. } => format!("increment {number}"),
+        ClientOperation::Get { .. } => "get".to_owned(),
+        ClientOperation::Explain { .. } => "explain".to_owned(),
+        ClientOperation::Members => "members".to_owned(),
+        ClientOperation::Watch { .. } => "watch".to_owned(),
+        ClientOperation::List { .. } => "list".to_owned(),
+    }
 }
 
 /// The result of a request, and how long it took.

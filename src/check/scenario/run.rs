@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_core::wire::client::Level;
 
 use super::super::invariants::{self, Violation};
+use super::super::snapshot::{Operation, OperationEnding};
 use super::clients::Clients;
 use super::expectation::StepResult;
 use super::report_text;
@@ -30,8 +31,10 @@ const FINAL_READ_DEADLINE: Duration = Duration::from_secs(5);
 pub struct Outcome {
     /// The report, line by line.
     pub lines: Vec<String>,
-    /// The response to each request and the error of each failed command, with its time, by step number.
-    pub answers: BTreeMap<usize, (Duration, String)>,
+    /// The request of each step that has one, by step number.
+    pub operations: BTreeMap<usize, Operation>,
+    /// The error of the step that failed, if one did. No further steps ran.
+    pub step_error: Option<String>,
     /// The number of expectations that were met.
     pub held: usize,
     /// Expectations that were not met, and steps that failed.
@@ -151,6 +154,15 @@ impl ScenarioRun<'_> {
         let done = match &step.action {
             StepAction::Request(client_request) => {
                 report.is_open = true;
+                let operation = Operation {
+                    client: client_request.client_name().to_owned(),
+                    via: client_request.via.clone(),
+                    key: step.action.key().map(str::to_owned),
+                    request: report_text::request(&client_request.operation),
+                    started_us: began.as_micros() as u64,
+                    ending: None,
+                };
+                self.outcome.operations.insert(number, operation);
                 let request = self.clients.begin_request(number, client_request, began);
                 self.open += 1;
                 self.target.send(number, request);
@@ -163,7 +175,7 @@ impl ScenarioRun<'_> {
             }
         };
         if let Err(why) = &done {
-            self.outcome.answers.insert(number, (self.target.now(), format!("failed: {why}")));
+            self.outcome.step_error = Some(why.clone());
             report.lines.push(report_text::detail("FAILED", why));
             self.outcome.failures.push(format!("line {}: {}: {why}", step.line, step.text));
         }
@@ -210,7 +222,14 @@ impl ScenarioRun<'_> {
         report.is_open = false;
         let answer = report_text::answer(result, reply.at.saturating_sub(report.began));
         report.lines.push(report_text::detail("->", &answer));
-        self.outcome.answers.insert(number, (reply.at, answer.clone()));
+        if let Some(operation) = self.outcome.operations.get_mut(&number) {
+            operation.ending = Some(OperationEnding {
+                at_us: reply.at.as_micros() as u64,
+                verdict: result.verdict(),
+                response: answer.clone(),
+                context: self.clients.context(&report.step).unwrap_or_default(),
+            });
+        }
         for expectation in report.step.expectations.iter().filter(|expectation| expectation.is_for(kind)) {
             if expectation.holds(result) {
                 self.outcome.held += 1;

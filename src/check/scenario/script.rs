@@ -273,6 +273,14 @@ impl Scenario {
     }
 }
 
+impl ClientRequest {
+    /// The name under which the client is shown.
+    #[must_use]
+    pub fn client_name(&self) -> &str {
+        self.client.as_deref().unwrap_or("client")
+    }
+}
+
 impl StepAction {
     /// The key that the step acts on, if any.
     #[must_use]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use starling_core::causality::{Dot, Record, Sibling};
+use starling_core::causality::{Dot, Record, Sibling, VersionVector};
 use starling_core::id::Actor;
 use starling_core::ring::slot::Slot;
 
@@ -12,7 +12,7 @@ const VALUE_CHARS_MAX: usize = 80;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct KeySnapshot {
-    name: String,
+    pub name: String,
     slot: u16,
     /// By node name. Nodes that are not running are omitted.
     pub held: BTreeMap<String, Held>,
@@ -43,7 +43,7 @@ struct ShownSibling {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct ShownDot {
+pub(super) struct ShownDot {
     actor: String,
     /// The two parts of the hybrid clock.
     millis: u64,
@@ -53,11 +53,6 @@ struct ShownDot {
 impl Held {
     /// Converts a record, using `text_of` to format its values.
     pub fn of(record: &Record, actors: &ActorNames, text_of: fn(&[u8]) -> String) -> Held {
-        let dot = |dot: Dot| ShownDot {
-            actor: actors.of(dot.actor),
-            millis: dot.at.millis().0,
-            counter: dot.at.counter(),
-        };
         let abridged = |value: &[u8]| {
             // A character has up to four bytes.
             let text = text_of(&value[..value.len().min(4 * (VALUE_CHARS_MAX + 1))]);
@@ -67,16 +62,15 @@ impl Held {
             }
         };
         let sibling = |sibling: &Sibling| ShownSibling {
-            dot: dot(sibling.dot),
+            dot: actors.dot(sibling.dot),
             value: sibling.value.as_deref().map(abridged),
         };
         let mut held = Held {
             siblings: record.siblings().iter().map(sibling).collect(),
-            version_vector: record.context().iter().map(dot).collect(),
+            version_vector: actors.vector(record.context()),
             problem: None,
         };
         held.siblings.sort_by(|one, other| one.dot.cmp(&other.dot));
-        held.version_vector.sort();
         held
     }
 
@@ -108,6 +102,17 @@ impl ActorNames {
             *count += 1;
             if *count == 1 { node.to_owned() } else { format!("{node}.{count}") }
         });
+    }
+
+    fn dot(&self, dot: Dot) -> ShownDot {
+        ShownDot { actor: self.of(dot.actor), millis: dot.at.millis().0, counter: dot.at.counter() }
+    }
+
+    /// The entries of a version vector, sorted by name.
+    pub(super) fn vector(&self, vector: &VersionVector) -> Vec<ShownDot> {
+        let mut entries = Vec::from_iter(vector.iter().map(|dot| self.dot(dot)));
+        entries.sort();
+        entries
     }
 
     fn of(&self, actor: Actor) -> String {

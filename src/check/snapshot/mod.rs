@@ -2,6 +2,8 @@
 //! nodes, and the simulator of simulated ones. Nodes are identified by name.
 
 mod key;
+mod messages;
+mod operation;
 mod ring;
 mod traffic;
 
@@ -12,6 +14,8 @@ use starling_core::wire::client::{Fault, Health, MemberView};
 
 use super::scenario::link_faults;
 pub use key::{ActorNames, Held, KeySnapshot};
+pub use messages::{Labels, Message, MessageLog};
+pub use operation::{Operation, OperationEnding, ShownOperation, Verdict};
 pub use ring::{Placement, RingSnapshot, Rings};
 pub use traffic::Traffic;
 

@@ -8,14 +8,12 @@ use async_std::task::spawn_blocking;
 use bytes::Bytes;
 use serde::Serialize;
 use starling_check::scenario::decode;
-use starling_check::snapshot::Snapshot;
 use starling_text::to_line;
 
 use super::Commands;
-use super::simulation::{self, Simulator};
-use super::tour;
+use super::simulator::Simulator;
 use crate::load::{Load, LoadReport};
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, Observation};
 
 /// The parts of the lab that the page uses.
 pub(super) struct Api {
@@ -27,7 +25,8 @@ pub(super) struct Api {
 
 #[derive(Serialize)]
 struct LiveState {
-    snapshot: Snapshot,
+    #[serde(flatten)]
+    observation: Observation,
     load: LoadReport,
 }
 
@@ -40,9 +39,9 @@ impl Api {
     pub(super) async fn call(&self, name: &str, body: Bytes) -> Result<String, String> {
         let text = decode(body.into())?;
         match name {
-            "state" => {
-                let snapshot = self.monitor.lock().await.snapshot(&text).await;
-                Ok(to_line(&LiveState { snapshot, load: self.load.report() }))
+            "state" | "state+gossip" => {
+                let observation = self.monitor.lock().await.observe(&text, name != "state").await;
+                Ok(to_line(&LiveState { observation, load: self.load.report() }))
             }
             "placement" => {
                 let monitor = self.monitor.lock_arc().await;
@@ -57,18 +56,14 @@ impl Api {
                 reply.out = anstream::adapter::strip_str(&reply.out).to_string();
                 Ok(to_line(&reply))
             }
-            "tours" => Ok(to_line(&tour::built_in())),
-            "scenario" => self.simulator.run(simulation::scenario, text).await,
-            "branch" => self.simulator.run(simulation::branch, text).await,
-            "seed" => {
-                // A second line names the key to watch.
-                let (line, key) = text.split_once('\n').unwrap_or((&text, ""));
-                let options = self.commands.parse_seed(line)?;
-                let simulate = move |key: &str, progress| simulation::seed(&options, key, progress);
-                self.simulator.run(simulate, key.to_owned()).await
-            }
             "progress" => Ok(to_line(&self.simulator.simulated_ms())),
-            _ => Err(format!("unknown API call {name:?}")),
+            _ => {
+                let (name, commands) = (name.to_owned(), self.commands.clone());
+                let parse_seed = move |line: &str| commands.parse_seed(line);
+                self.simulator
+                    .run(move |progress| starling_course::call(&name, &text, parse_seed, progress))
+                    .await
+            }
         }
     }
 }

@@ -1,16 +1,15 @@
 //! The lab's web page: an HTTP server on loopback.
 //!
 //! ```text
-//! page/ ──▶ access ──▶ api ─┬─▶ Monitor, Load     snapshots of the real nodes
+//! page/ ──▶ access ──▶ api ─┬─▶ Monitor, Load     snapshots and messages of the real nodes
 //!                           ├─▶ Commands          the lab's own commands, as lines of text
-//!                           └─▶ simulation        tours and seeds, as series of snapshots
+//!                           └─▶ starling_course   lessons, tours and seeds, run in the simulator
 //! ```
 
 mod access;
 mod api;
 mod assets;
-mod simulation;
-mod tour;
+mod simulator;
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, TcpListener};

@@ -115,7 +115,7 @@ pub(super) fn peer_request(
                 ..new(Purpose::Paxos, phase)
             };
             let description = if request.0 == 0 {
-                new(Purpose::Repair, "repair").with_record(record)
+                new(Purpose::Repair, "read repair").with_record(record)
             } else if !sender_is_replica(&key) {
                 new(Purpose::Hint, "deliver hint").with_record(record)
             } else if !record.is_register() {

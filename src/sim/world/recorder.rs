@@ -1,4 +1,4 @@
-//! Takes snapshots of a simulated cluster at regular intervals. Recording is read-only, so it does not affect
+//! Takes snapshots of a simulated cluster at regular intervals, and records its messages. Recording is read-only, so it does not affect
 //! the run.
 
 use std::collections::BTreeMap;
@@ -15,10 +15,13 @@ use starling_check::snapshot::{
 use starling_core::causality::Record;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::Moment;
+use starling_core::wire::tap::Sighting;
+use starling_protocol::tap::Tap;
 
 use super::cluster::Cluster;
+use super::taps::Taps;
 use crate::host::{self, Host};
-use crate::replay::{Frame, Progress, millis};
+use crate::replay::{Frame, Progress, ReplayOptions, micros};
 
 /// The virtual time between two snapshots.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -29,6 +32,10 @@ const SPAN_MAX: Duration = Duration::from_secs(3_600);
 /// The maximum number of frames. Unchanged snapshots do not count.
 const FRAMES_MAX: usize = 5_000;
 
+/// Until a scenario has this many frames, it also gets one for each message about a key. The page can then
+/// show a replica's value change when the message arrives.
+const DETAILED_FRAMES_MAX: usize = 1_000;
+
 /// The maximum number of keys to track.
 const KEYS_MAX: usize = 16;
 
@@ -37,13 +44,15 @@ const KEYS_MAX: usize = 16;
 pub(crate) struct Recorder {
     pub(crate) frames: Vec<Frame>,
     pub(crate) rings: Rings,
+    pub(crate) actors: ActorNames,
+    pub(crate) taps: Taps,
+    /// When each scenario step started, in microseconds.
+    pub(crate) step_starts: Vec<u64>,
     /// Why the recorder aborted the run, if it did.
     pub(crate) error: Option<String>,
     /// A step number, and how long the cluster keeps running before that step.
     pub(crate) pause: Option<(usize, Duration)>,
     progress: Arc<Progress>,
-    actors: ActorNames,
-    keys: Vec<(String, Bytes)>,
     /// For each node and key, the last stored value and its decoded record (`None` if corrupt). Cached
     /// because large values are slow to verify.
     decoded: BTreeMap<(String, Bytes), (StoredValue, Option<Record>)>,
@@ -54,20 +63,37 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn new(progress: Arc<Progress>) -> Recorder {
-        Recorder { progress, ..Recorder::default() }
+    pub(crate) fn new(options: ReplayOptions) -> Recorder {
+        let mut recorder = Recorder { progress: options.progress, ..Recorder::default() };
+        recorder.taps.follows_gossip = options.follows_gossip;
+        recorder
     }
 
     /// Sets time zero for the frames, and the keys that they show.
     pub(super) fn track(&mut self, origin: Moment, mut keys: Vec<(String, Bytes)>) {
         keys.truncate(KEYS_MAX);
-        (self.origin, self.keys) = (Some(origin), keys);
+        (self.origin, self.taps.names.keys) = (Some(origin), keys);
     }
 
     /// Takes the last frame before a scenario step.
     pub(super) fn begin_step(&mut self, cluster: &Cluster, number: usize) {
         self.take_frame(cluster, true);
         (self.step, self.due) = (number + 1, cluster.now());
+        self.step_starts.extend(self.frames.last().map(|frame| frame.at_us));
+    }
+
+    /// Records the message that `look` finds with a host's tap, if any.
+    pub(super) fn observe(
+        &mut self,
+        host: usize,
+        now: Moment,
+        look: impl FnOnce(&mut Tap) -> Option<Sighting>,
+    ) {
+        let Some(origin) = self.origin else { return };
+        let is_about_key = self.taps.observe(host, micros(now.since(origin)), look);
+        if is_about_key && self.step > 0 && self.frames.len() < DETAILED_FRAMES_MAX {
+            self.due = now;
+        }
     }
 
     /// Takes a frame if one is due, and aborts a run that is cancelled or too long.
@@ -77,7 +103,7 @@ impl Recorder {
         }
         self.due = cluster.now() + INTERVAL;
         let span = cluster.now().since(Moment::default());
-        self.progress.simulated_ms.store(millis(span), Ordering::Relaxed);
+        self.progress.simulated_ms.store(micros(span) / 1_000, Ordering::Relaxed);
         let error = if self.progress.is_cancelled.load(Ordering::Relaxed) {
             "the run was cancelled because another one started".to_owned()
         } else if span > SPAN_MAX || self.frames.len() >= FRAMES_MAX {
@@ -98,7 +124,7 @@ impl Recorder {
         let (step, snapshot) = (self.step, self.snapshot(cluster));
         let is_new = self.frames.last().is_none_or(|last| last.step != step || last.snapshot != snapshot);
         if is_new || even_if_unchanged {
-            self.frames.push(Frame { at_ms: millis(cluster.now().since(origin)), step, snapshot });
+            self.frames.push(Frame { at_us: micros(cluster.now().since(origin)), step, snapshot });
         }
     }
 
@@ -135,7 +161,7 @@ impl Recorder {
             nodes: hosts().map(|(host, name)| node_snapshot(cluster, host, name.clone())).collect(),
             faults: FaultyLink::between(&names, |from, to| cluster.network.fault(from, to)),
             ring: self.rings.newest(),
-            keys: self.keys.iter().map(key).collect(),
+            keys: self.taps.names.keys.iter().map(key).collect(),
         }
     }
 }

@@ -88,7 +88,7 @@ pub struct Options {
     pub assumed: Vec<String>,
 }
 
-/// The options that only scenarios accept.
+/// The options that only scenarios accept. The lab's prompt also accepts `client`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScenarioOptions {
     /// The name of the client that sends the request.

@@ -21,9 +21,18 @@ pub struct ParseError {
 impl Operation {
     /// Parses the words of a line at a prompt.
     pub fn parse_words(words: &[String], base64: bool) -> Result<Operation, String> {
+        Operation::parse_in(Dialect::Prompt, words, base64)
+    }
+
+    /// Like [`parse_words`](Operation::parse_words), for the lab's prompt.
+    pub fn parse_lab_words(words: &[String], base64: bool) -> Result<Operation, String> {
+        Operation::parse_in(Dialect::Lab, words, base64)
+    }
+
+    fn parse_in(dialect: Dialect, words: &[String], base64: bool) -> Result<Operation, String> {
         let Some((first, rest)) = words.split_first() else { return Err("no operation given".to_owned()) };
         let verb = Verb::named(first).ok_or_else(|| unknown_verb(first))?;
-        Parser::new(verb, Dialect::Prompt, base64, rest).operation()
+        Parser::new(verb, dialect, base64, rest).operation()
     }
 }
 
@@ -57,7 +66,7 @@ impl<'a> Parser<'a> {
     }
 
     fn operation(&mut self) -> Result<Operation, String> {
-        let is_prompt = self.dialect == Dialect::Prompt;
+        let is_prompt = self.dialect != Dialect::Scenario;
         // In a scenario, and at a prompt after `--`, the key and value are taken as they are.
         let is_literal = !is_prompt || (self.rest.len() > self.verb.arguments && self.next_is("--"));
         let key = match self.rest.first() {
@@ -234,7 +243,7 @@ impl<'a> Parser<'a> {
 
     fn expected(&self, what: &str) -> String {
         match self.dialect {
-            Dialect::Prompt => format!("expected {what}; usage: {}", self.verb.usage),
+            Dialect::Prompt | Dialect::Lab => format!("expected {what}; usage: {}", self.verb.usage),
             Dialect::Scenario => format!("expected {what}"),
         }
     }

@@ -1,6 +1,6 @@
 //! Injects faults into real nodes from the web page, and checks what the page shows.
 
-use super::{WebLab, click_command, pictures, sees_success};
+use super::{WebLab, cause_a_split_brain, click_command, open_panel, pictures, request, sees_success};
 use crate::browser::{Browser, ENTER, TAB};
 use crate::program::eventually;
 
@@ -15,10 +15,10 @@ fn watch_key(lab: &WebLab, browser: &Browser, owner: &str, other: &str) -> Strin
     key
 }
 
-fn put(browser: &Browser, value: &str, via: usize, level: &str) {
+fn put(browser: &Browser, value: &str, via: &str, level: &str) {
     browser.fill("#value", value);
-    browser.click(&format!("#via :nth-child({})", via + 1));
-    browser.send_keys("#level", level);
+    browser.click(&format!("#via [value={via}]"));
+    browser.click(&format!("#level [value={level}]"));
     browser.click("#put");
     browser.sees("#key-answer", "committed");
 }
@@ -41,44 +41,99 @@ fn stop_load(browser: &Browser) {
 }
 
 #[test]
+fn obvious_experiment_produces_siblings() {
+    let Some((_lab, browser)) = WebLab::in_browser("5") else { return };
+    assert_eq!(browser.text("main .primary"), "Cause a split brain");
+    pictures::take(&browser, "welcome");
+    cause_a_split_brain(&browser, || {
+        pictures::take(&browser, "partition");
+        // A partition that the nodes have noticed is repaired as soon as they reconnect.
+        open_panel(&browser, "membership");
+        browser.sees("#beliefs", "down");
+    });
+    open_panel(&browser, "timeline");
+    browser.sees("#timeline", "partition");
+    assert_eq!(browser.count("#timeline .operation.ok"), 4);
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+fn live_messages_are_drawn_and_die_at_a_cut_link() {
+    let Some((lab, browser)) = WebLab::in_browser("3") else { return };
+    browser.click("#start-experiment");
+    let sees_message =
+        |label: &str| eventually(label, || browser.count(&format!(".message[aria-label^='{label}']")) > 0);
+    put(&browser, "milk", "n1", "all");
+    ["Alice to n1: put milk", "n1 to n2: replicate milk, arrived", "n3 to n1: ack", "n1 to Alice: committed"]
+        .into_iter()
+        .for_each(sees_message);
+
+    // Commands from a terminal are drawn too, and share the page's clients.
+    lab.run("cut n1 > n3").ok();
+    lab.run("put cart apple via n1 as alice").ok();
+    sees_message("n1 to n3: replicate apple");
+    eventually("the message dies", || {
+        browser.count(".message.lost") > 0 && browser.count(".flight.dead") > 0
+    });
+    assert_eq!(browser.text("#key-marks [data-node=n1]"), "apple{n1: 2}");
+    lab.run("heal").ok();
+    lab.run("wait").ok();
+
+    browser.fill("#key", &format!("seat{ENTER}"));
+    request(&browser, "bob", "get", "absent");
+    lab.run("put seat taken if-absent via n2 as bob").ok();
+    ["n2 to n1: prepare", "n1 to n2: promise", "n2 to n1: accept taken"].into_iter().for_each(sees_message);
+    assert_eq!(browser.count(".message.gossip"), 0);
+    browser.click("#gossip");
+    browser.sees("#sequence", "heartbeat ack");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
 fn page_shows_divergence_during_a_partition_and_convergence_after_it() {
     let Some((lab, browser)) = WebLab::in_browser("5") else { return };
+    browser.click("#start-experiment");
+    open_panel(&browser, "load");
     browser.click("#load-switch");
     let key = watch_key(&lab, &browser, "n1", "n2");
-    put(&browser, "milk", 0, "all");
-    browser.sees("#key-state", "replicas agree");
+    put(&browser, "milk", "n1", "all");
+    request(&browser, "bob", "get", "milk");
 
-    browser.drag("mouse", "#cluster", (0.2, 0.2), (0.9, 0.7));
+    browser.drag("mouse", "#cluster", (0.3, 0.25), (0.8, 0.65));
     sees_success(&browser, "partition n1,n2 | n3,n4,n5");
+    open_panel(&browser, "membership");
     browser.sees("#beliefs [data-node=n1]", "n1 – alive down down down");
     browser.sees("#beliefs [data-node=n4]", "n4 down down alive – alive");
     browser.sees("#agreement", "2 different views");
-    assert_eq!(browser.evaluate("document.querySelectorAll('#sides path').length"), 2);
+    assert_eq!(browser.count("#sides path"), 2);
     let matrix = lab.place.run(&["members", "--matrix", "--lab", &lab.place.text("lab")]).ok().out;
     assert!(
         matrix.split_whitespace().collect::<Vec<_>>().join(" ").contains("n1 - alive down down down"),
         "{matrix}"
     );
 
-    put(&browser, "apple", 1, "sloppy");
-    sees_success(&browser, &format!("put {key} apple context=last via=n1 sloppy"));
+    open_panel(&browser, "replicas");
+    browser.click("[data-client=alice]");
+    put(&browser, "apple", "n1", "sloppy");
+    sees_success(&browser, &format!("put {key} apple via n1 sloppy as alice"));
     browser.sees("#copies [data-node=n2]", "hint for");
-    browser.click("#get");
-    browser.sees("#key-answer", "unavailable");
-    browser.send_keys("#via", "n3");
-    browser.click("#get");
-    browser.sees("#key-answer", "milk");
-    put(&browser, "bread", 3, "majority");
-    browser.sees("#copies [data-node=n1]", "apple by n1 n1@");
+    browser.sees("#comparison", "{n1: 2} dominates {n1: 1}");
+    browser.click("#level [value=majority]");
+    browser.sees("#preview", "n1 can reach 1 of the 3 replicas, and needs 2");
+    request(&browser, "alice", "get", "unavailable");
+    browser.click("[data-client=bob]");
+    put(&browser, "bread", "n3", "majority");
+    browser.sees("#copies [data-node=n1]", "apple (n1: 2) {n1: 2}");
     browser.sees("#key-changes", "replaced milk with bread");
-    browser.sees("#key-state", "replicas differ");
-    pictures::take(&browser, "partition");
+    browser.sees("#comparison", "are concurrent");
+    browser.hover("#copies [data-node=n1] .ahead");
+    browser.sees("#tooltip", "Write 2 coordinated by n1. Stored as the timestamp");
 
     click_command(&browser, &[], "heal");
-    browser.sees("#agreement", "all agree");
     browser.sees("#key-state", "replicas agree on 2 siblings");
-    browser.sees("#key-changes", "merged concurrent writes: apple | bread");
+    browser.sees("#key-changes", "kept concurrent writes as siblings: apple | bread");
     eventually("the hint is delivered", || browser.text("#copies [data-node=n2]").is_empty());
+    open_panel(&browser, "load");
     stop_load(&browser);
     browser.sees("#writes", "No acknowledged write lost");
 
@@ -91,16 +146,22 @@ fn page_shows_divergence_during_a_partition_and_convergence_after_it() {
 #[test]
 fn mouse_and_keyboard_inject_node_and_link_faults() {
     let Some((lab, browser)) = WebLab::in_browser("3") else { return };
-    let member = |name: &str, text: &str| browser.sees(&format!("#members [data-node={name}]"), text);
+    let sees_in = |panel: &str, selector: &str, text: &str| {
+        open_panel(&browser, panel);
+        browser.sees(selector, text);
+    };
+    let member =
+        |name: &str, text: &str| sees_in("membership", &format!("#members [data-node={name}]"), text);
+    browser.click("#start-experiment");
     let text = "--<img src=x onerror=alert(1)> it's #ä";
     browser.fill("#key", text);
-    put(&browser, text, 0, "all");
-    browser.sees("#copies .value", text);
-    browser.sees("#log", "<img src=x");
-    assert_eq!(browser.evaluate("document.querySelectorAll('main img').length"), 0);
+    put(&browser, text, "n1", "all");
+    sees_in("replicas", "#copies .value", text);
+    sees_in("commands", "#log", "<img src=x");
+    assert_eq!(browser.count("main img"), 0);
 
     for (command, fault) in [
-        ("delay 200ms n1 <> n2", "delay 200"),
+        ("delay 500ms n1 <> n2", "delay 500"),
         ("loss 20% n1 <> n2", "loss 20.0% > n2"),
         ("cut n1 > n2", "cut"),
     ] {
@@ -120,30 +181,34 @@ fn mouse_and_keyboard_inject_node_and_link_faults() {
     member("n2", "down");
     click_command(&browser, &["n2"], "wipe n2");
     click_command(&browser, &[], "restart n2");
-    browser.sees("#copies [data-node=n2]", text);
+    sees_in("replicas", "#copies [data-node=n2]", text);
 
     lab.run("wait").ok();
+    open_panel(&browser, "membership");
     // Until it is rebuilt, n2 needs both other replicas.
     eventually("n2 is rebuilt", || browser.text("#members [data-node=n2]") == "n2 running 16,384 1 0 1");
     click_command(&browser, &["n1"], "kill n1");
     member("n1", "down");
     click_command(&browser, &["n1"], "replace n1");
-    browser.sees("#key-changes", "the key moved from n1, n2, n3 to n2, n3, n4");
-    browser.sees("#slots", "n4");
+    sees_in("replicas", "#key-changes", "the key moved from n1, n2, n3 to n2, n3, n4");
+    sees_in("ring", "#moves", "moved 16,384 of 49,152 slot copies (33 %)");
     member("n1", "left");
     click_command(&browser, &[], "add");
     lab.run("wait").ok();
     click_command(&browser, &["n2"], "leave n2");
     member("n2", "left");
     member("n5", "running 16,384");
-    browser.sees("#copies [data-node=n5]", text);
+    sees_in("replicas", "#copies [data-node=n5]", text);
     assert_eq!(browser.errors(), [""; 0]);
 }
 
 #[test]
 fn page_reports_a_lost_write_a_missing_token_and_a_stopped_lab() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    browser.click("#start-experiment");
+    open_panel(&browser, "commands");
     browser.fill("#line", &format!("load on keys=1{ENTER}"));
+    open_panel(&browser, "load");
     browser.sees("#writes", "No acknowledged write lost");
     eventually("operations are drawn", || {
         browser.text("#charts b").split(' ').nth(1).unwrap().parse().is_ok_and(|done: u32| done > 0)
@@ -159,6 +224,8 @@ fn page_reports_a_lost_write_a_missing_token_and_a_stopped_lab() {
 
     browser.open(lab.address.split('#').next().unwrap());
     browser.sees("#problem", "access token in this URL is missing");
+    browser.open(&lab.url("experiment"));
+    browser.sees("#key-marks", "replica");
     drop(lab);
     browser.sees("#problem", "The lab is not responding");
 }

@@ -1,9 +1,12 @@
 //! The lab's web page, in a real browser and with real nodes.
 
+mod course;
+mod film;
 mod live;
 mod pictures;
 mod replays;
 mod server;
+mod static_page;
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
@@ -46,8 +49,13 @@ impl WebLab {
         let (browser, lab) = (Browser::start()?, WebLab::start(nodes));
         pictures::use_screen(&browser, pictures::LAPTOP);
         browser.open(&lab.address);
-        browser.sees("#agreement", "all agree");
+        browser.sees("#key-marks", "replica");
         Some((lab, browser))
+    }
+
+    /// The page's address with this query.
+    fn url(&self, query: &str) -> String {
+        self.address.replace('#', &format!("?{query}#"))
     }
 
     /// Sends the lab a command from the command line.
@@ -74,7 +82,70 @@ fn click_command(browser: &Browser, nodes: &[&str], command: &str) {
 /// Waits until `command` is the last entry in the log and has succeeded.
 #[track_caller]
 fn sees_success(browser: &Browser, command: &str) {
-    browser.sees("#log > :last-child code", command);
-    eventually("the command finishes", || browser.text("#log > :last-child pre") != "running…");
-    assert_eq!(browser.text("#log > :last-child .bad"), "", "{command}");
+    browser.sees("#last-command", command);
+    let reply = "document.querySelector('#log > :last-child pre')";
+    eventually("the command finishes", || browser.evaluate(&format!("{reply}.textContent")) != "running…");
+    assert_eq!(
+        browser.evaluate(&format!("{reply}.matches('.bad') && {reply}.textContent")),
+        false,
+        "{command}"
+    );
+}
+
+#[track_caller]
+fn open_panel(browser: &Browser, panel: &str) {
+    browser.click(&format!("#tabs [data-id={panel}]"));
+}
+
+/// Clicks Put, Get or Delete for a client, and waits for this answer.
+#[track_caller]
+fn request(browser: &Browser, client: &str, verb: &str, answer: &str) {
+    browser.click(&format!("#client-choice [data-id={client}]"));
+    browser.click(&format!("#{verb}"));
+    browser.sees("#key-answer", answer);
+}
+
+/// Draws a line halfway between Alice's node and Bob's.
+#[track_caller]
+fn separate_alice_from_bob(browser: &Browser) {
+    let [alice, bob] = ["alice", "bob"].map(|client| {
+        browser.click(&format!("#client-choice [data-id={client}]"));
+        let centre = browser.evaluate(
+            "((node, all) => [(node.x + node.width / 2 - all.x) / all.width, (node.y + node.height / 2 - all.y) / all.height,
+                all.width / all.height])(
+                document.querySelector(`#nodes [data-id=${via.value}] .body`).getBoundingClientRect(),
+                cluster.getBoundingClientRect())",
+        );
+        [0, 1, 2].map(|index| centre[index].as_f64().unwrap())
+    });
+    // The line is off centre, because a node may lie exactly halfway.
+    let middle = [0, 1].map(|axis| 0.6 * alice[axis] + 0.4 * bob[axis]);
+    let across = [(bob[1] - alice[1]) / alice[2] / 3.0, (alice[0] - bob[0]) * alice[2] / 3.0];
+    let end = |side: f64| (middle[0] + side * across[0], middle[1] + side * across[1]);
+    browser.drag("mouse", "#cluster", end(-1.0), end(1.0));
+    sees_success(browser, "partition");
+}
+
+/// The experiment that a newcomer tries first, with every setting left at its default. It ends with siblings.
+fn cause_a_split_brain(browser: &Browser, while_split: impl FnOnce()) {
+    browser.click("#start-experiment");
+    browser.sees("#preview", "This put will replace nothing");
+    request(browser, "alice", "put", "committed");
+    browser.sees("#key-state", "The replicas agree");
+    browser.click("[data-client=bob]");
+    browser.sees("#preview", "Bob has not seen milk, so the put will add a sibling");
+    request(browser, "bob", "get", "milk");
+    browser.sees("#preview", "This put will replace milk, which Bob has seen");
+
+    separate_alice_from_bob(browser);
+    request(browser, "alice", "put", "committed");
+    browser.sees("[data-client=alice]", "put apple");
+    request(browser, "bob", "put", "committed");
+    browser.sees("#key-state", "are concurrent");
+    assert!(browser.count("#key-marks .ahead") >= 2);
+    while_split();
+
+    click_command(browser, &[], "heal");
+    browser.sees("#key-state", "The replicas agree on 2 siblings");
+    browser.sees("#key-marks", "apple | bread");
 }

@@ -2,34 +2,40 @@
 
 use serde_json::json;
 
-use super::{WebLab, click_command, pictures, sees_success};
+use super::{WebLab, click_command, open_panel, pictures, sees_success};
 use crate::browser::{END, ENTER, RIGHT};
 use crate::program::eventually;
 
 #[test]
 fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
-    browser.click("#show-tours");
-    browser.sees("#tour-list", "Split brain");
-    pictures::take(&browser, "tours");
-    browser.fill("#tour-filter", &format!("SLOPPY{ENTER}"));
-    browser.sees("#about", "Majority Quorum Patterns of Distributed Systems src/protocol/");
-    for step in 1..=4 {
+    browser.click("#show-scenarios");
+    browser.sees("#scenario-list", "Partitions");
+    browser.fill("#scenario-filter", "SLOPPY");
+    pictures::take(&browser, "scenarios");
+    browser.send_keys("#scenario-filter", ENTER);
+    browser.sees("#guide-title", "Sloppy");
+    browser.click("#next");
+    for step in 2..=4 {
         browser.press(RIGHT);
-        browser.sees("#caption", &format!("Step {step} of 9"));
+        browser.sees("#guide-title", &format!("Step {step} of 9"));
     }
     browser.sees("#caption", "committed by 1, with a hint at n4, n5");
+    open_panel(&browser, "replicas");
     browser.sees("#copies [data-node=n4]", "hint for n2, n3 apple");
-    pictures::take(&browser, "tour");
+    pictures::take(&browser, "hints");
 
     // Branch off the tour here to show that the hints alone deliver the write.
     click_command(&browser, &["n1"], "kill n1");
     click_command(&browser, &[], "heal");
     browser.sees("#copies [data-node=n2]", "apple");
-    browser.sees("#beliefs [data-node=n1]", "is down");
+    browser.sees("#nodes [data-id=n1]", "down");
+    browser.click("#composer-title");
+    browser.click("#via [value=n2]");
     browser.click("#get");
-    sees_success(&browser, "sim> get cart as you");
+    sees_success(&browser, "sim> get cart via n2 r=one as alice");
     browser.sees("#key-answer", "apple");
+    open_panel(&browser, "commands");
     browser.fill("#line", &format!("kill n1{ENTER}"));
     browser.sees("#log .bad", "n1 is not running");
     browser.devtools(
@@ -41,31 +47,41 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     eventually("the branch is saved", || {
         lab.place.run(&["sim", "--scenario", &saved]).out.contains("kill n1")
     });
-    browser.click("#back-to-tour");
-    browser.sees("#caption", "Step 4 of 9");
-    browser.send_keys("#time", END);
+    browser.click("#leave-branch");
+    browser.sees("#guide-title", "Step 4 of 9");
+    browser.click("#marks li:last-child a");
     browser.sees("#caption", "The checkers found no violation");
+    browser.sees("#patterns", "Majority Quorum (Patterns of Distributed Systems) in src/protocol/");
+
+    // Two writes start at the same moment here. The first one's step must show its value.
+    browser.open(&lab.url("scenario=split_brain&step=4"));
+    browser.sees("#caption", "n1 replaces milk with apple");
+    browser.sees("#key-marks [data-node=n1]", "apple");
 
     browser.click("#show-simulator");
     browser.click("#run-seed");
-    browser.sees("#about", "starling sim --seed 7");
+    browser.sees("#guide-title", "starling sim --seed 7");
     eventually("the replay is well into the faults", || {
         browser.press(RIGHT);
-        browser.text("#clock").trim_end_matches(" s").parse::<f64>().unwrap() > 30.0
+        browser.evaluate("time.valueAsNumber > 30000") == true
     });
+    open_panel(&browser, "membership");
     eventually("a fault makes the membership views differ", || {
         browser.click("#previous");
         browser.text("#agreement").contains("different views")
     });
+    open_panel(&browser, "timeline");
+    assert!(browser.count("#timeline .operation") > 0 && browser.count("#timeline .fault") > 0);
     pictures::take(&browser, "seed");
+    open_panel(&browser, "membership");
     browser.send_keys("#time", END);
-    browser.sees("#agreement", "all agree");
+    browser.sees("#agreement", "All agree");
     assert_eq!(browser.errors(), [""; 0]);
 
     let utf16: Vec<u8> =
         "\u{feff}# <b>Größe\r\nat 1s put k v\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (file, selector, shown) in
-        [(&utf16[..], "#caption", "<b>Größe"), (b"at 1s fly", "#problem", "line 1, column 7")]
+        [(&utf16[..], "#guide-title", "<b>Größe"), (b"at 1s fly", "#problem", "line 1, column 7")]
     {
         browser.click("#show-simulator");
         browser.send_keys("#scenario-file", &lab.place.write("own.scenario", file));
@@ -74,10 +90,15 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     browser.click("#show-simulator");
     let crowd = b"nodes 20\nat 1s partition n1,n2,n3,n4,n5,n6,n7\nat 25s put k v sloppy via n1";
     browser.send_keys("#scenario-file", &lab.place.write("crowd.scenario", crowd));
+    browser.sees("#nodes", "n20");
+    open_panel(&browser, "steps");
     browser.click("#steps [data-id='1']");
+    open_panel(&browser, "membership");
     browser.sees("#beliefs [data-node=n1]", &format!("n1 –{}{}", " •".repeat(6), " ×".repeat(13)));
     pictures::take(&browser, "crowd");
 
-    browser.click("#show-live");
+    browser.click("#show-experiment");
+    browser.sees("#origin", "Real nodes");
+    open_panel(&browser, "membership");
     browser.sees("#members", "n1 running 16,384 0");
 }

@@ -10,6 +10,7 @@ use starling_check::scenario::command::{Command, VERBS, node};
 use starling_lab::cluster::client_faults::command::{self as client_faults, Rule};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{ControlReply, ControlRequest};
+use starling_lab::journal::Journal;
 use starling_lab::load::Load;
 use starling_lab::monitor::Monitor;
 use starling_lab::process::State;
@@ -21,7 +22,7 @@ use starling_text::words::{self, did_you_mean};
 use starling_text::{self as text, to_line};
 
 use super::events::{Origin, WebCommands};
-use super::{http, load, redis, rolling_restart};
+use super::{clients, http, load, redis, rolling_restart};
 use crate::cluster::status;
 use crate::commands::members::{self, matrix};
 use crate::commands::ring;
@@ -81,10 +82,10 @@ const OTHERS: &[(&str, &str)] = &[
     ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
     ("set KEY VALUE [w=one] [via=n1] [ttl=10m] ..", "store a value, replacing the current one"),
     (
-        "put KEY VALUE [w=one] [via=n1] [ttl=10m] [if-absent|if-value=OLD] ..",
-        "add a sibling, or write with a context or condition",
+        "put KEY VALUE [w=one] [via=n1] [as NAME] [if-absent|if-value=OLD] ..",
+        "add a sibling, or replace what the client NAME has seen",
     ),
-    ("get KEY [r=one] [via=n1] ..", "read a key"),
+    ("get KEY [r=one] [via=n1] [as NAME] ..", "read a key"),
     ("delete KEY ..", "delete a key"),
     ("increment KEY [NUMBER] [atomic] [ttl=10m] ..", "add NUMBER (default 1) to a counter"),
     ("expire KEY 10m|never", "change or remove a key's TTL"),
@@ -114,6 +115,7 @@ pub(super) struct Interpreter {
     contexts: ShownContexts,
     /// Like `contexts`, for commands from the web page.
     web_contexts: ShownContexts,
+    journal: Journal,
     web_commands: WebCommands,
     /// The address of the web page, once it is served.
     web_address: Option<String>,
@@ -164,6 +166,7 @@ impl Interpreter {
             session: None,
             contexts: ShownContexts::default(),
             web_contexts: ShownContexts::default(),
+            journal: Journal::default(),
             web_commands,
             web_address: None,
             http_token: None,
@@ -206,7 +209,8 @@ impl Interpreter {
 
     /// Starts serving the web page, and returns its URL.
     pub(super) fn serve_web(&mut self, listener: TcpListener) -> Result<String, String> {
-        let monitor = Monitor::new(self.lab.layout(), self.lab.connect_options(Vec::new())?);
+        let monitor =
+            Monitor::new(self.lab.layout(), self.journal.clone(), self.lab.connect_options(Vec::new())?);
         let address = web::serve(listener, monitor, self.load.clone(), Arc::new(self.web_commands.clone()))?;
         Ok(self.web_address.insert(address).clone())
     }
@@ -256,7 +260,7 @@ impl Interpreter {
             if origin == Origin::WebPage && request::reads_file(&words) {
                 return Err(format!("the web page cannot read files; use `starling {verb} KEY --file FILE`"));
             }
-            let operation = Operation::parse_words(&words, shown.base64)?;
+            let operation = Operation::parse_lab_words(&words, shown.base64)?;
             assumed.extend(operation.options.assumed.iter().cloned());
             return self.operate(operation, shown, origin);
         }
@@ -425,9 +429,9 @@ impl Interpreter {
             Origin::WebPage => self.web_contexts.fill_in(operation)?,
             Origin::Person | Origin::Script => self.contexts.fill_in(operation)?,
         };
-        let is_for_person = self.is_for_person;
+        let (is_for_person, journal) = (self.is_for_person, self.journal.clone());
         let session = self.session()?;
-        let answer = session.run(&operation, is_for_person);
+        let answer = clients::run(session, &journal, &operation, is_for_person);
         let out = if shown.json {
             answer.json(&operation, session.names(), shown.base64)
         } else {

@@ -20,6 +20,7 @@ use crate::prompt::editor::say;
 use crate::prompt::terminal::Terminal;
 
 mod chaos;
+mod clients;
 mod detached;
 mod events;
 mod exec;

@@ -1,20 +1,18 @@
-// The copies of the watched key: which nodes hold one, in what role, and how the copies have changed.
+// The copies of the followed key: which nodes hold one, in what role, and how the copies have changed.
 
 import { nextOwners, owners } from "./placement.js";
-import { state, watchedKey } from "./store.js";
+import { followedKey, state } from "./store.js";
+import { covers } from "./vectors.js";
+
+/** @param {string | null} value `null` is a tombstone */
+export const valueText = (value) => (value === null ? "tombstone" : value || "(empty)");
 
 /** @param {Held} held */
-export const valuesText = (held) => held.siblings.map(({ value }) => value ?? "(deletion)").join(" | ");
-
-/** Whether a node's version vector covers a write. @param {Held | undefined} held @param {Dot} dot */
-function covers(held, dot) {
-  const entry = held?.version_vector.find(({ actor }) => actor === dot.actor);
-  return entry !== undefined && (entry.millis - dot.millis || entry.counter - dot.counter) >= 0;
-}
+export const valuesText = (held) => held.siblings.map(({ value }) => valueText(value)).join(" | ");
 
 /** Lists the current replicas, then the new ones, then other nodes that hold a record as a hint or for handover. */
 export function copies(snapshot = state.snapshot) {
-  const key = watchedKey(snapshot);
+  const key = followedKey(snapshot);
   if (!key) return [];
   const [now, next] = [owners(key.slot, snapshot), nextOwners(key.slot, snapshot)];
   const holders = Object.keys(key.held).filter((node) => key.held[node]?.siblings.length);
@@ -24,14 +22,16 @@ export function copies(snapshot = state.snapshot) {
     const roles = now.includes(node) ? ["old replica", "replica"] : [keepsHints ? "hint" : "handover", "new replica"];
     const role = roles[Number(next.includes(node))];
     /** @param {string} owner */
-    const lacks = (owner) => held?.siblings.some(({ dot }) => !covers(key.held[owner], dot));
+    const lacks = (owner) => held?.siblings.some(({ dot }) => !covers(key.held[owner]?.version_vector ?? [], dot));
     return { node, role, held, owedTo: role === "hint" ? now.filter(lacks) : [] };
   });
 }
 
+export const replicas = () => copies().filter(({ role }) => role.endsWith("replica"));
+
 /** Describes how the key changed between two snapshots. @param {Snapshot} before @param {Snapshot} after */
 export function changes(before, after) {
-  const [old, key] = [watchedKey(before), watchedKey(after)];
+  const [old, key] = [followedKey(before), followedKey(after)];
   if (!old || !key) return [];
   const roles = new Map([...copies(before), ...copies(after)].map(({ node, role }) => [node, role]));
   /** @param {string} node */
@@ -42,8 +42,9 @@ export function changes(before, after) {
     if (!is.siblings.length)
       return roles.get(node) === "replica" ? "dropped the record" : "handed it over to the replicas";
     if (roles.get(node) === "hint") return `stored ${valuesText(is)} as a hint`;
-    if (is.siblings.length > 1) return `merged concurrent writes: ${valuesText(is)}`;
-    return was.siblings.length ? `replaced ${valuesText(was)} with ${valuesText(is)}` : `stored ${valuesText(is)}`;
+    if (is.siblings.length > 1) return `kept concurrent writes as siblings: ${valuesText(is)}`;
+    if (!was.siblings.length) return `stored ${valuesText(is)}`;
+    return `replaced ${valuesText(was)} with ${valuesText(is)}, whose version includes it`;
   };
   const lines = [...Map.groupBy(roles.keys(), describe)]
     .filter(([what]) => what)

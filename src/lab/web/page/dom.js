@@ -87,3 +87,26 @@ export const row = (cells, attributes = {}) =>
 
 /** @param {number} number */
 export const grouped = (number) => number.toLocaleString("en");
+
+/** Shortens a text to at most `max` characters. @param {string} text @param {number} max */
+export function abridged(text, max) {
+  const characters = [...text.slice(0, 2 * max + 2)];
+  return characters.length > max ? `${characters.slice(0, max - 1).join("")}…` : text;
+}
+
+/** Joins words as in "a, b and c". @param {string[]} words */
+export const listed = (words) => new Intl.ListFormat("en-GB").format(words);
+
+/** @param {number} us */
+export function duration(us) {
+  if (us < 1e6) return `${us < 1e4 ? (us / 1000).toFixed(1) : Math.round(us / 1000)} ms`;
+  return us < 6e8
+    ? `${(us / 1e6).toFixed(1)} s`
+    : us < 3.3e9
+      ? `${Math.round(us / 6e7)} min`
+      : `${Math.round(us / 3.6e9)} h`;
+}
+
+/** @param {string} label @param {() => void} click @param {Attributes} attributes */
+export const button = (label, click, attributes = {}) =>
+  html("button", { type: "button", click, ...attributes }, label);

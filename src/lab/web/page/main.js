@@ -1,32 +1,87 @@
-// The entry point. A data source (live.js, replay.js) puts snapshots into store.js, and the panels draw them.
+// The entry point.
+//
+//   sources/ ──scenes──▶ playback.js ──▶ store.js ──▶ picture/, panels/, guide/
+//
+// A source is the live nodes, a tour or a seed. It cuts its run into scenes, and the playback animates them.
 
-import "./actions.js";
-import "./beliefs.js";
-import "./cluster.js";
-import "./key.js";
-import "./traffic.js";
-import { messageOf } from "./api.js";
+import "./guide/welcome.js";
+import "./panels/beliefs.js";
+import "./panels/composer.js";
+import "./panels/members.js";
+import "./panels/replicas.js";
+import "./panels/ring.js";
+import "./panels/sequence.js";
+import "./panels/tabs.js";
+import "./panels/timeline.js";
+import "./panels/traffic.js";
+import "./picture/actions.js";
+import "./picture/client-cards.js";
+import "./picture/cluster.js";
+import "./picture/flights.js";
+import "./picture/gestures.js";
+import "./picture/key-marks.js";
+import "./picture/ring.js";
+import "./tooltip.js";
+import { isStatic } from "./api.js";
 import { byId, dialog, input, onSubmit, setText } from "./dom.js";
-import { keepPolling, showLive } from "./live.js";
-import { openSeed, openTour, stop } from "./replay.js";
-import { state, subscribe } from "./store.js";
-import { showTours } from "./tours.js";
+import { loadCatalog } from "./guide/catalog.js";
+import { onPlainClick, urlOf, visit } from "./routes.js";
+import { keepPolling, showLive } from "./sources/live.js";
+import { openSeed } from "./sources/seed.js";
+import { cancel, report } from "./sources/simulation.js";
+import { openFile, openSandbox, openTour } from "./sources/tour.js";
+import { change, isExperiment, state, subscribe } from "./store.js";
+
+/** Shows the view that the URL names. */
+async function route() {
+  const query = new URLSearchParams(location.search);
+  for (const open of document.querySelectorAll("dialog")) open.close();
+  cancel();
+  const { lessons, scenarios } = await loadCatalog();
+  const [name, seed] = [query.get("lesson") ?? query.get("scenario"), query.get("seed")];
+  const entry = (query.has("lesson") ? lessons : scenarios).find((entry) => entry.name === name);
+  if (entry) return openTour(entry, Math.trunc(Number(query.get("step"))) || 0);
+  if (seed) return openSeed(seed);
+  const isWelcome = !query.has("experiment");
+  if (isExperiment()) change({ isWelcome });
+  else await (isStatic ? openSandbox : showLive)(isWelcome);
+  if (name) setText("problem", `There is no lesson or scenario named "${name}".`);
+}
 
 subscribe(() => {
   const kind = state.source?.kind;
   document.body.dataset.source = kind;
-  for (const id of ["player", "story"]) byId(id).hidden = kind === "live";
-  for (const [shows, id] of Object.entries({ live: "show-live", tour: "show-tours", seed: "show-simulator" })) {
-    byId(id).setAttribute("aria-current", String(shows === kind));
+  document.body.toggleAttribute("data-welcome", state.isWelcome);
+  byId("guide").hidden = isExperiment();
+  setText("origin", kind === "live" ? "Real nodes, running on this machine" : "Simulated nodes, running the real code");
+  const query = new URLSearchParams(location.search);
+  const views = { course: "lesson", experiment: "experiment", scenarios: "scenario", simulator: "seed" };
+  for (const [view, parameter] of Object.entries(views)) {
+    byId(`show-${view}`).setAttribute("aria-current", String(query.has(parameter)));
   }
 });
 
-byId("show-live").addEventListener("click", () => {
-  stop();
-  showLive();
+byId("home").setAttribute("href", urlOf({}));
+byId("home").addEventListener(
+  "click",
+  onPlainClick(() => visit({})),
+);
+byId("show-experiment").addEventListener("click", () => visit({ experiment: "" }));
+for (const id of ["course", "scenarios", "simulator"]) {
+  byId(`show-${id}`).addEventListener("click", () => dialog(id).showModal());
+}
+
+byId("next").addEventListener("click", () => state.source?.move?.(1));
+byId("previous").addEventListener("click", () => state.source?.move?.(-1));
+
+document.addEventListener("keydown", (event) => {
+  const isTaken = /** @type {Element} */ (event.target).closest(
+    "input:not([type=checkbox]), select, dialog, [role=tab]",
+  );
+  if (isExperiment() || isTaken || event.altKey || event.metaKey || event.ctrlKey) return;
+  const by = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
+  if (by) state.source?.move?.(by);
 });
-byId("show-tours").addEventListener("click", () => showTours().catch((error) => setText("problem", messageOf(error))));
-byId("show-simulator").addEventListener("click", () => dialog("simulator").showModal());
 
 onSubmit("seed-form", () => {
   dialog("simulator").close();
@@ -38,7 +93,7 @@ input("scenario-file").addEventListener("change", () => {
   // Reset the input, so that the same file can be opened again after an edit.
   input("scenario-file").value = "";
   dialog("simulator").close();
-  if (file) openTour(file);
+  if (file) openFile(file);
 });
 
 byId("theme").addEventListener("click", () => {
@@ -49,6 +104,12 @@ byId("theme").addEventListener("click", () => {
 
 // A different token means a different lab.
 addEventListener("hashchange", () => location.reload());
+addEventListener("popstate", () => route().catch(report));
 
-showLive();
-keepPolling();
+if (isStatic) {
+  input("seed").value = "7";
+  setText("seed-help", "A seed is any number. It determines the cluster, all faults and all requests.");
+} else {
+  keepPolling();
+}
+route().catch(report);

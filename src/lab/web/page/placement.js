@@ -7,7 +7,7 @@ export const SLOTS = 16384;
 const FIRST_MEMBER = "0".charCodeAt(0);
 
 /** @param {Placement | undefined} placement @param {number} slot */
-function ownersIn(placement, slot) {
+export function ownersIn(placement, slot) {
   if (!placement) return [];
   const replicas = placement.owners.length / SLOTS;
   const characters = [...placement.owners.slice(slot * replicas, (slot + 1) * replicas)];
@@ -40,4 +40,19 @@ export function slotsOwned(placement, name) {
     counted.set(placement, counts);
   }
   return counted.get(placement)?.[placement.members.indexOf(name)] ?? 0;
+}
+
+/** The placements before and after the ring change in progress, or else the latest one. Empty if there was none. */
+export function lastChange() {
+  const { ring } = state.snapshot;
+  if (!ring) return [];
+  if (ring.next !== null) return placements();
+  const earlier = state.history.findLast(({ snapshot }) => snapshot.ring && snapshot.ring.placement !== ring.placement);
+  return earlier ? [placements(earlier.snapshot)[0], placements()[0]] : [];
+}
+
+/** The nodes that become replicas of a slot. @param {Placement[]} change @param {number} slot */
+export function gainers([before, after], slot) {
+  const old = ownersIn(before, slot);
+  return ownersIn(after, slot).filter((name) => !old.includes(name));
 }

@@ -1,4 +1,4 @@
-// The JSON that the lab sends. The fields are documented in check/snapshot, sim/replay.rs and ../tour.rs.
+// The JSON that the lab sends. The fields are documented in check/snapshot, sim/replay.rs and course/.
 
 interface Snapshot {
   nodes: Member[];
@@ -28,7 +28,35 @@ type Sibling = { dot: Dot; value: string | null };
 type Dot = { actor: string; millis: number; counter: number };
 type Traffic = { done: number; failed: number; p50_us: number | null; p99_us: number | null };
 type Reply = { out: string; err: string; ok: boolean };
-type TimedText = { at_ms: number; text: string };
+type Frame = { at_us: number; snapshot: Snapshot };
+
+interface Message {
+  id: number;
+  from: string;
+  to: string;
+  sent_us: number;
+  arrived_us: number | null;
+  key: string | null;
+  purpose: "request" | "response" | "forward" | "write" | "read" | "hint" | "repair" | "paxos" | "gossip";
+  label: string;
+  values: (string | null)[];
+}
+
+interface Operation {
+  client: string;
+  via: string | null;
+  key: string | null;
+  request: string;
+  started_us: number;
+  ending: { at_us: number; verdict: "ok" | "failed" | "unknown"; response: string } | null;
+  context: Dot[];
+}
+
+interface Observation extends Frame {
+  messages: Message[];
+  operations: Operation[];
+  load: LoadReport;
+}
 
 interface LoadReport {
   options: { rate: number; keys: number } | null;
@@ -39,21 +67,40 @@ interface LoadReport {
 interface Tour {
   title: string;
   summary: string;
+  takeaway: string | null;
   topic: string | null;
   patterns: { name: string; file: string }[];
   only_in_sim: boolean;
   header: string[];
-  steps: { explanation: string; source: string; command: string; key: string | null; is_request: boolean }[];
+  steps: TourStep[];
 }
+
+interface TourStep {
+  explanation: string;
+  question: Question | null;
+  panel: string | null;
+  source: string;
+  command: string;
+  key: string | null;
+}
+
+type Question = { text: string; choices: string[]; answer: number | null };
+type CatalogEntry = { name: string; file: string; script: string; tour: Tour };
+type Catalog = { lessons: CatalogEntry[]; scenarios: CatalogEntry[] };
 
 interface Run {
   tour: Tour | null;
   command: string | null;
-  frames: { at_ms: number; step: number; snapshot: Snapshot }[];
+  frames: (Frame & { step: number })[];
   placements: Placement[];
-  answers: Record<number, TimedText | undefined>;
-  events: TimedText[];
+  messages: Message[];
+  is_truncated: boolean;
+  operations: Operation[];
+  steps: { from_us: number; until_us: number; frame: number; operation: number | null }[];
+  step_error: string | null;
+  events: { at_us: number; text: string }[];
   traffic: Traffic[];
+  trace_hash: string | null;
   findings: string[];
 }
 
@@ -63,11 +110,40 @@ type Point = { x: number; y: number };
 
 /** The page's data source: the live nodes, or a simulated run. */
 interface Source {
-  kind: "live" | "tour" | "seed";
+  /** A sandbox is a simulated cluster that stands in for the live nodes on the static page. */
+  kind: "live" | "sandbox" | "tour" | "seed";
   /** Runs a command. */
   run(line: string): Promise<Reply>;
-  /** Changes the watched key. */
-  watch(key: string): void;
-  /** The words of the command for an operation, without the consistency level and `via`. */
-  operation(verb: string, keyAndValue: string[], isBlind: boolean): string[];
+  /** Quotes a key and a value for a command. */
+  quote(words: string[]): string[];
+  /** Called when the followed key or the gossip switch has changed. */
+  refresh(): void;
+  /** Called for the buttons Back (-1) and Next (1). */
+  move?(by: number): void;
+}
+
+/** A stretch of time to animate: one step of a tour, or what has happened since the last command. */
+interface Scene {
+  fromUs: number;
+  untilUs: number;
+  /** The frames up to the end of the scene. */
+  frames: Frame[];
+  /** The index of the earliest frame whose nodes and faults may be shown. */
+  firstFrame: number;
+  messages: Message[];
+  operations: Operation[];
+  /** Whether a message that has not arrived may still do so. */
+  mayArrive(message: Message): boolean;
+}
+
+/** A message on the animation's time axis. `from` and `to` are node names, or client names with an @ in front. */
+interface Flight {
+  message: Message;
+  from: string;
+  to: string;
+  start: number;
+  end: number;
+  fate: "arrived" | "lost" | "pending";
+  /** How many times a lost message was sent. */
+  copies: number;
 }

@@ -1,0 +1,136 @@
+// The sequence diagram: one lane per client and node, and one row per message. It follows the animation's cursor.
+
+import { displayName } from "../clients.js";
+import { abridged, byId, duration, html, input, setText, update } from "../dom.js";
+import { messageMeaning, messageText } from "../message-text.js";
+import { cursor, focus, onTick, playFrom } from "../playback.js";
+import { badge, prose } from "../prose.js";
+import { FLIGHTS_MAX } from "../schedule.js";
+import { change, isExperiment, members, state, subscribe } from "../store.js";
+
+/** Above this many nodes, only those that send or receive a message get a lane. */
+const ALL_LANES_MAX = 7;
+/** A longer gap between two messages gets a row of its own. */
+const GAP_US = 300_000;
+
+function lanes() {
+  const parties = new Set(state.flights.flatMap(({ from, to }) => [from, to]));
+  const isWanted = (/** @type {Member} */ { name, process }) =>
+    parties.has(name) || (process !== "left" && members().length <= ALL_LANES_MAX);
+  const nodes = state.snapshot.nodes.filter(isWanted).map(({ name }) => name);
+  return [...[...parties].filter((party) => !nodes.includes(party)).sort(), ...nodes];
+}
+
+/** @param {string} party */
+const nameOf = (party) => (party.startsWith("@") ? abridged(displayName(party.slice(1)), 9) : party);
+
+/** @param {Flight} flight @param {string[]} all the lanes */
+function drawRow(flight, all) {
+  const { message, fate, copies } = flight;
+  const [from, to] = [all.indexOf(flight.from), all.indexOf(flight.to)];
+  const text = `${messageText(message)}${copies > 1 ? ` ×${copies}` : ""}`;
+  const attributes = {
+    type: "button",
+    class: `message ${message.purpose} ${fate} ${from < to ? "right" : "left"}`,
+    "data-id": message.id,
+    "aria-label": `${nameOf(flight.from)} to ${nameOf(flight.to)}: ${text}, ${fate}`,
+    tabindex: -1,
+    "--low": Math.min(from, to),
+    "--span": Math.abs(to - from),
+    click: () => focus(state.flights.find((current) => current.message.id === message.id) ?? flight),
+  };
+  return html("button", attributes, html("span", { class: "arrow" }, html("bdi", {}, text)));
+}
+
+function drawRows() {
+  const all = lanes();
+  if (!state.flights.length) {
+    const advice = isExperiment() ? " Put or get it to see some." : "";
+    return [
+      html(
+        "p",
+        { class: "muted" },
+        "No messages about ",
+        html("bdi", {}, abridged(state.key, 30)),
+        ` in this step.${advice}`,
+      ),
+    ];
+  }
+  let previousUs = state.flights[0].message.sent_us;
+  const rows = state.flights.flatMap((flight) => {
+    const gapUs = flight.message.sent_us - previousUs;
+    previousUs = Math.max(previousUs, flight.message.sent_us);
+    return [
+      gapUs > GAP_US && html("p", { class: "gap" }, html("span", {}, `${duration(gapUs)} later`)),
+      drawRow(flight, all),
+    ];
+  });
+  return [
+    ...rows,
+    state.flights.length >= FLIGHTS_MAX && html("p", { class: "muted" }, "Later messages are not shown."),
+  ];
+}
+
+const focusIndex = () => state.flights.findIndex(({ message }) => message.id === cursor.focus);
+
+/** The id of the row that was last scrolled into view. @type {number | undefined} */
+let followed;
+
+/** Marks the rows that the cursor has reached, and keeps the latest in view. */
+function drawCursor() {
+  const { flights } = state;
+  const [rows, index] = [byId("sequence").querySelectorAll("button"), focusIndex()];
+  const latest = index >= 0 ? index : flights.findLastIndex(({ start }) => start <= cursor.beat);
+  rows.forEach((row, number) => {
+    row.classList.toggle("future", number > latest);
+    row.classList.toggle(
+      "current",
+      index >= 0 ? number === index : number <= latest && flights[number]?.end > cursor.beat,
+    );
+  });
+  if (followed !== flights[latest]?.message.id && rows[latest]) {
+    const list = byId("sequence");
+    list.scrollTop = rows[latest].offsetTop - list.clientHeight + 2 * rows[latest].offsetHeight;
+  }
+  followed = flights[latest]?.message.id;
+  setText("message-count", index >= 0 ? `${index + 1} of ${flights.length}` : "");
+  const help =
+    index >= 0 ? messageMeaning(flights[index]) : flights.length ? "Click a message to see what it does." : "";
+  update("message-help", help, () => prose(help));
+}
+
+subscribe(() => {
+  const all = lanes();
+  byId("messages-panel").style.setProperty("--lanes", String(all.length));
+  input("gossip").checked = state.showsGossip;
+  for (const id of ["replay", "previous-message", "next-message"]) input(id).disabled = !state.flights.length;
+  update("lanes", all, () => all.map((party) => (party.startsWith("@") ? html("b", {}, nameOf(party)) : badge(party))));
+  const outline = state.flights.map(({ message, fate, copies }) => [message, fate, copies]);
+  update("sequence", [all, outline, state.key, isExperiment()], drawRows);
+  drawCursor();
+});
+
+onTick(drawCursor);
+
+/** @param {number} by */
+function step(by) {
+  const index = focusIndex() < 0 ? (by > 0 ? 0 : state.flights.length - 1) : focusIndex() + by;
+  if (index >= state.flights.length) playFrom(cursor.beat);
+  else focus(state.flights[Math.max(0, index)]);
+}
+
+byId("replay").addEventListener("click", () => playFrom(state.flights[0].start));
+byId("previous-message").addEventListener("click", () => step(-1));
+byId("next-message").addEventListener("click", () => step(1));
+
+byId("messages-panel").addEventListener("keydown", (event) => {
+  const by = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+  if (!by || !state.flights.length) return;
+  event.preventDefault();
+  step(by);
+});
+
+input("gossip").addEventListener("change", () => {
+  change({ showsGossip: input("gossip").checked });
+  state.source?.refresh();
+});

@@ -1,0 +1,50 @@
+// Where things are in the picture. The nodes sit on a circle inside the ring, and the clients in the corners.
+
+import { shownClients } from "../clients.js";
+import { members } from "../store.js";
+import { distance, polar } from "./geometry.js";
+
+export const [RING_INNER, RING_OUTER] = [252, 273];
+export const CARD = { width: 164, height: 66 };
+
+/** Above this many nodes, the picture omits details. */
+const DETAILED_MAX = 9;
+
+const CORNERS = [-1, 1].flatMap((y) =>
+  [-1, 1].map((x) => ({ x: x * (338 - CARD.width / 2), y: y * (288 - CARD.height / 2) })),
+);
+
+export function layout() {
+  const names = members().map((node) => node.name);
+  const isCrowded = names.length > DETAILED_MAX;
+  const orbit = isCrowded ? 215 : 160;
+  /** @param {string} name */
+  const at = (name) => polar(names.indexOf(name) / names.length, orbit);
+  return { names, at, isCrowded, radius: Math.min(isCrowded ? 24 : 30, (2.5 * orbit) / names.length) };
+}
+
+/**
+ * Gives each point a corner, so that the lines between them are as short as possible.
+ * @param {Point[]} points @param {Point[]} corners @returns {{ corners: Point[], cost: number }}
+ */
+function assign([point, ...rest], corners) {
+  if (!point) return { corners: [], cost: 0 };
+  const options = corners.map((corner) => {
+    const others = assign(
+      rest,
+      corners.filter((other) => other !== corner),
+    );
+    return { corners: [corner, ...others.corners], cost: distance(point, corner) ** 2 + others.cost };
+  });
+  return options.reduce((best, option) => (option.cost < best.cost - 1 ? option : best));
+}
+
+/** The clients with their positions. */
+export function placedClients() {
+  const [clients, { at }] = [shownClients(), layout()];
+  const { corners } = assign(
+    clients.map(({ node }) => at(node)),
+    CORNERS,
+  );
+  return clients.map((client, index) => ({ ...client, ...corners[index] }));
+}

@@ -1,0 +1,87 @@
+// Version vectors in textbook form. Starling's entries are timestamps; the page numbers them 1, 2, 3 per actor.
+
+import { html, svg } from "./dom.js";
+import { followedKey, state } from "./store.js";
+
+/** The order of two dots of one actor. A missing entry comes first. @param {Dot} [one] @param {Dot} [other] */
+const order = (one, other) => (one?.millis ?? 0) - (other?.millis ?? 0) || (one?.counter ?? 0) - (other?.counter ?? 0);
+
+/** @param {Dot[]} vector @param {string} actor */
+const entry = (vector, actor) => vector.find((dot) => dot.actor === actor);
+
+/** @param {Dot[]} vector @param {Dot} dot */
+export const covers = (vector, dot) => order(entry(vector, dot.actor), dot) >= 0;
+
+/** The entries in which one vector is ahead of another. @param {Dot[]} vector @param {Dot[]} other */
+export const ahead = (vector, other) => vector.filter((dot) => !covers(other, dot));
+
+/** Every dot that a source has shown, sorted, by key and actor. @type {WeakMap<Source, Map<string, Dot[]>>} */
+const known = new WeakMap();
+
+/** @param {string} key @param {string} actor */
+function dotsOf(key, actor) {
+  const source = /** @type {Source} */ (state.source);
+  const lists = known.get(source) ?? new Map();
+  const dots = /** @type {Dot[]} */ (lists.get(`${actor} ${key}`) ?? []);
+  known.set(source, lists.set(`${actor} ${key}`, dots));
+  return dots;
+}
+
+/** The position of a dot among its actor's dots. Adds it if it is new. @param {string} key @param {Dot} dot */
+function numberOf(key, dot) {
+  const dots = dotsOf(key, dot.actor);
+  const before = dots.findLastIndex((other) => order(other, dot) < 0) + 1;
+  if (order(dots[before], dot) !== 0) dots.splice(before, 0, dot);
+  return before + 1;
+}
+
+/** Numbers the writes in these frames and operations. @param {Frame[]} frames @param {Operation[]} operations */
+export function learn(frames, operations) {
+  for (const { name, held } of frames.flatMap(({ snapshot }) => snapshot.keys)) {
+    for (const dot of Object.values(held).flatMap((copy) => copy?.version_vector ?? [])) numberOf(name, dot);
+  }
+  for (const { key, context } of operations) for (const dot of context) numberOf(key ?? "", dot);
+}
+
+/** Discards the numbers, because the source has switched to another run. */
+export const forget = () => state.source && known.delete(state.source);
+
+/** @param {Dot} dot */
+export const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
+
+/** @param {Dot[]} vector */
+export const vectorText = (vector) => `{${vector.map(dotText).join(", ")}}`;
+
+/** An actor that belongs to no known node, such as that of a Paxos ballot, is shown by its id. @param {Dot} dot */
+const isAnonymous = ({ actor }) => /^[0-9a-f]{6}$/.test(actor);
+
+/** Whether a vector can be read at a glance, in this many characters. @param {Dot[]} vector @param {number} max */
+export const fits = (vector, max) => !vector.some(isAnonymous) && vectorText(vector).length <= max;
+
+/** @param {Dot} dot */
+export function dotTip(dot) {
+  const [node, start] = dot.actor.split(/\.(?=\d+$)/);
+  const time = `${new Date(dot.millis).toISOString().slice(11, 23)}${dot.counter ? `+${dot.counter}` : ""} UTC`;
+  if (isAnonymous(dot))
+    return `A Paxos ballot, or a write of a node that has since restarted. Its timestamp is ${time}.`;
+  const run = start ? ` in its run ${start} (a node gets a new entry at every start)` : "";
+  return `Write ${numberOf(state.key, dot)} coordinated by ${node}${run}. Stored as the timestamp ${time}.`;
+}
+
+/** Whether some replica that has the key is behind in this entry. @param {Dot} dot */
+function isDeciding(dot) {
+  const copies = Object.values(followedKey()?.held ?? {});
+  return copies.some((held) => held?.version_vector.length && !covers(held.version_vector, dot));
+}
+
+/**
+ * Formats a vector for HTML or SVG. With `compares`, highlights the entries in which another copy is behind.
+ * @param {Dot[]} vector @param {{ inSvg?: boolean, compares?: boolean }} options
+ */
+export function vectorParts(vector, { inSvg = false, compares = false } = {}) {
+  const entries = vector.flatMap((dot, index) => {
+    const attributes = { class: compares && isDeciding(dot) ? "entry ahead" : "entry", "data-tip": dotTip(dot) };
+    return [index ? ", " : "", inSvg ? svg("tspan", attributes, dotText(dot)) : html("span", attributes, dotText(dot))];
+  });
+  return ["{", ...entries, "}"];
+}

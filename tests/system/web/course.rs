@@ -1,0 +1,134 @@
+//! The lessons.
+
+use serde_json::json;
+
+use super::film::Film;
+use super::{WebLab, open_panel, pictures, request};
+use crate::browser::{Browser, DOWN};
+
+/// Checks the picture against the command of the current step.
+#[track_caller]
+fn picture_matches_command(browser: &Browser) {
+    let (caption, command) = (browser.text("#caption"), browser.text("#caption .muted code"));
+    match Vec::from_iter(command.split(' '))[..] {
+        ["put", _, value, ..] if caption.contains("→ committed") => browser.sees("#key-marks", value),
+        ["kill", node] => browser.sees(&format!("#nodes [data-id={node}]"), "down"),
+        ["clock", node, _] => browser.sees(&format!("#nodes [data-id={node}] .skew"), "+1 h"),
+        ["partition", ..] => assert_eq!(browser.count("#sides path"), 2, "{command}"),
+        ["cut", ..] => assert_ne!(browser.count(".link.cut"), 0, "{command}"),
+        ["heal"] => assert_eq!(browser.count(".link.cut"), 0),
+        ["add"] => browser.sees("#moves", "(17 %)"),
+        _ => assert!(!command.is_empty(), "{caption}"),
+    }
+}
+
+#[test]
+fn each_lesson_asks_answers_concludes_and_leads_to_the_next() {
+    let Some((_lab, browser)) = WebLab::in_browser("1") else { return };
+    let lessons = browser.count("#welcome-lessons a");
+    browser.click("#welcome-lessons a");
+    for lesson in 1..=lessons {
+        browser.sees("#guide-title", &format!("Lesson {lesson}:"));
+        let mut questions = 0;
+        for step in 1..browser.count("#marks a") - 1 {
+            browser.click("#next");
+            if browser.count("#choices") > 0 {
+                questions += 1;
+                browser.click("#choices button");
+                assert_eq!(browser.count("#verdict"), 1);
+            }
+            let search = browser.evaluate("location.search");
+            assert!(search.as_str().unwrap().ends_with(&format!("&step={step}")), "{search}");
+            picture_matches_command(&browser);
+        }
+        assert!(questions > 0, "lesson {lesson}");
+        browser.click("#next");
+        browser.sees("#caption", "Takeaway:");
+        browser.sees("#patterns", "(Patterns of Distributed Systems) in src/");
+        if lesson < lessons {
+            browser.click("#next-lesson");
+        }
+    }
+    assert_eq!(browser.count("#course-lessons .finished"), 12);
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    browser.click("#start-experiment");
+    browser.fill("#key", "live-key");
+    browser.fill("#value", "live-value");
+    request(&browser, "carol", "put", "committed");
+    browser.click("#nodes [data-id=n1]");
+    browser.click("#show-course");
+    browser.click("#course-lessons [data-id=split-brain]");
+    browser.sees("#guide-title", "Lesson 4: Split brain");
+    for panel in ["replicas", "timeline", "ring", "commands", "messages"] {
+        open_panel(&browser, panel);
+        assert!(!browser.text("main").contains("live-"), "{panel}: {}", browser.text("main"));
+    }
+    assert_eq!(browser.evaluate("[key.value, value.value]"), json!(["cart", "milk"]));
+    assert_eq!(browser.count("#nodes [aria-pressed=true], #clients g"), 0);
+    let gaps = "[...document.querySelectorAll('#marks a')].map(mark => mark.getBoundingClientRect().x)
+        .map((x, index, all) => all[index + 1] - x).slice(0, -1)";
+    assert_eq!(browser.evaluate(&format!("Math.max(...{gaps}) - Math.min(...{gaps}) < 1")), true);
+
+    browser.open(&lab.url("lesson=split-brain&step=4"));
+    browser.sees("#key-marks [data-node=n1]", "apple");
+    browser.click("#next-message");
+    browser.sees("#flights", "put apple");
+    browser.sees("#key-marks [data-node=n1]", "milk");
+    browser.press(DOWN);
+    browser.sees("#message-help", "The coordinator sends the new record to another replica. It was lost.");
+    browser.sees("#key-marks [data-node=n1]", "apple");
+    browser.hover("#caption dfn");
+    browser.sees("#tooltip", "A network failure that splits");
+
+    browser.open(&lab.url("lesson=split-brain&step=6"));
+    browser.sees("#caption", "Your prediction");
+    assert_eq!(browser.count("#sides path"), 2, "the answer is not shown yet");
+    pictures::take(&browser, "question");
+    browser.click("#choices button");
+    browser.sees("#verdict", "Not quite. The answer is: Both apple and bread");
+    browser.open(&lab.url("lesson=joining&step=2"));
+    browser.click("#choices [data-id=choice-1]");
+    browser.sees("#verdict", "Right");
+    pictures::take(&browser, "join");
+    browser.open(&lab.url("lesson=clocks&step=99"));
+    browser.sees("#caption", "Takeaway");
+    pictures::take(&browser, "takeaway");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+/// With `STARLING_BLESS=1`, this test also makes the README's animation.
+#[test]
+fn split_brain_lesson_is_animated() {
+    let Some((_lab, browser)) = WebLab::in_browser("1") else { return };
+    let mut film = Film::start(&browser);
+    browser.click("#start");
+    browser.sees("#guide-title", "Step 1 of 8");
+    // The replicas get the value only when the message arrives.
+    film.play_until("#flights", "replicate milk");
+    assert_eq!(browser.text("#key-marks [data-node=n3]"), "replicaempty");
+    film.play_until("#key-marks [data-node=n3]", "milk");
+    for (selector, text) in [
+        ("[data-client=bob]", "got milk"),
+        ("#caption", "The network splits"),
+        ("#flights", "replicate apple"),
+        ("#flights", "replicate bread"),
+    ] {
+        film.finish_step();
+        browser.click("#next");
+        film.play_until(selector, text);
+    }
+    film.finish_step();
+    assert_eq!(browser.count(".flight.dead"), 1);
+    browser.click("#next");
+    film.finish_step();
+    browser.click("#choices :last-child");
+    film.play_until("#flights", "anti-entropy");
+    film.finish_step();
+    browser.sees("#key-state", "The replicas agree on 2 siblings");
+    film.save("split-brain.gif");
+}
