@@ -9,6 +9,9 @@ const BEATS_AT_NORMAL_SPEED = 14;
 /** A node's frame is taken up to this long after the message that changed it. */
 const FRAME_LAG_US = 450_000;
 
+/** The labels of the messages whose receiver stores a record at once. */
+const STORED = /^((forward )?(put|delete)|replicate|accept|(deliver )?hint|read repair|anti-entropy|copy)$/;
+
 /** @type {Scene | null} */
 let scene = null;
 /** @type {import("./schedule.js").Schedule} */
@@ -36,6 +39,19 @@ const indexAt = (frames, us) =>
     frames.findLastIndex((frame) => frame.at_us <= us),
   );
 
+/**
+ * The first frame after the latest played message that made a node store something. Live nodes are polled, so that
+ * frame may be much later than the message.
+ * @param {Frame[]} frames @param {string} node
+ */
+function indexAfterStore(frames, node) {
+  const stored = plan.flights.findLast(
+    ({ to, fate, end, message }) =>
+      to === node && fate === "arrived" && end <= cursor.beat && STORED.test(message.label),
+  );
+  return stored ? frames.findIndex(({ at_us }) => at_us >= Number(stored.message.arrived_us)) : 0;
+}
+
 /** Puts the state at the cursor into the store. Each node and client changes when its messages arrive. */
 function publish() {
   if (!scene) return;
@@ -57,7 +73,9 @@ function publish() {
   /** @param {Key} key @returns {Key} */
   const atCursor = (key) => {
     const copies = Object.entries(key.held).map(([node, held]) => {
-      const then = frames[indexAt(frames, timeOf(node))].snapshot.keys.find(({ name }) => name === key.name);
+      const then = frames[Math.max(indexAt(frames, timeOf(node)), indexAfterStore(frames, node))].snapshot.keys.find(
+        ({ name }) => name === key.name,
+      );
       return [node, then?.held[node] ?? held];
     });
     return { ...key, held: Object.fromEntries(copies) };

@@ -3,9 +3,11 @@
 
 /** Events that are further apart than this are separated by a pause. */
 const BURST_US = 50_000;
+/** Messages that a node sends together leave this far apart, so that their labels do not overlap. */
+const STAGGER_BEATS = 0.2;
 const PAUSE_BEATS_MAX = 3;
 /** With gossip, pauses are not idle, so they run at about the speed of real time. */
-const GOSSIP_BEATS_PER_SECOND = 1.6;
+const GOSSIP_BEATS_PER_SECOND = 1.2;
 const GOSSIP_BEATS = 0.7;
 
 /** A scene shows its first messages about the key, up to this many, and as many gossip messages. */
@@ -83,7 +85,8 @@ export function schedule(scene, key, showsGossip) {
     const { beat, hasSent } = clocks.get(party) ?? { beat: 0, hasSent: false };
     // An arrival must come visibly after whatever its receiver had already sent.
     if (isArrival) flight.end = Math.max(flight.end, floor, beat + (hasSent ? 0.4 : 0));
-    else [flight.start, flight.end] = [Math.max(floor, beat), Math.max(floor, beat) + 1];
+    else flight.start = Math.max(floor, beat + (hasSent ? STAGGER_BEATS : 0));
+    if (!isArrival) flight.end = flight.start + 1;
     clocks.set(party, { beat: isArrival ? flight.end : flight.start, hasSent: !isArrival });
     beats = Math.max(beats, flight.end);
   }

@@ -53,7 +53,7 @@ function summary() {
   }
   const [responding, siblings] = [all[0]?.nodes.length ?? 0, all[0]?.siblings.length ?? 0];
   if (responding < replicas().length) return [`${responding} of ${replicas().length} replicas respond.`, "warn"];
-  if (siblings > 1) return [`The replicas agree on ${siblings} siblings. No write was lost.`, "good"];
+  if (siblings > 1) return [`The replicas agree on ${siblings} siblings, one from each concurrent write.`, "good"];
   return siblings
     ? ["The replicas agree.", "good"]
     : [`The key has no value. Its replicas are ${listed(all[0]?.nodes ?? [])}.`, "muted"];

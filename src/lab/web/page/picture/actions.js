@@ -47,10 +47,7 @@ function actions() {
 function draw() {
   const count = state.selected.length;
   byId("amounts").hidden = count !== 2;
-  setText(
-    "selection",
-    count ? "" : "Drag a line across the cluster to split it. Click a node or a link for other faults.",
-  );
+  setText("selection", count ? "" : "Drag a line to split the network, or click a node or link.");
   update("actions", actions(), () =>
     actions().map(({ command, title }) => {
       /** @param {MouseEvent} event */

@@ -22,7 +22,8 @@ function lastOperation(operation) {
 
 /** @param {Dot[]} context */
 function contextParts(context) {
-  if (!context.length) return "no context";
+  // The contexts of a seed's clients are not recorded.
+  if (!context.length) return state.source?.kind === "seed" ? "" : "no context";
   if (!fits(context, VECTOR_CHARS_MAX + "context ".length)) return "context {…}";
   return [fits(context, VECTOR_CHARS_MAX) ? "context " : "", ...vectorParts(context, { inSvg: true })];
 }
