@@ -135,12 +135,18 @@ impl Client {
     ///
     /// The request is never retried. If the response is lost, the error is [`AdminError::Unknown`].
     pub async fn admin(&self, node: &Name, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
+        self.send_admin(node, Request::Admin(request)).await
+    }
+
+    /// Like [`admin`](Client::admin), but also for the requests that only the lab sends.
+    #[doc(hidden)]
+    pub async fn send_admin(&self, node: &Name, request: Request) -> Result<AdminAnswer, AdminError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AdminError::NoSuchNode(node.clone()))?);
         let extract = |answer| match answer {
             Answer::Admin(answer) => Some(answer),
             _ => None,
         };
-        let query = Query { request: Request::Admin(request), extract, patience: self.patience() };
+        let query = Query { request, extract, patience: self.patience() };
         let once = CommonOptions { attempts: 1, ..self.common() };
         let result = operation::run(&self.cluster, target, once, None, query).await;
         result.map(|success| success.value).map_err(AdminError::new)

@@ -118,9 +118,12 @@ pub use starling_core::ring::member::{BadWeight, BadZone, Weight, Zone};
 pub use starling_core::ring::replicas::{BadReplicas, Replicas};
 pub use starling_core::ring::slot::{NoSuchSlot, Slot};
 pub use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, ClientFault, ClientFaultSource, Direction, Explanation, Fault, FaultRule,
-    Health, Injected, MemberView, Obstacle, ReapCause, ReapWait, Reaping, ReplicaView, Status, Topology,
+    AdminAnswer, AdminRequest, Direction, Explanation, Fault, FaultRule, Health, Injected, MemberView,
+    Obstacle, ReapCause, ReapWait, Reaping, ReplicaView, Status, Topology,
 };
+// For the lab and the gateways.
+#[doc(hidden)]
+pub use starling_core::wire::client::{ClientFault, ClientFaultSource};
 
 // Certificates and sockets.
 pub use starling_transport::authority::{Authority, AuthorityError, CredentialPaths, Issued};

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
 use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFrame, Code, Direction, Problem,
-    Request,
+    AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFaultSource, ClientFrame, Code,
+    Direction, Problem, Request,
 };
 use starling_core::wire::client_frame::{ReceivedRequest, unsupported};
 use starling_protocol::input::Input;
@@ -107,7 +107,10 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 {
                     Answer::Refused(problem)
                 }
-                (_, Request::Admin(request)) => admin.handle(request, driver.client_faults()),
+                (_, Request::Admin(request)) => admin.handle(request),
+                (_, Request::SetClientFaults(source)) => {
+                    admin.set_client_faults(source, driver.client_faults())
+                }
                 (_, Request::Programs) => Answer::Programs(driver.programs()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
@@ -150,7 +153,7 @@ fn required_role(request: &Request) -> Role {
         | Request::ListKeys(_) => Role::Reader,
         Request::Write(_) | Request::InvalidWrite(_) | Request::Insert(_) => Role::Writer,
         Request::Ring(request) if request.is_question() => Role::Reader,
-        Request::Ring(_) | Request::Admin(_) => Role::Admin,
+        Request::Ring(_) | Request::Admin(_) | Request::SetClientFaults(_) => Role::Admin,
     }
 }
 
@@ -171,21 +174,32 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
         | Request::Programs
         | Request::Settings
         | Request::Ring(_)
+        | Request::SetClientFaults(_)
         | Request::Admin(_) => true,
     }
 }
 
+fn faults_disabled() -> Answer {
+    let message = "fault injection is disabled: the node was started without --faults";
+    Answer::Refused(Problem::new(Code::BadRequest, message))
+}
+
 impl AdminHandler {
-    fn handle(&self, request: AdminRequest, client_faults: &ClientFaults) -> Answer {
+    fn set_client_faults(&self, source: Option<ClientFaultSource>, client_faults: &ClientFaults) -> Answer {
+        if self.faults.is_none() {
+            return faults_disabled();
+        }
+        client_faults.set(source);
+        Answer::Admin(AdminAnswer::Done)
+    }
+
+    fn handle(&self, request: AdminRequest) -> Answer {
         match (request, &self.faults) {
             (AdminRequest::Stop, _) => {
                 let _ = self.stop.try_send(());
                 Answer::Admin(AdminAnswer::Done)
             }
-            (_, None) => Answer::Refused(Problem::new(
-                Code::BadRequest,
-                "fault injection is disabled: the node was started without --faults",
-            )),
+            (_, None) => faults_disabled(),
             (AdminRequest::SetFault { peer, outbound, inbound }, Some(faults)) => {
                 let set = faults
                     .set(peer, Direction::Outbound, outbound)
@@ -197,10 +211,6 @@ impl AdminHandler {
             }
             (AdminRequest::ClearFaults, Some(faults)) => {
                 faults.clear_all();
-                Answer::Admin(AdminAnswer::Done)
-            }
-            (AdminRequest::SetClientFaults(source), Some(_)) => {
-                client_faults.set(source);
                 Answer::Admin(AdminAnswer::Done)
             }
             (AdminRequest::ListFaults, Some(faults)) => Answer::Admin(AdminAnswer::Faults(faults.list())),

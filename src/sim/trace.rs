@@ -155,6 +155,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         | Request::ListKeys(_)
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
+        | Request::SetClientFaults(_)
         | Request::Settings => None,
     }
 }

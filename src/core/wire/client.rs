@@ -96,6 +96,9 @@ pub enum Request {
     Insert(Insert),
     /// One replica's part of a read that the client coordinates.
     DirectRead(DirectRead),
+    /// Starts injecting faults into client writes, or with `None`, stops. Handled by the server, which must
+    /// have been started with `--faults`.
+    SetClientFaults(Option<ClientFaultSource>),
 }
 
 impl Request {
@@ -116,6 +119,7 @@ impl Request {
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_)
+            | Request::SetClientFaults(_)
             | Request::Settings
             | Request::DirectRead(_) => None,
         }
@@ -146,6 +150,7 @@ impl Request {
             | Request::Status
             | Request::Admin(_)
             | Request::Programs
+            | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_) => (0, 0, 0),
         }
@@ -510,15 +515,12 @@ pub enum AdminRequest {
         /// Faults for datagrams received from the peer. Only `cut` and `loss_per_mille` apply.
         inbound: Fault,
     },
-    /// Removes all fault rules.
+    /// Removes all network fault rules.
     ClearFaults,
     /// Lists the active fault rules.
     ListFaults,
     /// Shuts the node down gracefully.
     Stop,
-    /// Starts injecting faults into client writes, or with `None`, stops. The node must have been started with
-    /// `--faults`. Requires protocol version 2.
-    SetClientFaults(Option<ClientFaultSource>),
 }
 
 /// The response to an [`AdminRequest`].

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What happens to one client write.
+/// The fault to inject into one client write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientFault {
     /// The write is not executed, and the client gets no reply.

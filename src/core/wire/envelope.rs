@@ -95,7 +95,7 @@ impl Kind {
     pub const REPLACING: Kind = Kind(17);
     /// A version 1 write that is applied [at most once](super::write::Mutation::Once), with its TTL.
     pub const ONCE: Kind = Kind(18);
-    /// [`SetClientFaults`](super::client::AdminRequest::SetClientFaults). Its response is a version 1 message.
+    /// [`SetClientFaults`](super::client::Request::SetClientFaults). Its response is a version 1 message.
     pub const CLIENT_FAULTS: Kind = Kind(19);
 }
 

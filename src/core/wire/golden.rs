@@ -150,7 +150,7 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ("ring", Request::Ring(ring)),
         ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
         ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true })),
-        ("set-client-faults", Request::Admin(AdminRequest::SetClientFaults(Some(source)))),
+        ("set-client-faults", Request::SetClientFaults(Some(source))),
     ];
     let frames = |requests: Vec<_>, deadline_ms| {
         requests.into_iter().map(move |(name, request)| (name, ClientFrame { id: 3, deadline_ms, request }))

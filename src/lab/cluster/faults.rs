@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 use starling_check::scenario::link_faults::LinkFaults;
 use starling_client::{AdminError, Client};
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{AdminAnswer, AdminRequest, ClientFaultSource, Code};
+use starling_core::wire::client::{AdminAnswer, AdminRequest, ClientFaultSource, Code, Request};
 
 use super::super::process::State;
 use super::client_faults::ClientFaults;
@@ -87,7 +87,7 @@ impl Lab {
     pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
         let mut tasks = Vec::new();
         for name in names {
-            let mut requests: Vec<AdminRequest> = if self.faults.is_empty() {
+            let link_faults: Vec<AdminRequest> = if self.faults.is_empty() {
                 vec![AdminRequest::ClearFaults]
             } else {
                 let peers = self.record.nodes.iter().filter(|peer| peer.name != *name);
@@ -98,10 +98,10 @@ impl Lab {
                     })
                     .collect()
             };
+            let mut requests = Vec::from_iter(link_faults.into_iter().map(Request::Admin));
             if let Some(port) = self.client_fault_port {
                 let source = ClientFaultSource { port, exempt_client: OWN_CLIENT.to_owned() };
-                requests
-                    .push(AdminRequest::SetClientFaults((!self.client_faults.is_empty()).then_some(source)));
+                requests.push(Request::SetClientFaults((!self.client_faults.is_empty()).then_some(source)));
             }
             let client = self.client(name);
             let wanted = name.clone();
@@ -135,13 +135,13 @@ impl Lab {
 async fn send_admin_request(
     client: &Client,
     node: &Name,
-    request: AdminRequest,
+    request: Request,
 ) -> Result<AdminAnswer, AdminError> {
-    match client.admin(node, request.clone()).await {
+    match client.send_admin(node, request.clone()).await {
         Err(AdminError::Unknown(problem) | AdminError::NotDone(problem))
             if problem.code == Code::Connection =>
         {
-            client.admin(node, request).await
+            client.send_admin(node, request).await
         }
         result => result,
     }

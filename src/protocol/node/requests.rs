@@ -210,10 +210,12 @@ impl Node {
                     None => Answer::Direct(None),
                 }
             }
-            Request::Admin(_) | Request::Programs | Request::Settings => Answer::Refused(Problem::new(
-                Code::BadRequest,
-                "this node does not support administrative requests",
-            )),
+            Request::Admin(_) | Request::SetClientFaults(_) | Request::Programs | Request::Settings => {
+                Answer::Refused(Problem::new(
+                    Code::BadRequest,
+                    "this node does not support administrative requests",
+                ))
+            }
             Request::Write(_) | Request::InvalidWrite(_) => {
                 self.counts.writes += 1;
                 return self.coordinate(now, (session, id), request, time_left, out);

@@ -262,6 +262,7 @@ impl Coordinator {
             | Request::Status
             | Request::Admin(_)
             | Request::Programs
+            | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_)
             | Request::DirectRead(_) => {

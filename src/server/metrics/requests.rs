@@ -89,6 +89,7 @@ impl RequestMetrics {
             | Request::Status
             | Request::Admin(_)
             | Request::Programs
+            | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_) => return,
         };

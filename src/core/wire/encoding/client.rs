@@ -8,7 +8,7 @@ use super::write::{WriteV1, extension_of};
 use super::{Encoder, unknown_tag};
 use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
-use crate::wire::client::{AdminRequest, Answer, AnswerFrame, ClientFrame, ReadAnswer, Request, Written};
+use crate::wire::client::{Answer, AnswerFrame, ClientFrame, ReadAnswer, Request, Written};
 use crate::wire::client_frame::ReceivedRequest;
 use crate::wire::envelope::{Frame, Kind, ProtocolVersion};
 
@@ -35,7 +35,7 @@ impl<H: Serialize> Encoder<'_, H> {
             Request::Explain { key } => self.v1(2, key),
             Request::Topology => self.v1(3, &()),
             Request::Status => self.v1(4, &()),
-            Request::Admin(AdminRequest::SetClientFaults(source)) => self.named(Kind::CLIENT_FAULTS, source),
+            Request::SetClientFaults(source) => self.named(Kind::CLIENT_FAULTS, source),
             Request::Admin(request) => self.v1(5, request),
             Request::Programs => self.named(Kind::PROGRAMS, &Empty {}),
             Request::Settings => self.named(Kind::SETTINGS, &Empty {}),
@@ -84,7 +84,6 @@ impl Request {
     pub fn since(&self) -> ProtocolVersion {
         match self {
             Request::Write(write) if extension_of(&write.mutation).is_some() => ProtocolVersion::V2,
-            Request::Admin(AdminRequest::SetClientFaults(_)) => ProtocolVersion::V2,
             Request::Write(_)
             | Request::Read(_)
             | Request::Explain { .. }
@@ -93,6 +92,7 @@ impl Request {
             | Request::Admin(_) => ProtocolVersion::V1,
             Request::InvalidWrite(_)
             | Request::Programs
+            | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_)
             | Request::ReadLocal(_)
@@ -142,9 +142,7 @@ impl ClientFrame {
                 Err(_) => return Ok(ReceivedRequest::Unknown { id }),
             },
             Kind::LOCAL_RECORD => (Request::ReadLocal(codec::decode_named(body)?), NO_DEADLINE),
-            Kind::CLIENT_FAULTS => {
-                (Request::Admin(AdminRequest::SetClientFaults(codec::decode_named(body)?)), NO_DEADLINE)
-            }
+            Kind::CLIENT_FAULTS => (Request::SetClientFaults(codec::decode_named(body)?), NO_DEADLINE),
             Kind::KEYS => decode_with_deadline(body, Request::ListKeys)?,
             Kind::CHANGES => decode_with_deadline(body, Request::PollChanges)?,
             Kind::INSERT => decode_with_deadline(body, Request::Insert)?,
@@ -209,10 +207,7 @@ pub(super) fn request_v1(bytes: &[u8], extension: Option<Extension>) -> Result<R
         2 => codec::decode(fields).map(|key| Request::Explain { key }),
         3 => codec::decode(fields).map(|()| Request::Topology),
         4 => codec::decode(fields).map(|()| Request::Status),
-        5 => match codec::decode(fields)? {
-            AdminRequest::SetClientFaults(_) => Err(DecodeError::new("version 1 has no client faults")),
-            request => Ok(Request::Admin(request)),
-        },
+        5 => codec::decode(fields).map(Request::Admin),
         _ => Err(unknown_tag("request", tag)),
     }
 }

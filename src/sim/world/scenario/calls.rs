@@ -282,6 +282,7 @@ impl Calls {
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_)
+            | Request::SetClientFaults(_)
             | Request::Settings => false,
         };
         let answer = if is_write && (call.in_doubt || !call.awaited.is_empty()) {
