@@ -104,7 +104,7 @@ pub(super) fn run(
                 let (gateway, peer) = (Arc::clone(&gateway), Arc::clone(&peer));
                 async_std::task::spawn(async move {
                     check_budget(bytes, started)?;
-                    routes::dispatch(&gateway, &peer, &mut request, false).await
+                    routes::dispatch(&gateway, &peer, &mut request, false, None).await
                 })
             };
             for task in Vec::from_iter(requests.by_ref().take(BULK_CONCURRENCY).map(start)) {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use async_io::Timer;
 use hyper::Method;
-use starling_client::ClientFault;
+use starling_client::{ClientFault, Code, Problem};
 
 use super::access::Peer;
+use super::error::HttpError;
 use super::message::{Request, Response};
 use super::{Gateway, routes};
 
@@ -19,17 +20,33 @@ pub(super) async fn respond(
     request: &mut Request,
     is_overflow: bool,
 ) -> Option<Response> {
-    let is_write = matches!(request.head.method, Method::PUT | Method::POST | Method::DELETE);
-    let fault = match is_write.then(|| gateway.config().node.clone()).flatten() {
-        Some(node) => node.next_client_fault().await,
-        None => None,
-    };
-    if fault == Some(ClientFault::LoseRequest) {
-        return None;
+    let mut fault = None;
+    let response = routes::respond(gateway, peer, request, is_overflow, &mut fault).await;
+    match fault {
+        Some(ClientFault::LoseRequest | ClientFault::LoseReply) => return None,
+        Some(ClientFault::DelayReply { millis }) => {
+            Timer::after(Duration::from_millis(millis.into())).await;
+        }
+        None => {}
     }
-    let response = routes::respond(gateway, peer, request, is_overflow).await;
-    if let Some(ClientFault::DelayReply { millis }) = fault {
-        Timer::after(Duration::from_millis(millis.into())).await;
+    Some(response)
+}
+
+/// Chooses the fault for a request that is authorised and about to be executed, so that a rejected request
+/// does not use one up. Fails if the request must not be executed.
+pub(super) async fn choose(
+    gateway: &Gateway,
+    method: &Method,
+    fault: &mut Option<ClientFault>,
+) -> Result<(), HttpError> {
+    let is_write = matches!(*method, Method::PUT | Method::POST | Method::DELETE);
+    if let Some(node) = is_write.then(|| gateway.config().node.clone()).flatten() {
+        *fault = node.next_client_fault().await;
     }
-    (fault != Some(ClientFault::LoseReply)).then_some(response)
+    match fault {
+        Some(ClientFault::LoseRequest) => {
+            Err(Problem::new(Code::Unavailable, "the lab dropped the request").into())
+        }
+        _ => Ok(()),
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
-use starling_client::{Code, Problem};
+use starling_client::{ClientFault, Code, Problem};
 use starling_transport::Role;
 
 use super::access::{Caller, Carrier, Peer, check_origin, refuse_web_pages};
@@ -13,7 +13,7 @@ use super::error::HttpError;
 use super::keys::{KeyRequest, Siblings};
 use super::message::{Body, JSON, Request, Response, TEXT, json, response, set_header};
 use super::query::Query;
-use super::{Gateway, batch, idempotency, monitoring, watch};
+use super::{Gateway, batch, faults, idempotency, monitoring, watch};
 
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -143,6 +143,7 @@ pub(super) async fn respond(
     peer: &Arc<Peer>,
     request: &mut Request,
     is_overflow: bool,
+    fault: &mut Option<ClientFault>,
 ) -> Response {
     let config = gateway.config();
     let allowed = if gateway.is_open() {
@@ -151,7 +152,7 @@ pub(super) async fn respond(
         check_origin(request, peer, &config)
     };
     let (origin, result) = match allowed {
-        Ok(origin) => (origin, dispatch(gateway, peer, request, is_overflow).await),
+        Ok(origin) => (origin, dispatch(gateway, peer, request, is_overflow, Some(fault)).await),
         Err(error) => (None, Err(error)),
     };
     let mut response = result.unwrap_or_else(HttpError::into_response);
@@ -171,11 +172,13 @@ pub(super) async fn respond(
     response
 }
 
+/// `fault` receives the lab's client fault. It is `None` for the parts of a batch, which counts as one write.
 pub(super) async fn dispatch(
     gateway: &Arc<Gateway>,
     peer: &Arc<Peer>,
     request: &mut Request,
     is_overflow: bool,
+    fault: Option<&mut Option<ClientFault>>,
 ) -> Result<Response, HttpError> {
     let (method, path) = (&request.head.method, request.head.uri.path());
     let has_method =
@@ -214,6 +217,9 @@ pub(super) async fn dispatch(
         }
         _ => None,
     };
+    if let Some(fault) = fault {
+        faults::choose(gateway, &request.head.method, fault).await?;
+    }
     let keys = KeyRequest::admit(gateway, key.unwrap_or_default(), query, operation);
     match route.action {
         Action::GetValue => keys.await?.get(Siblings::Conflict).await,

@@ -86,6 +86,7 @@ fn faults_hit_http_clients_and_are_counted_across_nodes() {
 
     lab.command("lose-request next").ok();
     lab.command("restart n2").ok();
+    assert!(http(&variables, "N1", "POST /nowhere").is_some(), "a rejected request uses up no fault");
     assert_eq!(http(&lab.command("http").ok().out, "N2", "POST /v1/counter?key=n"), None);
 }
 

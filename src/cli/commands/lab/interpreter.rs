@@ -334,7 +334,10 @@ impl Interpreter {
             Command::Fault(links, change) => {
                 self.lab.change_faults(|faults, nodes| faults.change(&links, change, nodes))?
             }
-            Command::Heal => prepend("removed all network faults".to_owned(), self.lab.heal()?),
+            Command::Heal => {
+                let others = if self.lab.client_faults().is_empty() { "" } else { " and client faults" };
+                prepend(format!("removed all network faults{others}"), self.lab.heal()?)
+            }
             Command::Kill(names) => self.lab.kill(&names),
             Command::Wipe(names) => self.lab.wipe(&names)?,
             Command::Backup(names) => self.lab.backup(&names)?,
