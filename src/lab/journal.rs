@@ -22,6 +22,9 @@ pub struct Journal(Arc<Mutex<Entries>>);
 #[derive(Debug, Default)]
 struct Entries {
     operations: VecDeque<Operation>,
+    /// By key and client, the last operation that no longer fits, if it left a context. The page takes each
+    /// client's context from its last operation.
+    evicted: BTreeMap<String, BTreeMap<String, Operation>>,
     contexts: BTreeMap<(String, Bytes), ContextToken>,
 }
 
@@ -49,9 +52,16 @@ impl Journal {
 
     /// Records the start of an operation.
     pub fn begin(&self, client: &str, via: Option<String>, key: &Bytes, request: &str) {
-        let operations = &mut self.lock().operations;
-        if operations.len() == OPERATIONS_MAX {
-            operations.pop_front();
+        let Entries { operations, evicted, .. } = &mut *self.lock();
+        if operations.len() == OPERATIONS_MAX
+            && let Some(oldest) = operations.pop_front()
+        {
+            let key = oldest.key.clone().unwrap_or_default();
+            if oldest.ending.as_ref().is_some_and(|ending| !ending.context.is_empty()) {
+                evicted.entry(key).or_default().insert(oldest.client.clone(), oldest);
+            } else if let Some(by_client) = evicted.get_mut(&key) {
+                by_client.remove(&oldest.client);
+            }
         }
         operations.push_back(Operation {
             client: client.to_owned(),
@@ -65,32 +75,40 @@ impl Journal {
 
     /// Records the end of the latest operation, which used this key.
     pub fn end(&self, key: &Bytes, verdict: Verdict, response: &str) {
-        let Entries { operations, contexts } = &mut *self.lock();
+        let Entries { operations, contexts, .. } = &mut *self.lock();
         let Some(operation) = operations.back_mut() else { return };
         let context = contexts.get(&(operation.client.clone(), key.clone())).and_then(ContextToken::peek);
         let (response, context) = (abridged(response), context.unwrap_or_default());
         operation.ending = Some(OperationEnding { at_us: now_us(), verdict, response, context });
     }
 
-    /// The recent operations, oldest first.
+    /// The recent operations, and each client's last one on `key`, oldest first.
     #[must_use]
-    pub fn operations(&self) -> Vec<Operation> {
-        self.lock().operations.iter().cloned().collect()
+    pub fn operations(&self, key: &str) -> Vec<Operation> {
+        let entries = self.lock();
+        let earlier = entries.evicted.get(key).into_iter().flat_map(BTreeMap::values);
+        let mut operations = Vec::from_iter(earlier.chain(&entries.operations).cloned());
+        operations.sort_by_key(|operation| operation.started_us);
+        operations
     }
 
-    /// Nodes do not know the names of the lab's clients. This attributes each request and response to the
-    /// operation that was running on its key at the time.
+    /// Nodes do not know the names of the lab's clients. This attributes each request to an operation, and
+    /// each response to the last request of its session.
     pub fn name_clients(&self, messages: &mut [Message]) {
         let entries = self.lock();
+        let mut sessions = BTreeMap::new();
         for message in messages {
-            let is_running = |operation: &&Operation| {
-                let ended_us = operation.ending.as_ref().map_or(u64::MAX, |ending| ending.at_us);
-                operation.key == message.key && (operation.started_us..=ended_us).contains(&message.sent_us)
-            };
-            match (message.purpose, entries.operations.iter().find(is_running)) {
-                (Purpose::Request, Some(operation)) => message.from.clone_from(&operation.client),
-                (Purpose::Response, Some(operation)) => message.to.clone_from(&operation.client),
-                _ => {}
+            if message.purpose == Purpose::Request {
+                if let Some(operation) =
+                    entries.operations.iter().rfind(|operation| has_sent(operation, message))
+                {
+                    message.from.clone_from(&operation.client);
+                }
+                sessions.insert((message.to.clone(), message.session), message.from.clone());
+            } else if message.purpose == Purpose::Response
+                && let Some(client) = sessions.get(&(message.from.clone(), message.session))
+            {
+                message.to.clone_from(client);
             }
         }
     }
@@ -100,8 +118,74 @@ impl Journal {
     }
 }
 
+/// Whether a request belongs to an operation. The request of a write that timed out may arrive much later, for
+/// example when its node resumes.
+fn has_sent(operation: &Operation, request: &Message) -> bool {
+    let words = std::iter::once(&request.label).chain(request.values.iter().flatten());
+    let is_in_time = operation.ending.as_ref().is_none_or(|ending| {
+        request.sent_us <= ending.at_us
+            || ending.verdict == Verdict::Unknown
+                && Vec::from_iter(words.cloned()).join(" ") == operation.request
+    });
+    operation.key == request.key
+        && operation.via.as_ref().is_none_or(|via| *via == request.to)
+        && operation.started_us <= request.sent_us
+        && is_in_time
+}
+
 fn abridged(text: &str) -> String {
     text.char_indices()
         .nth(TEXT_CHARS_MAX)
         .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::causality::{ClusterSecret, Dot, VersionVector};
+
+    use super::*;
+
+    const KEY: Bytes = Bytes::from_static(b"k");
+
+    #[test]
+    fn context_outlives_the_list_of_recent_operations() {
+        let journal = Journal::default();
+        let vector = VersionVector::from_iter([Dot::from(u128::MAX)]);
+        journal.begin("alice", None, &KEY, "get");
+        journal.set_context(
+            "alice",
+            &KEY,
+            Some(ContextToken::seal(&vector, &KEY, &ClusterSecret::new([0; 32]))),
+        );
+        journal.end(&KEY, Verdict::Ok, "milk");
+        (0..OPERATIONS_MAX).for_each(|_| journal.begin("bob", None, &"other".into(), "get"));
+        assert_eq!(journal.operations("k")[0].ending.as_ref().unwrap().context, vector);
+        assert_eq!(journal.operations("other").len(), OPERATIONS_MAX);
+    }
+
+    #[test]
+    fn late_request_belongs_to_the_write_that_timed_out() {
+        let journal = Journal::default();
+        journal.begin("alice", Some("n1".to_owned()), &KEY, "put milk");
+        journal.end(&KEY, Verdict::Unknown, "unknown");
+        let message = |purpose, from: &str, to: &str, value: &str, session| Message {
+            id: 0,
+            from: from.to_owned(),
+            to: to.to_owned(),
+            sent_us: now_us() + 1,
+            arrived_us: None,
+            key: Some("k".to_owned()),
+            purpose,
+            label: "put".to_owned(),
+            values: vec![Some(value.to_owned())],
+            session: Some(session),
+        };
+        let mut messages = [
+            message(Purpose::Request, "client", "n1", "milk", 1),
+            message(Purpose::Request, "client", "n1", "bread", 2),
+            message(Purpose::Response, "n1", "client", "", 1),
+        ];
+        journal.name_clients(&mut messages);
+        assert_eq!([&messages[0].from, &messages[1].from, &messages[2].to], ["alice", "client", "alice"]);
+    }
 }

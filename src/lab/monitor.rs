@@ -16,7 +16,6 @@ use starling_core::codec;
 use starling_core::ring::entry::Name;
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::{LocalRecord, RingRequest, Status, Topology};
-use starling_core::wire::tap::Follow;
 
 use super::cluster::layout::{Layout, SharedLayout};
 use super::journal::{self, Journal};
@@ -25,9 +24,6 @@ use super::process::State;
 
 /// A node that takes longer than this is shown as unresponsive.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(1_500);
-
-/// The nodes of a lab accept no longer keys.
-const FOLLOWED_KEY_BYTES_MAX: usize = 4 << 10;
 
 /// Connections to a lab's nodes, and the ring versions and actor IDs that those nodes have reported.
 #[derive(Debug)]
@@ -88,12 +84,11 @@ impl Monitor {
     /// Takes a snapshot that includes `key`. From now on, the nodes report their messages about that key.
     pub async fn observe(&mut self, key: &str, gossip: bool) -> Observation {
         let layout = self.layout.get();
-        let keys = (key.len() <= FOLLOWED_KEY_BYTES_MAX).then(|| key.to_owned().into());
-        self.messages.follow(&layout.sockets, &Follow { keys: keys.into_iter().collect(), gossip });
+        self.messages.follow(&layout.sockets, key, gossip);
         let snapshot = self.snapshot(&layout, key).await;
         let mut messages = self.messages.recent();
         self.journal.name_clients(&mut messages);
-        let operations = self.journal.operations().into_iter();
+        let operations = self.journal.operations(key).into_iter();
         let operations = operations.map(|operation| ShownOperation::of(operation, &self.actors)).collect();
         Observation { at_us: journal::now_us(), snapshot, messages, operations }
     }

@@ -30,7 +30,7 @@ pub struct Tap {
     requests: VecDeque<(RequestKey, Bytes, Description)>,
 }
 
-/// Who sent a request, and its id.
+/// The sender of a request, and its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestKey {
     Node(NodeId, u64),
@@ -41,6 +41,11 @@ impl Tap {
     #[must_use]
     pub fn new(follow: Follow) -> Tap {
         Tap { follow, requests: VecDeque::new() }
+    }
+
+    /// Changes what to report. Replies to earlier requests are still reported.
+    pub fn follow(&mut self, follow: Follow) {
+        self.follow = follow;
     }
 
     /// Looks at an input before `node` handles it.

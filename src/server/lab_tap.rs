@@ -51,7 +51,7 @@ impl LabTap {
         while let Ok(length @ 1..) = socket.read(&mut chunk) {
             let _ = reader.feed(Bytes::copy_from_slice(&chunk[..length]), &mut frames);
             for follow in frames.drain(..).filter_map(|frame| codec::decode::<Follow>(&frame).ok()) {
-                *self.tap.lock().unwrap_or_else(PoisonError::into_inner) = Tap::new(follow);
+                self.tap.lock().unwrap_or_else(PoisonError::into_inner).follow(follow);
             }
         }
     }

@@ -4,7 +4,7 @@
 /// own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// `starling shell` or the lab's prompt.
+    /// `starling shell`.
     Prompt,
     /// The lab's prompt, which also has named clients.
     Lab,

@@ -26,6 +26,9 @@ pub struct Message {
     pub label: String,
     /// `None` is a tombstone.
     pub values: Vec<Option<String>>,
+    /// For a request or a response, the number of the client's session on the node.
+    #[serde(skip)]
+    pub session: Option<u64>,
 }
 
 /// How a cluster's keys, values and clients are shown.
@@ -100,6 +103,10 @@ impl MessageLog {
             purpose: sighting.purpose,
             label: sighting.label.clone(),
             values: sighting.values.iter().map(value).collect(),
+            session: match (&sighting.from, &sighting.to) {
+                (Party::Client(session), _) | (_, Party::Client(session)) => Some(*session),
+                _ => None,
+            },
         };
         self.next_id += 1;
         if entries.len() == self.capacity {

@@ -1,4 +1,4 @@
-//! What the lab and its nodes exchange so that the lab's web page can draw messages. These types travel over
+//! The reports from which the lab's web page draws messages. These types travel over
 //! a local socket between two processes of the same binary, so their encoding may change freely.
 
 use bytes::Bytes;
