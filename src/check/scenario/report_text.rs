@@ -110,7 +110,7 @@ pub(super) fn answer(found: &StepResult, took: Duration) -> String {
         };
         found.members.iter().map(show).collect::<Vec<_>>().join(" | ")
     } else {
-        format!("unavailable{}", because(found))
+        format!("unavailable{}", because(found).replace(" (unavailable)", ""))
     };
     if took >= PROMPT_ANSWER_MAX {
         text += &format!(", after {} s", halves(took));
