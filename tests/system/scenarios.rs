@@ -2,8 +2,8 @@
 //! few on real processes.
 //!
 //! `STARLING_BLESS=1 cargo test --test system scenarios::` rewrites the golden traces; review the diff before
-//! committing it. `STARLING_SCENARIOS=all cargo test --test system scenarios::` runs every scenario on a lab,
-//! which takes several minutes.
+//! committing it. `STARLING_SCENARIOS=all cargo test --test system scenarios::` runs every scenario and
+//! lesson on a lab, which takes several minutes.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,7 +29,11 @@ fn folder() -> PathBuf {
 
 /// All scenarios, by name.
 fn scenarios() -> Vec<(String, PathBuf)> {
-    let files = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
+    scenarios_in(&folder())
+}
+
+fn scenarios_in(folder: &Path) -> Vec<(String, PathBuf)> {
+    let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let scenarios = files.filter(|path| path.extension().is_some_and(|extension| extension == "scenario"));
     let named = scenarios.map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), path));
     let mut all: Vec<_> = named.collect();
@@ -114,6 +118,7 @@ fn scenarios_are_commented_and_documented() {
 fn scenarios_hold_on_real_processes() {
     let is_all = std::env::var("STARLING_SCENARIOS").is_ok_and(|which| which == "all");
     let mut chosen = scenarios();
+    chosen.extend(scenarios_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/course/lessons")));
     chosen.retain(|(name, path)| match is_all {
         true => parse(path).only_in_sim.is_none(),
         false => ON_A_LAB.contains(&name.as_str()),

@@ -83,8 +83,10 @@ fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
     browser.sees("#message-help", "The coordinator sends the new record to another replica. It was lost.");
     browser.sees("#key-marks [data-node=n1]", "apple");
     browser.hover("#caption dfn");
-    browser.sees("#tooltip", "A network failure that splits");
+    browser.sees("#tooltip", "The client waits for one replica only");
 
+    browser.open(&lab.url("lesson=replication&step=2"));
+    browser.sees("#clients", "Bob");
     browser.open(&lab.url("lesson=split-brain&step=6"));
     browser.sees("#caption", "Your prediction");
     assert_eq!(browser.count("#sides path"), 2, "the answer is not shown yet");
@@ -111,6 +113,10 @@ fn split_brain_lesson_is_animated() {
     // The replicas get the value only when the message arrives.
     film.play_until("#flights", "replicate milk");
     assert_eq!(browser.text("#key-marks [data-node=n3]"), "replicaempty");
+    browser.click("#pause");
+    browser.evaluate("window.filmMs += 10000, new Promise(requestAnimationFrame)");
+    browser.sees("#flights", "replicate milk");
+    browser.click("#pause");
     film.play_until("#key-marks [data-node=n3]", "milk");
     for (selector, text) in [
         ("[data-client=bob]", "got milk"),

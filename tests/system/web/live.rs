@@ -162,7 +162,7 @@ fn mouse_and_keyboard_inject_node_and_link_faults() {
 
     for (command, fault) in [
         ("delay 500ms n1 <> n2", "delay 500"),
-        ("loss 20% n1 <> n2", "loss 20.0% > n2"),
+        ("loss 20% n1 <> n2", "loss 20.0% to n2"),
         ("cut n1 > n2", "cut"),
     ] {
         browser.click("[data-select='n1 n2']");

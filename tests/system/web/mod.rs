@@ -129,13 +129,13 @@ fn separate_alice_from_bob(browser: &Browser) {
 /// The experiment that a newcomer tries first, with every setting left at its default. It ends with siblings.
 fn cause_a_split_brain(browser: &Browser, while_split: impl FnOnce()) {
     browser.click("#start-experiment");
-    browser.sees("#preview", "This put will replace nothing");
+    browser.sees("#preview", "The next put will replace nothing");
     request(browser, "alice", "put", "committed");
     browser.sees("#key-state", "The replicas agree");
     browser.click("[data-client=bob]");
     browser.sees("#preview", "Bob has not seen milk, so the put will add a sibling");
     request(browser, "bob", "get", "milk");
-    browser.sees("#preview", "This put will replace milk, which Bob has seen");
+    browser.sees("#preview", "The next put will replace milk, which Bob has seen");
 
     separate_alice_from_bob(browser);
     request(browser, "alice", "put", "committed");

@@ -20,7 +20,7 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
         browser.press(RIGHT);
         browser.sees("#guide-title", &format!("Step {step} of 9"));
     }
-    browser.sees("#caption", "committed by 1, with a hint at n4, n5");
+    browser.sees("#caption", "committed once 1 replica had it, with a hint at n4, n5");
     open_panel(&browser, "replicas");
     browser.sees("#copies [data-node=n4]", "hint for n2, n3 apple");
     pictures::take(&browser, "hints");

@@ -35,6 +35,7 @@ export function client(name) {
   const [latest, choice] = [own.at(-1), state.connections.get(name)];
   const candidates = [
     choice?.afterUs === latest?.started_us ? choice?.node : null,
+    state.nextOperation?.client === name ? state.nextOperation.via : null,
     latest?.via,
     state.flights.findLast(({ from }) => from === `@${name}`)?.to,
     own.findLast(({ via }) => via)?.via,
@@ -55,6 +56,7 @@ export function shownClients() {
   const recent = state.operations.slice(-50).filter(({ key }) => key === state.key || key === null);
   const names = new Set([
     ...(isExperiment() ? CAST : state.isComposing ? [state.client] : []),
+    ...(state.nextOperation ? [state.nextOperation.client] : []),
     ...inScene.map((party) => party.slice(1)),
     ...recent.map(({ client }) => client).reverse(),
   ]);

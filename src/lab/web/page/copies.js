@@ -1,6 +1,6 @@
 // The copies of the followed key: which nodes hold one, in what role, and how the copies have changed.
 
-import { nextOwners, owners } from "./placement.js";
+import { lastChange, nextOwners, owners, ownersIn } from "./placement.js";
 import { followedKey, state } from "./store.js";
 import { covers } from "./vectors.js";
 
@@ -15,10 +15,11 @@ export function copies(snapshot = state.snapshot) {
   const key = followedKey(snapshot);
   if (!key) return [];
   const [now, next] = [owners(key.slot, snapshot), nextOwners(key.slot, snapshot)];
+  const former = ownersIn(lastChange()[0], key.slot);
   const holders = Object.keys(key.held).filter((node) => key.held[node]?.siblings.length);
   return [...new Set([...now, ...next, ...holders])].map((node) => {
     const held = key.held[node];
-    const keepsHints = snapshot.nodes.some(({ name, hints }) => name === node && hints > 0);
+    const keepsHints = !former.includes(node) || snapshot.nodes.some(({ name, hints }) => name === node && hints > 0);
     const roles = now.includes(node) ? ["old replica", "replica"] : [keepsHints ? "hint" : "handover", "new replica"];
     const role = roles[Number(next.includes(node))];
     /** @param {string} owner */

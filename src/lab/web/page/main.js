@@ -17,6 +17,7 @@ import "./panels/traffic.js";
 import "./picture/actions.js";
 import "./picture/client-cards.js";
 import "./picture/cluster.js";
+import "./picture/controls.js";
 import "./picture/flights.js";
 import "./picture/gestures.js";
 import "./picture/key-marks.js";
@@ -25,6 +26,7 @@ import "./tooltip.js";
 import { isStatic } from "./api.js";
 import { byId, dialog, input, onSubmit, setText } from "./dom.js";
 import { loadCatalog } from "./guide/catalog.js";
+import { recall, remember } from "./preferences.js";
 import { onPlainClick, urlOf, visit } from "./routes.js";
 import { keepPolling, showLive } from "./sources/live.js";
 import { openSeed } from "./sources/seed.js";
@@ -100,7 +102,9 @@ byId("theme").addEventListener("click", () => {
   const { style } = document.documentElement;
   const isDark = style.colorScheme ? style.colorScheme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
   style.colorScheme = isDark ? "light" : "dark";
+  remember("theme", style.colorScheme);
 });
+document.documentElement.style.colorScheme = recall("theme");
 
 // A different token means a different lab.
 addEventListener("hashchange", () => location.reload());

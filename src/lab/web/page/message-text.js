@@ -7,13 +7,15 @@ import { abridged } from "./dom.js";
 const MEANINGS = {
   request: "A client sends a request to the node that it is connected to.",
   response: "The node answers the client.",
+  committed:
+    "Enough replicas have the write on disk. The coordinator's own disk counts, but is not always the fastest.",
   forward: "A node that is not a replica passes the request to one, and relays its answer.",
   replicate: "The coordinator sends the new record to another replica.",
   ack: "The receiver confirms that it has the record on disk.",
   read: "The coordinator asks another replica for its copy, and gets it back.",
   "has the same": "The replica's copy equals the coordinator's, so it only confirms a hash.",
   hint: "A replica is unreachable, so another node keeps the write for it as a hint.",
-  "deliver hint": "The replica is reachable again, and gets the write that it missed.",
+  "deliver hint": "A node with a hint sends it to every replica that it can reach, and keeps it until all have it.",
   "read repair": "The read found a stale replica, so the coordinator sends it the newer record.",
   "anti-entropy": "Two replicas found by anti-entropy that their copies differ, and exchange them.",
   copy: "A node that is joining or recovering copies the record from a replica.",
@@ -40,3 +42,10 @@ export function messageMeaning({ message: { label, purpose }, fate, copies }) {
   const outcome = { arrived: "", lost, pending: " It is still in flight." }[fate];
   return (MEANINGS[label] ?? MEANINGS[purpose] ?? "") + outcome;
 }
+
+/** Spells out a scenario's terse response, which could be read as naming a node. @param {string} response */
+export const plainResponse = (response) =>
+  response.replace(
+    /^committed by (\d+)/,
+    (_, count) => `committed once ${count} ${count === "1" ? "replica" : "replicas"} had it`,
+  );

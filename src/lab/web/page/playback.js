@@ -20,6 +20,7 @@ let [animation, published] = [0, ""];
 
 export const cursor = {
   beat: 0,
+  isPaused: false,
   /** The id of the message that the user has stepped to. @type {number | null} */
   focus: null,
 };
@@ -98,14 +99,14 @@ function publish() {
 function moveTo(beat) {
   cursor.beat = Math.min(beat, plan.beats);
   publish();
-  document.body.toggleAttribute("data-playing", cursor.beat < plan.beats && cursor.focus === null);
+  document.body.toggleAttribute("data-playing", cursor.beat < plan.beats && !cursor.isPaused);
   for (const draw of listeners) draw();
 }
 
 /** Plays from a beat to the end. @param {number} beat */
 export function playFrom(beat) {
   cancelAnimationFrame(animation);
-  cursor.focus = null;
+  [cursor.focus, cursor.isPaused] = [null, false];
   if (matchMedia("(prefers-reduced-motion)").matches) return moveTo(Infinity);
   const speed = Math.max(1, (plan.beats - beat) / BEATS_AT_NORMAL_SPEED) / BEAT_MS;
   const began = performance.now();
@@ -116,10 +117,20 @@ export function playFrom(beat) {
   tick();
 }
 
+/** How much of the scene has been played, from 0 to 1. */
+export const progress = () => (cursor.beat < plan.beats ? cursor.beat / plan.beats : 1);
+
+/** @param {number} beat */
+export function pause(beat = cursor.beat) {
+  cancelAnimationFrame(animation);
+  cursor.isPaused = true;
+  moveTo(beat);
+}
+
 /** Stops with a message in mid-flight. @param {Flight} flight */
 export function focus(flight) {
   cancelAnimationFrame(animation);
-  cursor.focus = flight.message.id;
+  [cursor.focus, cursor.isPaused] = [flight.message.id, true];
   moveTo(flight.start + (flight.end - flight.start) * (flight.fate === "lost" ? 0.99 : 0.5));
 }
 
@@ -138,6 +149,7 @@ export function show(next, how) {
   const common = before.flights.findLast(({ message, start }) => start <= cursor.beat && starts.has(message.id));
   const first = plan.flights.find(({ message }) => !before.flights.some((old) => old.message.id === message.id));
   const beat = common ? cursor.beat - common.start + Number(starts.get(common.message.id)) : 0;
+  if (cursor.isPaused && common) return pause(beat);
   const isCaughtUp = cursor.beat >= Math.max(0, ...before.flights.map(({ end }) => end));
   playFrom(isCaughtUp ? (first?.start ?? Infinity) : Math.min(beat, first?.start ?? beat));
 }

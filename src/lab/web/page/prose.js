@@ -5,13 +5,14 @@ import { hue } from "./store.js";
 
 /** Patterns and definitions. A longer term must come before any term that it starts with. */
 const GLOSSARY = Object.entries({
-  "version vectors?": "One counter per node: how many of the writes that this node coordinated a copy includes.",
+  "version vectors?": "Labels a version. {n1: 2} means that it includes the first two writes that went through n1.",
   "sloppy quorums?": "A quorum in which hints on other nodes count, if too few replicas can be reached.",
   "read repair": "When a read finds a stale replica, its coordinator sends that replica the newer record.",
   "anti-entropy": "Background repair: replicas compare hashes of their data, and exchange the records that differ.",
   "split brain": "Both sides of a partition accept writes to the same key, each unaware of the other.",
   "replicas?": "One of the nodes that store a key. By default a key has three.",
-  coordinator: "The replica that handles a request: it contacts the other replicas and answers the client.",
+  "coordinat(?:or|es?|ed)":
+    "The coordinator is the replica that handles a request: it contacts the other replicas and answers the client.",
   "quorums?": "The number of replicas that must answer before a request succeeds.",
   "majorit(?:y|ies)": "More than half of a key's replicas: two of three.",
   "contexts?":

@@ -5,7 +5,7 @@
 const BURST_US = 50_000;
 /** Messages that a node sends together leave this far apart, so that their labels do not overlap. */
 const STAGGER_BEATS = 0.2;
-const PAUSE_BEATS_MAX = 3;
+const PAUSE_BEATS_MAX = 2;
 /** With gossip, pauses are not idle, so they run at about the speed of real time. */
 const GOSSIP_BEATS_PER_SECOND = 1.2;
 const GOSSIP_BEATS = 0.7;

@@ -12,6 +12,8 @@ const fresh = () => ({
   history: [],
   /** The operations that have started by now. @type {Operation[]} */
   operations: [],
+  /** The operation that an open question is about. Its client is drawn already. @type {Operation | undefined} */
+  nextOperation: undefined,
   /** The messages of the current scene. @type {Flight[]} */
   flights: [],
   /** Indexed by the placement numbers in snapshots. @type {Placement[]} */

@@ -53,7 +53,7 @@ export const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
 export const vectorText = (vector) => `{${vector.map(dotText).join(", ")}}`;
 
 /** An actor that belongs to no known node, such as that of a Paxos ballot, is shown by its id. @param {Dot} dot */
-const isAnonymous = ({ actor }) => /^[0-9a-f]{6}$/.test(actor);
+export const isAnonymous = ({ actor }) => /^[0-9a-f]{6}$/.test(actor);
 
 /** Whether a vector can be read at a glance, in this many characters. @param {Dot[]} vector @param {number} max */
 export const fits = (vector, max) => !vector.some(isAnonymous) && vectorText(vector).length <= max;
@@ -80,7 +80,9 @@ function isDeciding(dot) {
  */
 export function vectorParts(vector, { inSvg = false, compares = false } = {}) {
   const entries = vector.flatMap((dot, index) => {
-    const attributes = { class: compares && isDeciding(dot) ? "entry ahead" : "entry", "data-tip": dotTip(dot) };
+    const isAhead = compares && isDeciding(dot);
+    const tip = `${dotTip(dot)}${isAhead ? "\nHighlighted because another copy does not include this write." : ""}`;
+    const attributes = { class: isAhead ? "entry ahead" : "entry", "data-tip": tip };
     return [index ? ", " : "", inSvg ? svg("tspan", attributes, dotText(dot)) : html("span", attributes, dotText(dot))];
   });
   return ["{", ...entries, "}"];

@@ -2,13 +2,14 @@
 
 import { call } from "../api.js";
 import { byId, html, input, update } from "../dom.js";
+import { recall, remember } from "../preferences.js";
 import { onPlainClick, urlOf, visit } from "../routes.js";
 
 /** @type {Catalog} */
 export const catalog = { lessons: [], scenarios: [] };
 
-/** The names of the lessons that the user has finished since loading the page. @type {Set<string>} */
-const finished = new Set();
+/** The names of the lessons that the user has finished. */
+export const finished = new Set(recall("finished").split(" "));
 
 /** @param {Record<string, string>} query @param {import("../dom.js").Attributes} attributes @param {import("../dom.js").Child[]} children */
 export const link = (query, attributes, ...children) =>
@@ -30,7 +31,7 @@ function drawLessons() {
 
 /** @param {string} name */
 export function finish(name) {
-  finished.add(name);
+  remember("finished", [...finished.add(name)].join(" "));
   drawLessons();
 }
 

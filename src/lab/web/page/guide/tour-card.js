@@ -1,11 +1,12 @@
 // The card that explains a tour: its introduction, each question and step, and the takeaway.
 
 import { button, byId, html, input, setText, update } from "../dom.js";
+import { plainResponse } from "../message-text.js";
 import { drawSteps } from "../panels/steps.js";
 import { prose } from "../prose.js";
 import { onPlainClick, urlOf } from "../routes.js";
 import { findings } from "../sources/simulation.js";
-import { catalog, finish, link } from "./catalog.js";
+import { catalog, finish, finished, link } from "./catalog.js";
 
 /** @typedef {import("../sources/tour.js").TourSource} TourSource */
 
@@ -37,6 +38,8 @@ function explain(source) {
         html("b", {}, question.choices[answer]),
       ),
     sentence(explanation),
+    source.step > source.shared &&
+      html("p", { class: "muted" }, "You have left the script. Add more steps of your own, or go back to it."),
     html("p", { class: "muted" }, html("code", {}, command), responseOf(source, source.step - 1)),
   ];
 }
@@ -46,7 +49,7 @@ function responseOf({ current: { run } }, index) {
   const { operation, until_us } = run.steps[index];
   const ending = run.operations[operation ?? -1]?.ending;
   if (run.step_error && index === run.steps.length - 2) return ` → failed: ${run.step_error}`;
-  return ending ? ` → ${ending.at_us > until_us ? "later: " : ""}${ending.response}` : "";
+  return ending ? ` → ${ending.at_us > until_us ? "later: " : ""}${plainResponse(ending.response)}` : "";
 }
 
 /** @param {TourSource} source */
@@ -134,6 +137,10 @@ export function drawTour(source) {
         { id: "next-lesson", class: "button primary" },
         `Next lesson: ${following.tour.title}`,
       ),
+    isEnd &&
+      lesson > 0 &&
+      !finished.has(catalog.lessons[0].name) &&
+      link({ lesson: catalog.lessons[0].name }, { class: "button" }, "Start with lesson 1"),
     isEnd && lesson >= 0 && link({ experiment: "" }, { class: "button" }, "Experiment on your own"),
   ]);
   const items = tour.steps

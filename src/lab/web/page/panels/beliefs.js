@@ -25,7 +25,10 @@ subscribe(() => {
     distinct === 1 ? "good" : "bad",
   );
   const signs = Object.entries(SIGNS).map(([word, sign]) => `${sign}\u00a0${word}`);
-  setText("beliefs-legend", `Each row is one node's opinion of the others${isCompact ? `: ${signs.join(", ")}` : ""}.`);
+  setText(
+    "beliefs-legend",
+    `Each row is one node's opinion of the others${isCompact ? `: ${signs.join(", ")}` : ". A silent node is first unreachable, then suspect, then down"}.`,
+  );
   byId("beliefs").classList.toggle("compact", isCompact);
   update("beliefs", views, () => [
     headRow(["", ...nodes.map(({ name }) => (isCompact ? name.replace(/^n(?=\d)/, "") : name))]),

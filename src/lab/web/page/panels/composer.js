@@ -2,11 +2,11 @@
 
 import { CAST, client, displayName } from "../clients.js";
 import { copies, replicas, valueText } from "../copies.js";
-import { abridged, button, byId, html, input, listed, onSubmit, setText, update } from "../dom.js";
+import { abridged, button, byId, html, input, onSubmit, setText, update } from "../dom.js";
 import { isCut, isRunning } from "../network.js";
 import { prose, value } from "../prose.js";
 import { change, follow, isExperiment, members, state, subscribe } from "../store.js";
-import { covers } from "../vectors.js";
+import { covers, isAnonymous } from "../vectors.js";
 import { failure, replyText, run } from "./console.js";
 
 const VALUES = ["milk", "apple", "bread", "cheese", "mango", "peach", "olive", "melon"];
@@ -19,7 +19,9 @@ let [suggestion, used] = ["", new Set()];
 /** Suggests a new value for each put. Duplicates would hide concurrent writes, and scenarios reject them. */
 function suggestValue() {
   if (input("value").value !== suggestion) return;
-  const taken = new Set([...used, ...state.operations.map(({ request }) => request.replace(/^\w+ /, ""))]);
+  // The live nodes let the user repeat a put that failed.
+  const puts = state.operations.filter(({ ending }) => state.source?.kind !== "live" || ending?.verdict === "ok");
+  const taken = new Set([...used, ...puts.map(({ request }) => request.replace(/^\w+ /, ""))]);
   for (let number = 0; number === 0 || taken.has(suggestion); number++) {
     suggestion = `${VALUES[number % VALUES.length]}${Math.floor(number / VALUES.length) || ""}`;
   }
@@ -41,22 +43,46 @@ function preview() {
   const { name, node, context } = client(state.client);
   const siblings = copies().flatMap(({ held }) => held?.siblings ?? []);
   /** @param {boolean} isSeen */
-  const texts = (isSeen) => {
-    const matching = siblings.filter(({ dot, value }) => value !== null && covers(context, dot) === isSeen);
-    return listed([...new Set(matching.map(({ value }) => abridged(valueText(value), 20)))].slice(0, 5));
+  const values = (isSeen) => [
+    ...new Set(siblings.flatMap(({ dot, value }) => (value !== null && covers(context, dot) === isSeen ? value : []))),
+  ];
+  const onKey = state.operations.filter(({ key }) => key === state.key);
+  const isOwn = (/** @type {string} */ text) =>
+    onKey.some((operation) => operation.client === name && operation.request === `put ${text}`);
+  return {
+    who: displayName(name),
+    seen: values(true),
+    unseen: values(false).filter((text) => !isOwn(text)),
+    uncovered: values(false).filter(isOwn),
+    // A snapshot does not say whether the key is a counter or a register, but these are the signs.
+    isPlain:
+      !onKey.some(({ request }) => request.startsWith("increment")) && !siblings.some(({ dot }) => isAnonymous(dot)),
+    warning: node ? obstacle(node) : "",
   };
-  return { who: displayName(name), seen: texts(true), unseen: texts(false), warning: node ? obstacle(node) : "" };
 }
 
+/** @param {string[]} texts */
+const valueList = (texts) =>
+  texts.slice(0, 5).flatMap((text, index) => [index ? ", " : "", value(abridged(valueText(text), 24))]);
+
 function drawPreview() {
-  const { who, seen, unseen, warning } = preview();
-  update("preview", [who, seen, unseen, warning], () => [
-    seen ? ["This put will replace ", value(seen), `, which ${who} has seen.`] : "This put will replace nothing.",
-    unseen && [` ${who} has not seen `, value(unseen), ...prose(", so the put will add a sibling.")],
+  const { who, seen, unseen, uncovered, isPlain, warning } = preview();
+  const outcome = `so the put will add a sibling${isPlain ? "" : ", or be refused if this is a counter or a compare-and-set key"}`;
+  update("preview", preview(), () => [
+    seen.length
+      ? ["The next put will replace ", ...valueList(seen), `, which ${who} has seen.`]
+      : "The next put will replace nothing.",
+    unseen.length > 0 && [` ${who} has not seen `, ...valueList(unseen), ...prose(`, ${outcome}.`)],
+    uncovered.length > 0 && [
+      " It will keep ",
+      ...valueList(uncovered),
+      ...prose(`: that put gave ${who} no new context. Get the key first.`),
+    ],
     warning && html("span", { class: "bad" }, " ", prose(warning)),
   ]);
 }
 
+let shownConditions = "";
 let shown = { key: "", source: state.source };
 
 subscribe(() => {
@@ -68,6 +94,14 @@ subscribe(() => {
     input("key").value = state.key;
     setText("key-answer", "");
   }
+  // An old error would be misleading once the cluster has changed.
+  const conditions = JSON.stringify([state.snapshot.faults, members().map(({ process }) => process)]);
+  if (conditions !== shownConditions && byId("key-answer").querySelector(".bad")) setText("key-answer", "");
+  shownConditions = conditions;
+  setText(
+    "task",
+    isExperiment() ? "Try this: put as Alice, get as Bob, drag a line between them, put as both, heal." : "",
+  );
   composer.open = state.isComposing;
   setText("composer-title", isExperiment() ? "Send a request" : "Try a request of your own from here");
   update("client-choice", state.client, () =>
@@ -120,12 +154,13 @@ async function operate(source, verb) {
   const words = [verb, ...source.quote(verb === "put" ? [key, text] : [key]), "via", via];
   if (level === "one" || level === "all") words.push(`${verb === "get" ? "r" : "w"}=${level}`);
   if (level === "sloppy" && verb !== "get") words.push("sloppy");
-  if (verb === "put") {
+  const reply = await run([...words, "as", state.client].join(" "));
+  if (verb === "put" && reply.ok && input("value").value === text) {
     used.add(text);
     suggestion = text;
     suggestValue();
   }
-  return run([...words, "as", state.client].join(" "));
+  return reply;
 }
 
 onSubmit("key-form", async ({ submitter }) => {
@@ -133,5 +168,5 @@ onSubmit("key-form", async ({ submitter }) => {
   if (!source || !submitter) return;
   setText("key-answer", "running…", "muted");
   const reply = await operate(source, submitter.id).catch(failure);
-  if (state.source === source) setText("key-answer", `→ ${replyText(reply)}`, reply.ok ? "muted" : "bad");
+  if (state.source === source) setText("key-answer", `Last request: ${replyText(reply)}`, reply.ok ? "muted" : "bad");
 });

@@ -13,9 +13,10 @@ let recalled = 0;
 
 const prompt = () => (state.source?.kind === "live" ? "lab>" : "sim>");
 
-/** Formats a reply. Omits the context, which is long and is shown in the picture. @param {Reply} reply */
+/** Formats a reply. Omits the context and the advice to wait, because the picture shows both. @param {Reply} reply */
 export function replyText({ out, err }) {
-  const text = [out.replace(/ {2}context=[\w-]+$/, ""), err].filter(Boolean).join("\n") || "done";
+  const text =
+    [out.replace(/ {2}context=[\w-]+$|; use `wait` to wait .*$/, ""), err].filter(Boolean).join("\n") || "done";
   return text.length > REPLY_CHARS_MAX ? `${text.slice(0, REPLY_CHARS_MAX)}… (${text.length} characters)` : text;
 }
 

@@ -14,7 +14,7 @@ function remarks(node) {
     node.note,
     node.slots_refilling && `rebuilding ${grouped(node.slots_refilling)} slots`,
     offset && `clock ${grouped(Math.abs(offset))} s ${offset > 0 ? "ahead" : "behind"}`,
-    ...faults.map(([text, links]) => `${text} > ${links.map((link) => link.to).join(", ")}`),
+    ...faults.map(([text, links]) => `${text} to ${links.map((link) => link.to).join(", ")}`),
   ]
     .filter(Boolean)
     .join("; ");
@@ -31,7 +31,7 @@ subscribe(() => {
     remarks(node),
   ]);
   update("members", rows, () => [
-    headRow(["node", "process", "slots", "keys", "hints", "ring", "faults"]),
+    headRow(["node", "process", "slots", "keys", "hints", "ring version", "faults"]),
     rows.map(([name, ...cells]) => row([badge(name), ...cells], { "data-node": name })),
   ]);
 });

@@ -62,7 +62,7 @@ function summary() {
 function comparison() {
   const differing = difference();
   if (!differing?.other.version_vector.length) {
-    return "A version vector counts the writes that each node has coordinated. Hover over an entry for its real timestamp.";
+    return "A version vector counts the writes that each node has coordinated. Starling really stores the time of the last such write; hover over an entry to see it.";
   }
   const [one, other] = [differing.one, differing.other].map(({ version_vector }) => vectorText(version_vector));
   const [lead, lag] = [differing.lead, differing.lag].map((dots) => listed(dots.map(({ actor }) => actor)));
@@ -87,7 +87,7 @@ subscribe(() => {
   if (shownPanel() !== "replicas") return;
   const shown = copies();
   update("copies", [shown, shown.map(({ held }) => held && vectorText(held.version_vector))], () => [
-    headRow(["node", "values, and their writes", "version vector"]),
+    headRow(["node", "value (which write made it)", "version vector"]),
     shown.map(({ node, role, held, owedTo }) =>
       row(
         [

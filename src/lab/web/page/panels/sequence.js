@@ -6,7 +6,7 @@ import { messageMeaning, messageText } from "../message-text.js";
 import { cursor, focus, onTick, playFrom } from "../playback.js";
 import { badge, prose } from "../prose.js";
 import { FLIGHTS_MAX } from "../schedule.js";
-import { change, isExperiment, members, state, subscribe } from "../store.js";
+import { isExperiment, members, state, subscribe } from "../store.js";
 
 /** Above this many nodes, only those that send or receive a message get a lane. */
 const ALL_LANES_MAX = 7;
@@ -28,10 +28,11 @@ const nameOf = (party) => (party.startsWith("@") ? abridged(displayName(party.sl
 function drawRow(flight, all) {
   const { message, fate, copies } = flight;
   const [from, to] = [all.indexOf(flight.from), all.indexOf(flight.to)];
-  const text = `${messageText(message)}${copies > 1 ? ` ×${copies}` : ""}`;
+  const tookUs = (message.arrived_us ?? 0) - message.sent_us;
+  const text = `${messageText(message)}${copies > 1 ? ` ×${copies}` : ""}${tookUs > GAP_US ? ` (takes ${duration(tookUs)})` : ""}`;
   const attributes = {
     type: "button",
-    class: `message ${message.purpose} ${fate} ${from < to ? "right" : "left"}`,
+    class: `message ${message.purpose} ${fate} ${from < to ? "right" : "left"} ${from + to > all.length ? "far" : ""}`,
     "data-id": message.id,
     "aria-label": `${nameOf(flight.from)} to ${nameOf(flight.to)}: ${text}, ${fate}`,
     tabindex: -1,
@@ -39,7 +40,7 @@ function drawRow(flight, all) {
     "--span": Math.abs(to - from),
     click: () => focus(state.flights.find((current) => current.message.id === message.id) ?? flight),
   };
-  return html("button", attributes, html("span", { class: "arrow" }, html("bdi", {}, text)));
+  return html("button", attributes, html("span", { class: "arrow" }, html("bdi", { dir: "ltr" }, text)));
 }
 
 function drawRows() {
@@ -102,8 +103,7 @@ function drawCursor() {
 subscribe(() => {
   const all = lanes();
   byId("messages-panel").style.setProperty("--lanes", String(all.length));
-  input("gossip").checked = state.showsGossip;
-  for (const id of ["replay", "previous-message", "next-message"]) input(id).disabled = !state.flights.length;
+  for (const id of ["previous-message", "next-message"]) input(id).disabled = !state.flights.length;
   update("lanes", all, () => all.map((party) => (party.startsWith("@") ? html("b", {}, nameOf(party)) : badge(party))));
   const outline = state.flights.map(({ message, fate, copies }) => [message, fate, copies]);
   update("sequence", [all, outline, state.key, isExperiment()], drawRows);
@@ -119,7 +119,6 @@ function step(by) {
   else focus(state.flights[Math.max(0, index)]);
 }
 
-byId("replay").addEventListener("click", () => playFrom(state.flights[0].start));
 byId("previous-message").addEventListener("click", () => step(-1));
 byId("next-message").addEventListener("click", () => step(1));
 
@@ -128,9 +127,4 @@ byId("messages-panel").addEventListener("keydown", (event) => {
   if (!by || !state.flights.length) return;
   event.preventDefault();
   step(by);
-});
-
-input("gossip").addEventListener("change", () => {
-  change({ showsGossip: input("gossip").checked });
-  state.source?.refresh();
 });

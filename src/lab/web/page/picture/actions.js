@@ -47,7 +47,10 @@ function actions() {
 function draw() {
   const count = state.selected.length;
   byId("amounts").hidden = count !== 2;
-  setText("selection", count ? "" : "Drag a line to split the network, or click a node or link.");
+  setText(
+    "selection",
+    count ? "Hover over a command to see what it does." : "Drag a line to split the network, or click a node or link.",
+  );
   update("actions", actions(), () =>
     actions().map(({ command, title }) => {
       /** @param {MouseEvent} event */
@@ -62,6 +65,7 @@ function draw() {
         "button",
         { type: "button", "data-tip": title, "data-id": command, click },
         html("code", {}, command),
+        command === "add" && " a node",
       );
     }),
   );

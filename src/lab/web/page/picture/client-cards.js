@@ -5,7 +5,7 @@ import { abridged, svg, update } from "../dom.js";
 import { state, subscribe } from "../store.js";
 import { fits, vectorParts, vectorText } from "../vectors.js";
 import { path } from "./geometry.js";
-import { CARD, layout, placedClients } from "./layout.js";
+import { CARD, canvas, layout, placedClients } from "./layout.js";
 
 const [LINE_CHARS_MAX, VECTOR_CHARS_MAX] = [19, 14];
 
@@ -14,7 +14,7 @@ function lastOperation(operation) {
   if (!operation) return "";
   const { request, ending } = operation;
   if (request === "get" && ending?.verdict === "ok") {
-    const values = ending.response.replace(/^\d+ values: |, after .* s$| {2}\(.*$/g, "");
+    const values = ending.response.replace(/^\d+ values: |: it was deleted|, after .* s$| {2}\(.*$/g, "");
     return abridged(`got ${values}`, LINE_CHARS_MAX);
   }
   return `${abridged(request, LINE_CHARS_MAX - 2)} ${ending ? { ok: "✓", failed: "✕", unknown: "?" }[ending.verdict] : "…"}`;
@@ -22,6 +22,7 @@ function lastOperation(operation) {
 
 /** @param {Dot[]} context */
 function contextParts(context) {
+  if (state.isWelcome) return "a client";
   // The contexts of a seed's clients are not recorded.
   if (!context.length) return state.source?.kind === "seed" ? "" : "no context";
   if (!fits(context, VECTOR_CHARS_MAX + "context ".length)) return "context {…}";
@@ -36,7 +37,7 @@ function drawCard({ name, x, y, last, context }) {
   return svg(
     "g",
     {
-      transform: `translate(${x} ${y})`,
+      transform: `translate(${x} ${y}) scale(${canvas().zoom})`,
       class: isActor ? "client selected" : "client",
       "data-client": name,
       cursor: CAST.includes(name) && "pointer",

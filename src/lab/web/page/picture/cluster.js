@@ -4,7 +4,7 @@ import { byId, duration, svg, update } from "../dom.js";
 import { sides } from "../network.js";
 import { hue, members, state, subscribe } from "../store.js";
 import { arrowhead, between, path } from "./geometry.js";
-import { layout } from "./layout.js";
+import { canvas, layout } from "./layout.js";
 
 function drawSides() {
   const [{ at, radius, isCrowded }, groups] = [layout(), sides()];
@@ -87,16 +87,16 @@ function drawNodes() {
       "data-select": name,
       "--hue": hue(name),
     };
-    const arm = radius * 0.95;
+    const arm = radius * 1.05;
     return svg(
       "g",
       attributes,
       svg("circle", { r: radius + 5, class: "halo" }),
-      svg("circle", { r: radius, class: "body" }),
       process === "down" &&
         svg("path", { d: `M${-arm} ${-arm}L${arm} ${arm}M${arm} ${-arm}L${-arm} ${arm}`, class: "cross" }),
-      svg("text", { "font-size": radius * Math.min(0.7, 2.8 / name.length), y: hasWord ? -7 : 0, class: "word" }, name),
-      hasWord && svg("text", { "font-size": word.length > 6 ? 10 : 14, y: 11, class: "word" }, word),
+      svg("circle", { r: radius, class: "body" }),
+      svg("text", { "font-size": radius * Math.min(0.7, 2.8 / name.length), y: hasWord ? -7 : 0 }, name),
+      hasWord && svg("text", { "font-size": word.length > 6 ? 10 : 14, y: 11 }, word),
       clockTag(node, radius, at(name).x > 100 ? -1 : 1),
     );
   });
@@ -105,6 +105,8 @@ function drawNodes() {
 subscribe(() => {
   const { faults } = state.snapshot;
   const { names, isCrowded } = layout();
+  const { x, y } = canvas();
+  byId("cluster").setAttribute("viewBox", [-x, -y, 2 * x, 2 * y].join(" "));
   byId("cluster").classList.toggle("crowded", isCrowded);
   update("sides", [names, faults], drawSides);
   update("links", [names, faults, state.selected], drawLinks);

@@ -6,7 +6,7 @@ import { isCut, isRunning } from "../network.js";
 import { cursor, onTick } from "../playback.js";
 import { state, subscribe } from "../store.js";
 import { between, distance } from "./geometry.js";
-import { layout, placedClients } from "./layout.js";
+import { canvas, layout, placedClients } from "./layout.js";
 
 /** The position of each node and client. @type {Map<string, Point>} */
 let positions = new Map();
@@ -31,7 +31,7 @@ function drawFlight({ message, from, to, start, end, fate }) {
   return svg(
     "g",
     {
-      transform: `translate(${x} ${y})`,
+      transform: `translate(${x} ${y}) scale(${canvas().zoom})`,
       class: `flight ${message.purpose} ${isDead ? "dead" : ""} ${isDimmed ? "dimmed" : ""}`,
     },
     hasLabel && [

@@ -1,7 +1,7 @@
 // Where things are in the picture. The nodes sit on a circle inside the ring, and the clients in the corners.
 
 import { shownClients } from "../clients.js";
-import { members } from "../store.js";
+import { change, members } from "../store.js";
 import { distance, polar } from "./geometry.js";
 
 export const [RING_INNER, RING_OUTER] = [252, 273];
@@ -10,9 +10,18 @@ export const CARD = { width: 164, height: 66 };
 /** Above this many nodes, the picture omits details. */
 const DETAILED_MAX = 9;
 
-const CORNERS = [-1, 1].flatMap((y) =>
-  [-1, 1].map((x) => ({ x: x * (338 - CARD.width / 2), y: y * (288 - CARD.height / 2) })),
-);
+const narrow = matchMedia("(width < 600px)");
+
+/** Half the picture's width and height, and how much its labels are enlarged. A phone gets a taller picture. */
+export const canvas = () => (narrow.matches ? { x: 290, y: 352, zoom: 1.4 } : { x: 340, y: 290, zoom: 1 });
+
+narrow.addEventListener("change", () => change({}));
+
+function corners() {
+  const { x, y, zoom } = canvas();
+  const corner = { x: x - 2 - (zoom * CARD.width) / 2, y: y - 2 - (zoom * CARD.height) / 2 };
+  return [-1, 1].flatMap((down) => [-1, 1].map((right) => ({ x: right * corner.x, y: down * corner.y })));
+}
 
 export function layout() {
   const names = members().map((node) => node.name);
@@ -42,9 +51,9 @@ function assign([point, ...rest], corners) {
 /** The clients with their positions. */
 export function placedClients() {
   const [clients, { at }] = [shownClients(), layout()];
-  const { corners } = assign(
+  const places = assign(
     clients.map(({ node }) => at(node)),
-    CORNERS,
-  );
-  return clients.map((client, index) => ({ ...client, ...corners[index] }));
+    corners(),
+  ).corners;
+  return clients.map((client, index) => ({ ...client, ...places[index] }));
 }

@@ -4,7 +4,7 @@ import { abridged, byId, svg, update } from "../dom.js";
 import { fingerprint, gainers, lastChange, nextOwners, SLOTS } from "../placement.js";
 import { followedKey, hue, shownPanel, state, subscribe } from "../store.js";
 import { path, polar } from "./geometry.js";
-import { layout, RING_INNER, RING_OUTER } from "./layout.js";
+import { RING_INNER, RING_OUTER } from "./layout.js";
 
 /** The ring shows the first slot of each segment. */
 export const SEGMENTS = 128;
@@ -38,27 +38,33 @@ function drawRing() {
   });
 }
 
-/** A line that bends towards the centre, so that it passes between the other nodes. @param {Point} from @param {Point} to */
-const curve = (from, to) => `M${from.x} ${from.y}Q${(from.x + to.x) / 8} ${(from.y + to.y) / 8} ${to.x} ${to.y}`;
-
-/** Draws the key on the ring and, while the ring is inspected, lines to its replicas. */
+/** Draws the key on the ring, followed by its replicas. */
 function drawKey() {
   const key = followedKey();
   if (!key) return [];
-  const { at, names } = layout();
-  const [point, text] = [polar(key.slot / SLOTS, (RING_INNER + RING_OUTER) / 2), abridged(key.name, 8)];
-  const width = 10 * [...text].length + 18;
-  const owners = nextOwners(key.slot).filter((name) => names.includes(name));
+  const [turn, radius] = [key.slot / SLOTS, (RING_INNER + RING_OUTER) / 2];
+  const [point, text] = [polar(turn, radius), abridged(key.name, 5)];
+  const width = 10 * [...text].length + 14;
+  const owners = nextOwners(key.slot);
   const tip = `The ring has 16,384 slots, coloured by their replicas. This key hashes to slot ${key.slot}, which is stored on ${owners.join(", ")}.`;
+  // The label covers more of the ring at the top and bottom than at the sides.
+  const covered = 14 + (width / 2 - 14) * Math.abs(Math.cos(2 * Math.PI * turn));
+  const replica = (/** @type {string} */ name, /** @type {number} */ rank) => {
+    const { x, y } = polar(turn + (covered + 16 + 28 * rank) / (2 * Math.PI * radius), radius);
+    return svg(
+      "g",
+      { class: "owner", "--hue": hue(name) },
+      svg("circle", { cx: x, cy: y, r: 14 }),
+      svg("text", { x, y }, abridged(name, 3)),
+    );
+  };
   return [
-    ...(isInspected() || state.isWelcome ? owners : []).map((name) =>
-      svg("path", { d: curve(point, at(name)), class: "key-line", "--hue": hue(name) }),
-    ),
     svg(
       "g",
-      { transform: `translate(${point.x} ${point.y})`, "data-tip": tip, class: "pin" },
-      svg("rect", { x: -width / 2, y: -14, width, height: 28, rx: 14 }),
-      svg("text", {}, text),
+      { "data-tip": tip, class: "pin" },
+      svg("rect", { x: point.x - width / 2, y: point.y - 14, width, height: 28, rx: 14 }),
+      svg("text", point, text),
+      owners.map(replica),
     ),
   ];
 }
@@ -67,9 +73,5 @@ subscribe(() => {
   const change = shownChange().map(({ members }) => members);
   byId("ring").classList.toggle("contrast", change.length > 0 || state.selected.length > 0);
   update("ring", [fingerprint(), change, state.selected, isInspected()], drawRing);
-  update(
-    "key-lines",
-    [fingerprint(), layout().names, state.key, followedKey()?.slot, isInspected(), state.isWelcome],
-    drawKey,
-  );
+  update("key-pin", [fingerprint(), state.key, followedKey()?.slot], drawKey);
 });

@@ -89,6 +89,7 @@ async function poll() {
 /** @param {boolean} isWelcome */
 export function showLive(isWelcome) {
   playback.clear();
+  sceneUs = 0;
   switchTo(live, { key, placements, isWelcome, isComposing: true });
   pollNow();
 }

@@ -4,6 +4,7 @@
 import { messageOf } from "../api.js";
 import { html } from "../dom.js";
 import { drawTour } from "../guide/tour-card.js";
+import { plainResponse } from "../message-text.js";
 import * as playback from "../playback.js";
 import { navigate } from "../routes.js";
 import { state, switchTo } from "../store.js";
@@ -11,6 +12,9 @@ import { forget, learn } from "../vectors.js";
 import { findings, report, simulate } from "./simulation.js";
 
 const SANDBOX = "nodes 5\nkey cart owned by n1,n3,n4\nat 1s get cart via n1 as alice\n";
+
+/** A run is limited to an hour, and needs time to settle after its last step. */
+const BRANCH_START_MAX_MS = 57 * 60_000;
 
 /** Quotes a word using scenario syntax, which has no escapes. @param {string} word */
 function quoted(word) {
@@ -106,6 +110,7 @@ export class TourSource {
       operations: operations.slice(0, started),
       mayArrive: () => false,
     };
+    state.nextOperation = this.openQuestion ? operations[steps[count].operation ?? -1] : undefined;
     playback.show(scene, how);
     drawTour(this);
   }
@@ -153,6 +158,8 @@ export class TourSource {
     const kept = Math.min(this.shownSteps, this.steps);
     const { from_us, until_us } = this.current.run.steps[Math.max(0, kept - 1)];
     const ms = Math.floor((kept ? until_us : from_us) / 1000) + 1;
+    if (ms > BRANCH_START_MAX_MS)
+      throw new Error("This simulation has run for almost an hour, its limit. Reload the page to start over.");
     const text = `${script(this.tour, kept)}# Your own step.\nat ${ms}ms ${line}\n`;
     const run = await simulate("branch", text, state.showsGossip);
     if (run.step_error || run.steps.length <= kept + 1) throw new Error(run.step_error ?? findings(run));
@@ -160,7 +167,7 @@ export class TourSource {
     this.load({ kind: "branch", text, run });
     this.go(kept + 1, "play");
     const ending = run.operations[run.steps[kept].operation ?? -1]?.ending;
-    return { out: ending?.response ?? "", err: "", ok: !ending || ending.verdict === "ok" };
+    return { out: plainResponse(ending?.response ?? ""), err: "", ok: !ending || ending.verdict === "ok" };
   }
 
   leaveBranch() {
