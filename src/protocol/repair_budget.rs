@@ -113,10 +113,22 @@ impl RepairBudget {
 
     /// Charges records and bytes that were sent.
     pub fn charge(&mut self, now: Moment, keys: u64, bytes: u64) {
+        self.reserve(now, keys, bytes);
+        self.bytes_charged += bytes;
+    }
+
+    /// Sets budget aside for records that have been requested.
+    pub fn reserve(&mut self, now: Moment, keys: u64, bytes: u64) {
         self.settle(now);
         self.keys.spend(keys);
         self.bytes.spend(bytes);
-        self.bytes_charged += bytes;
+    }
+
+    /// Returns a reservation, once the real cost has been charged.
+    pub fn release(&mut self, keys: u64, bytes: u64) {
+        for (bucket, count) in [(&mut self.keys, keys), (&mut self.bytes, bytes)] {
+            bucket.balance = bucket.balance.saturating_add_unsigned(count.saturating_mul(1_000_000));
+        }
     }
 
     /// Charges listed keys, at a fraction of a record each.

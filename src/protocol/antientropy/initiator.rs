@@ -26,6 +26,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::exchange::{Exchange, ExchangeRefusal, Parts, QuestionId, Salt, ShortHash};
 
+use super::batch_size::BatchSize;
 use super::env::{ExchangeEnv, Token};
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits};
@@ -40,8 +41,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(1_000);
 /// How many times a request is sent before the session fails.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// Hash ranges per comparison message.
-const RANGES_PER_MESSAGE: usize = 64;
+/// Hash ranges per message. This and the next limit are multiplied by [`BatchSize::factor`].
+pub(super) const RANGES_PER_MESSAGE: usize = 64;
 
 /// Slots are added to a comparison until they hold this many keys in total. This bounds how many keys the
 /// peer must list for one reply. A comparison always has at least one slot.
@@ -50,6 +51,9 @@ const KEYS_PER_COMPARISON: u64 = 1_024;
 /// Approximate number of keys per offer. An *offer* lists the hashes of the local records in the buckets that
 /// differ, so that the peer can work out which records each side is missing.
 const KEYS_PER_OFFER: usize = 4_096;
+
+/// The limit on keys in an offer of a large batch, which keeps the message within its size limit.
+const KEYS_PER_OFFER_MAX: usize = 8 * KEYS_PER_OFFER;
 
 /// The session fails after this many consecutive offers without progress.
 const STALLS_MAX: u32 = 3;
@@ -100,6 +104,7 @@ pub(super) struct Initiator {
     is_transferring: bool,
     /// Consecutive offers that made no progress.
     stalls: u32,
+    batch: BatchSize,
     pub(super) progress: Progress,
 }
 
@@ -141,6 +146,8 @@ enum Step {
 struct PendingRequest {
     id: QuestionId,
     message: Exchange,
+    /// When the request was first sent.
+    sent: Moment,
     again_at: Moment,
     pause: Duration,
     attempts: u32,
@@ -173,6 +180,7 @@ impl Initiator {
             push: VecDeque::new(),
             found: BTreeSet::new(),
             stalls: 0,
+            batch: BatchSize::default(),
             progress: Progress::default(),
         };
         let end = initiator.advance(env);
@@ -290,7 +298,8 @@ impl Initiator {
             let at = self.frontier.len().saturating_sub(RANGES_PER_MESSAGE);
             self.frontier.split_off(at)
         } else {
-            let count = self.queue.len().min(RANGES_PER_MESSAGE);
+            self.batch.begin_batch(env.now);
+            let count = self.queue.len().min(RANGES_PER_MESSAGE * self.batch.factor());
             self.queue.drain(..count).map(HashRange::of_slot).collect()
         };
         // `None` is impossible: the caller has checked that there are ranges left.
@@ -320,7 +329,7 @@ impl Initiator {
             let slot = range.slots().0;
             // A slot that is marked as corrupt has no checksum. It is rebuilt rather than compared.
             let Some(sum) = sums.get(slot) else { continue };
-            if keys < KEYS_PER_COMPARISON || asked.is_empty() {
+            if keys < KEYS_PER_COMPARISON * self.batch.factor() as u64 || asked.is_empty() {
                 keys += sum.count;
                 asked.push(range);
             } else {
@@ -347,7 +356,8 @@ impl Initiator {
         let message = message(id);
         let again_at = env.now + RETRY_AFTER;
         env.send(self.peer, message.clone());
-        let request = PendingRequest { id, message, again_at, pause: RETRY_AFTER, attempts: 1 };
+        let request =
+            PendingRequest { id, message, sent: env.now, again_at, pause: RETRY_AFTER, attempts: 1 };
         self.step = Step::AwaitingReply { request, sums };
     }
 
@@ -364,7 +374,9 @@ impl Initiator {
         if request.id != id {
             return None;
         }
-        let was_asked = |range: &HashRange| ranges.iter().any(|(asked, _)| asked == range);
+        self.batch.on_reply(env.now.since(request.sent));
+        let asked: BTreeSet<HashRange> = ranges.iter().map(|(range, _)| *range).collect();
+        let was_asked = |range: &HashRange| asked.contains(range);
         if ranges[..] == [(HashRange::CIRCLE, ranges[0].1)] && differing.is_empty() && left.is_empty() {
             // All shared slots are equal, including those with undelivered writes, which were compared first.
             return Some(if self.progress.moved > 0 { ExchangeResult::Moved } else { ExchangeResult::Equal });
@@ -473,9 +485,10 @@ impl Initiator {
         self.offered.clear();
         self.received.clear();
         let mut ranges = Vec::new();
+        let keys_max = KEYS_PER_OFFER_MAX.min(KEYS_PER_OFFER * self.batch.factor());
         while let Some((range, hashes)) = self.offers.pop_front_if(|(_, hashes)| {
-            ranges.len() < RANGES_PER_MESSAGE
-                && (ranges.is_empty() || self.offered.len() + hashes.len() <= KEYS_PER_OFFER)
+            ranges.len() < RANGES_PER_MESSAGE * self.batch.factor()
+                && (ranges.is_empty() || self.offered.len() + hashes.len() <= keys_max)
         }) {
             ranges.push((range, hashes.iter().map(|(hash, _)| *hash).collect()));
             self.offered.extend(hashes);
@@ -531,6 +544,7 @@ impl Initiator {
         if request.id != id || !matches!(request.message, Exchange::Offer { .. }) {
             return None;
         }
+        self.batch.on_reply(env.now.since(request.sent));
         let has_moved = !self.received.is_empty() || !lacking.is_empty();
         for hash in lacking {
             // If the peer sent its own version of the record, `on_merged` decides whether to send the local

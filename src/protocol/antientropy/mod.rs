@@ -19,10 +19,13 @@
 //!
 //! This module also rebuilds lost slots and copies slots during ring changes; see `rebuild`.
 
+mod batch_size;
 pub mod env;
 mod initiator;
 mod listing;
 mod rebuild;
+mod rebuild_pulls;
+mod rebuild_request;
 mod rebuild_sender;
 mod rebuild_source;
 mod responder;
@@ -51,14 +54,13 @@ use self::env::ExchangeEnv;
 pub use self::env::{Counts, Effect, Token};
 use self::initiator::{ExchangeResult, Initiator};
 use self::rebuild::Rebuild;
-use self::rebuild_sender::RebuildSenders;
+use self::rebuild_sender::{PullRequest, RebuildSenders};
 use self::rebuild_source::SlotComparison;
 use self::responder::{RangeComparison, Responder};
 use self::schedule::ExchangeSchedule;
 use self::tree::SlotSums;
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
-use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskReply, Page, Stored};
 
 /// How often to check which peers are reachable.
@@ -123,6 +125,7 @@ impl AntiEntropy {
         self.initiator.take_if(|initiator| changed.contains(&initiator.peer()));
         self.responder.take_if(|responder| changed.contains(&responder.initiator_node()));
         self.range_comparisons.retain(|_, comparison| !changed.contains(&comparison.initiator_node));
+        changed.iter().for_each(|peer| self.rebuild_senders.drop_queue(*peer));
         self.rebuild.on_ring_change(now, self.own, view, self.schedule.shared_with_peers());
         self.next_reachability_check = self.next_reachability_check.min(now);
     }
@@ -274,7 +277,16 @@ impl AntiEntropy {
     ) {
         let salt = if self.rebuild.slots_left() > 0 { Salt(self.rng.bits()) } else { Salt::default() };
         let AntiEntropy { rebuild, schedule, budget, counts, next, .. } = self;
+        let earlier = out.len();
         act(rebuild, schedule, salt, &mut ExchangeEnv { now, budget, counts, next, out });
+        self.merges_in_flight +=
+            out[earlier..].iter().filter(|effect| matches!(effect, Effect::Merge { .. })).count();
+    }
+
+    fn serve_pulls(&mut self, now: Moment, out: &mut Vec<Effect>) {
+        let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
+        let env = &mut ExchangeEnv { now, budget, counts, next, out };
+        rebuild_senders.start_pulls(|slot| rebuild.slot_status(slot), env);
     }
 
     /// Handles a message from another replica.
@@ -339,12 +351,11 @@ impl AntiEntropy {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
-                let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-                let mut env = ExchangeEnv { now, budget, counts, next, out };
-                if rebuild.slot_status(slot) == SlotStatus::Closed || !shared.has(slot) {
-                    RebuildSenders::decline(from, id, &mut env);
+                if shared.has(slot) {
+                    self.rebuild_senders.queue_pull(from, PullRequest { id, salt, slot, after, held });
+                    self.serve_pulls(now, out);
                 } else {
-                    rebuild_senders.pull(from, id, salt, slot, after, held, &mut env);
+                    RebuildSenders::decline(from, id, &mut self.env(now, out));
                 }
             }
             Exchange::SlotsCompared { id, differing, voteless: unreadable, closed, epochs: _ } => {
@@ -355,11 +366,9 @@ impl AntiEntropy {
                 });
             }
             Exchange::PulledRecords { id, items, next, is_whole } => {
-                let mut merges_in_flight = 0;
                 self.with_rebuild(now, out, |rebuild, _, _, env| {
-                    merges_in_flight = rebuild.on_records_pulled(from, id, items, next, is_whole, env);
+                    rebuild.on_records_pulled(from, id, items, next, is_whole, env);
                 });
-                self.merges_in_flight += merges_in_flight;
             }
             Exchange::Refused { id, reason } => {
                 self.rebuild.on_refused(from, id, now);
@@ -488,6 +497,7 @@ impl AntiEntropy {
             DiskReply::ReadMany { found, .. } => self.on_read(now, token, found, out),
             _ => {}
         }
+        self.serve_pulls(now, out);
         self.begin(now, out);
     }
 

@@ -51,6 +51,7 @@ use starling_core::time::Moment;
 use starling_core::wire::exchange::{Item, QuestionId, Salt};
 
 use super::env::{Effect, ExchangeEnv, Token};
+use super::rebuild_pulls::PageSize;
 use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
 use super::tree::SlotSums;
 use crate::slots::table::SlotStatus;
@@ -73,6 +74,9 @@ pub(super) struct Rebuild {
     /// Whether the ring has changed since the slots were last checked for completeness. A ring change can
     /// make any slot complete, so all slots must then be checked again.
     has_ring_changed: bool,
+    /// The average size of the recent pages that had records. It is shared, because a source that has sent
+    /// only empty pages sends full ones as soon as it gets ahead of the others.
+    page_bytes: Option<u64>,
     /// Records received since startup.
     pub(super) records: u64,
 }
@@ -99,7 +103,7 @@ impl Rebuild {
 
     /// Whether records are being pulled. A concurrent session might fetch the same records.
     pub(super) fn is_pulling(&self) -> bool {
-        self.sources.values().any(|source| matches!(source.step, Step::Pulling(_)))
+        self.sources.values().any(|source| !source.pulls.is_empty())
     }
 
     /// Sets the slots that this node cannot serve reads for, and the subset to rebuild. A slot that loses
@@ -136,12 +140,9 @@ impl Rebuild {
     /// Stops pulling slots that are already complete. Lost messages are no longer retried once no slot is
     /// wanted, so a leftover pull could hang and block all anti-entropy sessions.
     fn stop_unwanted_pulls(&mut self, now: Moment) {
-        let wanted = &self.wanted;
-        let unwanted = self
-            .sources
-            .values_mut()
-            .filter(|source| source.pulling().is_some_and(|slot| !wanted.contains(slot)));
-        unwanted.for_each(|source| source.step = Step::Idle { until: now });
+        for source in self.sources.values_mut() {
+            source.retain_pulls(now, |slot| self.wanted.contains(slot));
+        }
     }
 
     /// Handles a possible ring change.
@@ -193,7 +194,16 @@ impl Rebuild {
         if self.wanted.is_empty() {
             return;
         }
-        let nodes: Vec<NodeId> = self.sources.keys().copied().filter(|node| can_ask(*node)).collect();
+        // Let other sources supply the slots that an unreachable one was asked for.
+        for (_, source) in self.sources.iter_mut().filter(|(node, _)| !can_ask(**node)) {
+            source.retain_pulls(env.now, |_| false);
+        }
+        let nodes: Vec<NodeId> = self
+            .sources
+            .iter()
+            .filter(|(node, source)| can_ask(**node) && (source.due() <= env.now || self.has_ring_changed))
+            .map(|(node, _)| *node)
+            .collect();
         for node in nodes {
             self.with(node, env, |source, context, env| {
                 if source.due() <= env.now {
@@ -211,8 +221,13 @@ impl Rebuild {
         act: impl FnOnce(&mut RebuildSource, &Context<'_>, &mut ExchangeEnv<'_>),
     ) {
         let Some(mut source) = self.sources.remove(&node) else { return };
-        let taken = self.sources.values().filter_map(RebuildSource::pulling).collect();
-        let context = Context { node, wanted: &self.wanted, rebuildable: &self.rebuildable, taken };
+        let context = Context {
+            node,
+            wanted: &self.wanted,
+            rebuildable: &self.rebuildable,
+            others: &self.sources,
+            page_bytes: self.page_bytes.unwrap_or_default(),
+        };
         let was_fenced = source.is_fenced;
         act(&mut source, &context, env);
         let newly_copied = std::mem::take(&mut source.newly_copied);
@@ -340,7 +355,7 @@ impl Rebuild {
         self.with(from, env, |source, context, env| source.on_slots_compared(context, id, comparison, env));
     }
 
-    /// Handles records from a source. Returns how many were submitted to the local disk.
+    /// Handles records from a source.
     pub(super) fn on_records_pulled(
         &mut self,
         from: NodeId,
@@ -349,30 +364,36 @@ impl Rebuild {
         next: Option<Bytes>,
         is_whole: bool,
         env: &mut ExchangeEnv<'_>,
-    ) -> usize {
-        let mut merges_in_flight = 0;
+    ) {
+        if self.sources.get(&from).is_none_or(|source| source.pulls.asked_by(id).is_none()) {
+            return;
+        }
+        if !items.is_empty() {
+            let bytes = PageSize::of(&items).bytes;
+            self.page_bytes = Some((7 * self.page_bytes.unwrap_or(bytes) + bytes) / 8);
+            self.records += items.len() as u64;
+        }
         self.with(from, env, |source, context, env| {
-            merges_in_flight = source.on_records_pulled(context, id, items, next, is_whole, env);
+            source.pulls.on_page(id, items, next, is_whole, env);
+            source.on_pulls_advanced(context, env.now);
         });
-        self.records += merges_in_flight as u64;
-        merges_in_flight
     }
 
     /// Handles the result of merging a record.
     pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut ExchangeEnv<'_>) {
-        let awaits = |source: &RebuildSource| matches!(&source.step, Step::Pulling(pull) if pull.merges.contains(&token));
-        if let Some(node) = self.source_where(awaits) {
-            self.with(node, env, |source, context, env| source.on_merged(context, token, applied, env));
+        if let Some(node) = self.source_where(|source| source.pulls.awaits_merge(token)) {
+            self.with(node, env, |source, context, env| {
+                source.pulls.on_merged(token, applied, env);
+                source.on_pulls_advanced(context, env.now);
+            });
         }
     }
 
     /// Handles a refusal, usually from a source with a different view of the ring. Gossip will bring the two
     /// views into agreement, so the request is retried.
     pub(super) fn on_refused(&mut self, from: NodeId, id: QuestionId, now: Moment) {
-        if let Some(source) = self.sources.get_mut(&from)
-            && source.request().is_some_and(|request| request.id == id)
-        {
-            source.refused(now);
+        if let Some(source) = self.sources.get_mut(&from) {
+            source.on_refused(id, now);
         }
     }
 

@@ -5,7 +5,7 @@
 //! then on this node acknowledges no write under an older generation, and everything it acknowledged before
 //! is in its store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,13 +17,30 @@ use starling_core::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Sal
 
 use super::env::{ExchangeEnv, RECORDS_PER_MESSAGE, Token};
 use super::listing::items;
+use super::rebuild_pulls::PULLS_MAX;
 use super::tree::{SlotSums, full_record_hash};
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskRequest, Page, Stored};
 
-/// The replies in progress, keyed by the disk request that each is waiting for.
+/// The requests that this node has yet to answer.
 #[derive(Debug, Default)]
-pub(super) struct RebuildSenders(BTreeMap<Token, RebuildSender>);
+pub(super) struct RebuildSenders {
+    /// The replies in progress, keyed by the disk request that each is waiting for. Each peer has at most one
+    /// comparison and one pull in progress.
+    running: BTreeMap<Token, RebuildSender>,
+    /// Each peer's further pulls, oldest first.
+    queued: BTreeMap<NodeId, VecDeque<PullRequest>>,
+}
+
+/// A request for a page of the records that the requester is missing.
+#[derive(Debug)]
+pub(super) struct PullRequest {
+    pub(super) id: QuestionId,
+    pub(super) salt: Salt,
+    pub(super) slot: Slot,
+    pub(super) after: Option<Bytes>,
+    pub(super) held: Vec<ContentHash>,
+}
 
 #[derive(Debug)]
 struct RebuildSender {
@@ -39,21 +56,26 @@ enum Work {
     ReadingRecords { slot: Slot, keys: Vec<Bytes>, next: Option<Bytes> },
 }
 
+impl RebuildSender {
+    fn is_pull(&self) -> bool {
+        !matches!(self.work, Work::ComparingSlots { .. })
+    }
+}
+
 impl RebuildSenders {
     /// Drops all replies in progress.
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        *self = RebuildSenders::default();
     }
 
     /// Whether one of the replies in progress is waiting for the disk request with this token.
     pub(super) fn awaits(&self, token: Token) -> bool {
-        self.0.contains_key(&token)
+        self.running.contains_key(&token)
     }
 
-    /// Tracks one request per peer: a new request means that the previous one was abandoned.
-    fn put(&mut self, token: Token, sender: RebuildSender) {
-        self.0.retain(|_, other| other.to != sender.to);
-        self.0.insert(token, sender);
+    /// Drops a peer's queued pulls, because the digest under which they were accepted has changed.
+    pub(super) fn drop_queue(&mut self, peer: NodeId) {
+        self.queued.remove(&peer);
     }
 
     /// Starts comparing slots.
@@ -68,28 +90,42 @@ impl RebuildSenders {
     ) {
         let numbers = || slots.iter().map(|(slot, _)| *slot);
         let (Some(first), Some(last)) = (numbers().min(), numbers().max()) else { return };
+        // A new comparison means that the previous one was abandoned.
+        self.running.retain(|_, other| other.to != to || other.is_pull());
         let token = env.ask(DiskRequest::Sums { first, last });
-        self.put(token, RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } });
+        self.running
+            .insert(token, RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } });
     }
 
-    /// Starts listing the records of a slot that the requester is missing.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "the arguments are the fields of one message and its sender"
-    )]
-    pub(super) fn pull(
+    /// Queues a pull, in place of any earlier one for the same slot.
+    pub(super) fn queue_pull(&mut self, to: NodeId, request: PullRequest) {
+        let queue = self.queued.entry(to).or_default();
+        if let Some(earlier) = queue.iter_mut().find(|earlier| earlier.slot == request.slot) {
+            *earlier = request;
+        } else if queue.len() < PULLS_MAX {
+            queue.push_back(request);
+        }
+    }
+
+    /// Starts the next pull of each peer that has none in progress.
+    pub(super) fn start_pulls(
         &mut self,
-        to: NodeId,
-        id: QuestionId,
-        salt: Salt,
-        slot: Slot,
-        after: Option<Bytes>,
-        held: Vec<ContentHash>,
+        slot_status: impl Fn(Slot) -> SlotStatus,
         env: &mut ExchangeEnv<'_>,
     ) {
-        let token = env.list(slot, after);
-        let work = Work::Listing { salt, slot, held: held.into_iter().collect() };
-        self.put(token, RebuildSender { to, id, work });
+        self.queued.retain(|&to, queue| {
+            while !self.running.values().any(|other| other.to == to && other.is_pull())
+                && let Some(PullRequest { id, salt, slot, after, held }) = queue.pop_front()
+            {
+                if slot_status(slot) == SlotStatus::Closed {
+                    RebuildSenders::decline(to, id, env);
+                } else {
+                    let work = Work::Listing { salt, slot, held: held.into_iter().collect() };
+                    self.running.insert(env.list(slot, after), RebuildSender { to, id, work });
+                }
+            }
+            !queue.is_empty()
+        });
     }
 
     /// Replies that this node cannot supply the slot's contents.
@@ -106,7 +142,7 @@ impl RebuildSenders {
         env: &mut ExchangeEnv<'_>,
     ) {
         let Some(RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } }) =
-            self.0.remove(&token)
+            self.running.remove(&token)
         else {
             return;
         };
@@ -131,7 +167,8 @@ impl RebuildSenders {
 
     /// Handles a page of the slot's keys.
     pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut ExchangeEnv<'_>) {
-        let Some(RebuildSender { to, id, work: Work::Listing { salt, slot, held } }) = self.0.remove(&token)
+        let Some(RebuildSender { to, id, work: Work::Listing { salt, slot, held } }) =
+            self.running.remove(&token)
         else {
             return;
         };
@@ -149,7 +186,7 @@ impl RebuildSenders {
             return;
         }
         let token = env.read(&keys);
-        self.put(token, RebuildSender { to, id, work: Work::ReadingRecords { slot, keys, next } });
+        self.running.insert(token, RebuildSender { to, id, work: Work::ReadingRecords { slot, keys, next } });
     }
 
     /// Sends the records that the requester is missing, now that they have been read.
@@ -161,7 +198,7 @@ impl RebuildSenders {
         env: &mut ExchangeEnv<'_>,
     ) {
         let Some(RebuildSender { to, id, work: Work::ReadingRecords { slot, keys, mut next } }) =
-            self.0.remove(&token)
+            self.running.remove(&token)
         else {
             return;
         };

@@ -1,36 +1,26 @@
 //! The requester's side of a rebuild: copies slots from one other replica, the *source*.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use starling_core::causality::Applied;
 use starling_core::id::NodeId;
 use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
+use starling_core::wire::exchange::{Exchange, QuestionId, Salt};
 
 use super::env::{ExchangeEnv, Token};
 use super::listing::{Listing, ListingProgress};
+use super::rebuild_pulls::Pulls;
+use super::rebuild_request::PendingRequest;
 use super::tree::{SlotSums, full_record_hash};
 use crate::storage::op::{DiskRequest, Page};
 
 /// Slots per comparison message: about ten kilobytes.
 const SLOTS_PER_MESSAGE: usize = 1_024;
-
-/// The maximum number of local record hashes that one request lists, so that the source can skip those
-/// records. If this node holds more records than that, the source sends some of them unnecessarily.
-const HELD_HASHES_MAX: usize = 8_192;
-
-/// The delay before an unanswered request is resent; doubles each time.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// How many times a request is sent before it is abandoned.
-const ATTEMPTS_MAX: u32 = 5;
 
 /// The delay before retrying slots for which the source did not reply, or which it could not supply.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
@@ -67,6 +57,9 @@ pub(super) struct RebuildSource {
     /// Slots that differ and are still to be pulled in this round.
     pub(super) differing: VecDeque<Slot>,
     pub(super) step: Step,
+    pub(super) pulls: Pulls,
+    /// After a failure, no new request is sent before this moment.
+    paused_until: Moment,
 }
 
 #[derive(Debug)]
@@ -81,23 +74,8 @@ pub(super) enum Step {
     ComparingSlots { request: PendingRequest, slots: Vec<Slot> },
     /// Listing the records that this node still has in a slot.
     Listing { listing: Listing },
-    /// Pulling the records of a slot.
-    Pulling(Pulling),
-}
-
-#[derive(Debug)]
-pub(super) struct Pulling {
-    slot: Slot,
-    salt: Salt,
-    held: Vec<(Bytes, ContentHash)>,
-    /// The request for the next page; `None` while the records of the last page are being merged.
-    request: Option<PendingRequest>,
-    pub(super) merges: BTreeSet<Token>,
-    /// Where the next page begins.
-    next: Option<Bytes>,
-    /// When the repair budget allows the next page.
-    rests_until: Moment,
-    has_failed: bool,
+    /// Nothing to do until a page has been merged.
+    AwaitingPulls,
 }
 
 /// A source's reply to a comparison.
@@ -105,29 +83,6 @@ pub(super) struct SlotComparison<'a> {
     pub(super) differing: &'a [Slot],
     pub(super) unreadable: &'a [Slot],
     pub(super) closed: &'a [Slot],
-}
-
-/// A request to the source, which is resent until a reply arrives.
-#[derive(Debug)]
-pub(super) struct PendingRequest {
-    pub(super) id: QuestionId,
-    message: Exchange,
-    again_at: Moment,
-    pause: Duration,
-    attempts: u32,
-}
-
-impl PendingRequest {
-    fn ask(
-        to: NodeId,
-        message: impl FnOnce(QuestionId) -> Exchange,
-        env: &mut ExchangeEnv<'_>,
-    ) -> PendingRequest {
-        let id = QuestionId(env.number());
-        let message = message(id);
-        env.send(to, message.clone());
-        PendingRequest { id, message, again_at: env.now + RETRY_AFTER, pause: RETRY_AFTER, attempts: 1 }
-    }
 }
 
 /// The state of the whole rebuild, as needed by one source's step.
@@ -138,8 +93,10 @@ pub(super) struct Context<'a> {
     /// The subset of `wanted` that this node has lost. The other wanted slots are being moved by a ring
     /// change, and are copied only from their old replicas.
     pub(super) rebuildable: &'a SlotSet,
-    /// Slots that are being pulled from other sources.
-    pub(super) taken: Vec<Slot>,
+    /// The other sources.
+    pub(super) others: &'a BTreeMap<NodeId, RebuildSource>,
+    /// The average size of the pages that had records.
+    pub(super) page_bytes: u64,
 }
 
 impl RebuildSource {
@@ -163,17 +120,32 @@ impl RebuildSource {
             to_compare: VecDeque::new(),
             differing: VecDeque::new(),
             step: Step::Idle { until: now },
+            pulls: Pulls::default(),
+            paused_until: now,
         }
     }
 
     /// Schedules a quick retry after the source refused a request.
-    pub(super) fn refused(&mut self, now: Moment) {
-        self.abandon_request(now + ROUND_PAUSE / 4);
+    pub(super) fn on_refused(&mut self, id: QuestionId, now: Moment) {
+        let until = now + ROUND_PAUSE / 4;
+        if matches!(&self.step, Step::ComparingSlots { request, .. } if request.id == id) {
+            self.abandon_comparison(until);
+        } else if let Some(refused) = self.pulls.asked_by(id) {
+            self.paused_until = until;
+            self.retain_pulls(now, |slot| slot != refused);
+        }
     }
 
-    /// Gives up on the request in flight and pauses. An abandoned comparison is repeated after the pause; an
-    /// abandoned pull is repeated in the next round.
-    fn abandon_request(&mut self, until: Moment) {
+    /// Stops pulling the other slots. They are compared again in the next round, if they are still wanted.
+    pub(super) fn retain_pulls(&mut self, now: Moment, is_kept: impl Fn(Slot) -> bool) {
+        let is_listing_other = matches!(&self.step, Step::Listing { listing } if !is_kept(listing.slot()));
+        if (self.pulls.retain(is_kept) && matches!(self.step, Step::AwaitingPulls)) || is_listing_other {
+            self.step = Step::Idle { until: now };
+        }
+    }
+
+    /// Gives up on the comparison in flight, and repeats it after a pause.
+    fn abandon_comparison(&mut self, until: Moment) {
         if let Step::ComparingSlots { slots, .. } = std::mem::replace(&mut self.step, Step::Idle { until }) {
             slots.into_iter().rev().for_each(|slot| self.to_compare.push_front(slot));
         }
@@ -184,84 +156,84 @@ impl RebuildSource {
         self.is_fenced && (self.compared.contains(slot) || self.copied.contains(slot))
     }
 
-    pub(super) fn request(&self) -> Option<&PendingRequest> {
-        match &self.step {
-            Step::ComparingSlots { request, .. } => Some(request),
-            Step::Pulling(pulling) => pulling.request.as_ref(),
-            _ => None,
-        }
-    }
-
-    fn request_mut(&mut self) -> Option<&mut PendingRequest> {
-        match &mut self.step {
-            Step::ComparingSlots { request, .. } => Some(request),
-            Step::Pulling(pulling) => pulling.request.as_mut(),
-            _ => None,
-        }
-    }
-
     pub(super) fn is_listing(&self, token: Token) -> bool {
         matches!(&self.step, Step::Listing { listing } if listing.awaits(token))
     }
 
-    /// The slot that is being pulled.
-    pub(super) fn pulling(&self) -> Option<Slot> {
-        match &self.step {
-            Step::Listing { listing } => Some(listing.slot()),
-            Step::Pulling(pulling) => Some(pulling.slot),
-            _ => None,
-        }
+    fn is_pulling(&self, slot: Slot) -> bool {
+        self.pulls.contains(slot) || matches!(&self.step, Step::Listing { listing } if listing.slot() == slot)
     }
 
     pub(super) fn due(&self) -> Moment {
-        match &self.step {
+        self.pulls.due().min(match &self.step {
             Step::Idle { until } | Step::Throttled { until } => *until,
-            Step::Pulling(Pulling { request: None, merges, rests_until, .. }) if merges.is_empty() => {
-                *rests_until
-            }
-            _ => self.request().map_or(Moment::NEVER, |request| request.again_at),
-        }
+            Step::ComparingSlots { request, .. } => request.again_at,
+            _ => Moment::NEVER,
+        })
     }
 
     pub(super) fn on_deadline(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
+        self.pulls.resend(env);
+        if !self.pulls.ended.is_empty() {
+            self.on_pulls_advanced(context, env.now);
+        }
         match &mut self.step {
-            Step::Idle { .. } => return self.advance(context, env),
-            Step::Throttled { until } => {
+            Step::Idle { until } if *until <= env.now => self.advance(context, env),
+            Step::Throttled { until } if *until <= env.now => {
                 env.budget.on_wakeup(env.now, *until);
-                return self.advance(context, env);
+                self.advance(context, env);
             }
-            Step::Pulling(pulling) if pulling.request.is_none() => {
-                env.budget.on_wakeup(env.now, pulling.rests_until);
-                return pulling.ask(context.node, &self.shared, env);
+            Step::ComparingSlots { request, .. } => {
+                let is_abandoned = !request.resend_if_due(env);
+                if is_abandoned {
+                    self.abandon_comparison(env.now + ROUND_PAUSE);
+                }
             }
             _ => {}
         }
-        let Some(request) = self.request_mut() else { return };
-        if request.attempts >= ATTEMPTS_MAX {
-            return self.abandon_request(env.now + ROUND_PAUSE);
-        }
-        request.attempts += 1;
-        request.pause *= 2;
-        request.again_at = env.now + request.pause;
-        let message = request.message.clone();
-        env.send(context.node, message);
     }
 
-    /// Starts the next step.
-    fn advance(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
-        let open = env.budget.available_at(env.now);
-        if open > env.now {
-            self.step = Step::Throttled { until: open };
-            return;
+    /// Records the pulls that have ended, and schedules the next step if it was waiting for them.
+    pub(super) fn on_pulls_advanced(&mut self, context: &Context<'_>, now: Moment) {
+        for (slot, is_complete) in std::mem::take(&mut self.pulls.ended) {
+            if !is_complete {
+                self.paused_until = now + ROUND_PAUSE;
+            } else if context.wanted.contains(slot) {
+                self.mark_copied(slot);
+            }
         }
+        if matches!(self.step, Step::AwaitingPulls) {
+            self.step = Step::Idle { until: now };
+        }
+    }
+
+    /// Requests further pages and starts the next step, as far as the repair budget allows.
+    fn advance(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
+        self.step = loop {
+            let (ready, available_at) = (self.pulls.ready(), env.budget.available_at(env.now));
+            match ready {
+                _ if self.paused_until > env.now => break Step::Idle { until: self.paused_until },
+                None if !self.pulls.has_room(context.page_bytes) => break Step::AwaitingPulls,
+                _ if available_at > env.now => break Step::Throttled { until: available_at },
+                Some(slot) => self.pulls.ask(slot, context.node, self.shared.digest(), env),
+                None => return self.begin_step(context, env),
+            }
+        };
+    }
+
+    /// Starts to pull another slot, or to compare more slots.
+    fn begin_step(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
         let is_open = |slot: &Slot| context.wanted.contains(*slot) && !self.copied.contains(*slot);
-        self.differing.retain(is_open);
-        self.to_compare.retain(is_open);
+        while self.differing.pop_front_if(|slot| !is_open(slot)).is_some() {}
         // After a lost disk, a slot refuses writes until it has been compared, so comparisons take priority
         // over pulls.
-        let is_urgent = |slot: &Slot| context.rebuildable.contains(*slot) && !self.compared.contains(*slot);
-        if !self.differing.is_empty() && !self.to_compare.iter().any(is_urgent) {
-            let free = self.differing.iter().position(|slot| !context.taken.contains(slot));
+        let is_urgent = |slot: &Slot| {
+            context.rebuildable.contains(*slot) && !self.compared.contains(*slot) && is_open(slot)
+        };
+        let has_urgent = !context.rebuildable.is_empty() && self.to_compare.iter().any(is_urgent);
+        if !self.differing.is_empty() && !has_urgent {
+            let is_taken = |slot: &Slot| context.others.values().any(|other| other.is_pulling(*slot));
+            let free = self.differing.iter().position(|slot| is_open(slot) && !is_taken(slot));
             self.step = match free.and_then(|at| self.differing.remove(at)) {
                 Some(slot) => {
                     let mut listing = Listing::new(slot);
@@ -270,6 +242,13 @@ impl RebuildSource {
                 }
                 None => Step::Idle { until: env.now + RETRY_TAKEN_SLOT_AFTER },
             };
+            return;
+        }
+        self.to_compare.retain(is_open);
+        if self.to_compare.is_empty() && !self.pulls.is_empty() {
+            // A slot must not be compared again during its pull: the source may have become readable in the
+            // meantime, but the pages that it sent before that may be incomplete.
+            self.step = Step::AwaitingPulls;
         } else if !self.to_compare.is_empty() || self.start_round(context) {
             let count = self.to_compare.len().min(SLOTS_PER_MESSAGE);
             let slots: Vec<Slot> = self.to_compare.drain(..count).collect();
@@ -311,7 +290,7 @@ impl RebuildSource {
         let hashes = slots.iter().map(hash).collect();
         let digest = self.shared.digest();
         let message = |id| Exchange::CompareSlots { id, digest, salt, slots: hashes };
-        let request = PendingRequest::ask(context.node, message, env);
+        let request = PendingRequest::ask(context.node, self.pulls.round_trip(), message, env);
         self.step = Step::ComparingSlots { request, slots };
     }
 
@@ -383,95 +362,10 @@ impl RebuildSource {
             ListingProgress::All(Some(entries)) => {
                 let held =
                     entries.into_iter().map(|(key, hash)| (key, full_record_hash(hash, salt))).collect();
-                let mut pulling = Pulling {
-                    slot: listing.slot(),
-                    salt,
-                    held,
-                    request: None,
-                    merges: BTreeSet::new(),
-                    next: None,
-                    rests_until: env.now,
-                    has_failed: false,
-                };
-                pulling.ask(context.node, &self.shared, env);
-                self.step = Step::Pulling(pulling);
+                self.pulls.add(listing.slot(), salt, held);
+                self.pulls.ask(listing.slot(), context.node, self.shared.digest(), env);
+                self.advance(context, env);
             }
         }
-    }
-
-    pub(super) fn on_records_pulled(
-        &mut self,
-        context: &Context<'_>,
-        id: QuestionId,
-        items: Vec<Item>,
-        next: Option<Bytes>,
-        is_whole: bool,
-        env: &mut ExchangeEnv<'_>,
-    ) -> usize {
-        let Step::Pulling(pulling) = &mut self.step else { return 0 };
-        if pulling.request.take_if(|request| request.id == id).is_none() {
-            return 0;
-        }
-        pulling.has_failed |= !is_whole;
-        pulling.next = next;
-        env.counts.keys_received += items.len() as u64;
-        env.budget.charge(env.now, items.len() as u64, items.iter().map(Item::wire_bytes).sum());
-        let mut merges_in_flight = 0;
-        for Item { key, epoch, record } in items {
-            if Slot::of_key(&key) == pulling.slot {
-                merges_in_flight += 1;
-                pulling.merges.insert(env.merge(key, record, epoch));
-            }
-        }
-        if merges_in_flight == 0 {
-            self.page_is_done(context, env);
-        }
-        merges_in_flight
-    }
-
-    pub(super) fn on_merged(
-        &mut self,
-        context: &Context<'_>,
-        token: Token,
-        applied: &Applied,
-        env: &mut ExchangeEnv<'_>,
-    ) {
-        let Step::Pulling(pulling) = &mut self.step else { return };
-        pulling.merges.remove(&token);
-        pulling.has_failed |= matches!(applied, Applied::Refused(_));
-        if pulling.merges.is_empty() && pulling.request.is_none() {
-            self.page_is_done(context, env);
-        }
-    }
-
-    fn page_is_done(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
-        let Step::Pulling(pulling) = &mut self.step else { return };
-        planted!(RebuildOfOnePage => pulling.next = None);
-        if pulling.has_failed {
-            self.step = Step::Idle { until: env.now + ROUND_PAUSE };
-        } else if pulling.next.is_some() {
-            pulling.rests_until = env.budget.available_at(env.now);
-            if pulling.rests_until <= env.now {
-                pulling.ask(context.node, &self.shared, env);
-            }
-        } else {
-            let slot = pulling.slot;
-            self.step = Step::Idle { until: env.now };
-            if context.wanted.contains(slot) {
-                self.mark_copied(slot);
-            }
-        }
-    }
-}
-
-impl Pulling {
-    /// Requests the next page.
-    fn ask(&mut self, from: NodeId, shared: &SharedSlots, env: &mut ExchangeEnv<'_>) {
-        let after = self.next.take();
-        let is_ahead = |(key, _): &&(Bytes, ContentHash)| after.as_ref().is_none_or(|after| key > after);
-        let held = self.held.iter().filter(is_ahead).take(HELD_HASHES_MAX).map(|(_, hash)| *hash).collect();
-        let (digest, salt, slot) = (shared.digest(), self.salt, self.slot);
-        let message = |id| Exchange::PullRecords { id, digest, salt, slot, after, held };
-        self.request = Some(PendingRequest::ask(from, message, env));
     }
 }

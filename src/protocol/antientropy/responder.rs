@@ -17,7 +17,9 @@ use starling_core::ring::slot::{Slot, key_hash};
 use starling_core::time::Moment;
 use starling_core::wire::exchange::{ContentHash, Exchange, Parts, QuestionId, Salt, ShortHash};
 
+use super::batch_size::FACTOR_MAX;
 use super::env::{ExchangeEnv, Token};
+use super::initiator::RANGES_PER_MESSAGE;
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits};
 use crate::storage::op::{DiskRequest, Page, Stored};
@@ -25,8 +27,11 @@ use crate::storage::op::{DiskRequest, Page, Stored};
 /// If the initiator sends no request for this long, another peer may start a session.
 const INITIATOR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The limit on keys listed for one reply. The remaining slots are reported as not compared.
-const KEYS_LISTED_MAX: usize = 4_096;
+/// The limit on keys listed for the reply to a request with this many ranges. The remaining slots are reported
+/// as not compared. A distant initiator sends [larger requests](super::batch_size).
+fn keys_listed_max(ranges: usize) -> usize {
+    4_096 * ranges.div_ceil(RANGES_PER_MESSAGE).clamp(1, FACTOR_MAX)
+}
 
 /// The limit on record bytes sent for one offer. The remaining slots are reported as unfinished.
 const BYTES_PER_OFFER_MAX: u64 = 8 << 20;
@@ -69,6 +74,7 @@ pub(super) struct Responder {
     shared: Arc<SharedSlots>,
     last_heard: Moment,
     throttled_until: Option<Moment>,
+    keys_listed_max: usize,
     work: Work,
 }
 
@@ -109,7 +115,21 @@ impl Responder {
         work: Work,
         now: Moment,
     ) -> Responder {
-        Responder { initiator_node, id, salt, shared, last_heard: now, throttled_until: None, work }
+        let keys_listed_max = keys_listed_max(match &work {
+            Work::ReadingSums { ranges, .. } => ranges.len(),
+            Work::Matching { todo, .. } => todo.iter().map(|(_, ranges)| ranges.len()).sum(),
+            _ => 0,
+        });
+        Responder {
+            initiator_node,
+            id,
+            salt,
+            shared,
+            last_heard: now,
+            throttled_until: None,
+            keys_listed_max,
+            work,
+        }
     }
 
     /// Starts comparing individual slots.
@@ -210,7 +230,7 @@ impl Responder {
         match &mut self.work {
             Work::Done | Work::ReadingSums { .. } => {}
             Work::Marking { todo, listing, differing, listed } => {
-                if listing.is_none() && *listed < KEYS_LISTED_MAX {
+                if listing.is_none() && *listed < self.keys_listed_max {
                     *listing = todo.pop_front().map(Listing::new);
                 }
                 match listing {
@@ -225,7 +245,7 @@ impl Responder {
             }
             Work::Matching { todo, listing, result } => {
                 if listing.is_none() {
-                    if result.send.len() < KEYS_LISTED_MAX {
+                    if result.send.len() < self.keys_listed_max {
                         *listing = todo.front().map(|(slot, _)| Listing::new(*slot));
                     } else {
                         result.left.extend(todo.drain(..).map(|(slot, _)| slot));

@@ -2,6 +2,7 @@
 
 mod bytes;
 mod convergence;
+mod distance;
 mod faults;
 mod rebuilds;
 
@@ -81,6 +82,8 @@ struct Host {
     lost: SlotSet,
     rebuilt: BTreeSet<Slot>,
     ticket: u64,
+    /// When the last queued message will have left.
+    sends_until: Moment,
 }
 
 impl Host {
@@ -198,6 +201,10 @@ struct World {
     sent: u64,
     /// The per-mille rate at which messages are dropped, duplicated or delayed.
     loss: u32,
+    /// Added to the delay of every message.
+    delay: Duration,
+    /// Limits each host's outgoing bandwidth.
+    time_per_byte: Duration,
     bytes: u64,
     longest: u64,
     config: ExchangeConfig,
@@ -218,6 +225,8 @@ impl World {
             rng: Rng::from_number(seed),
             sent: 0,
             loss: 0,
+            delay: Duration::ZERO,
+            time_per_byte: Duration::ZERO,
             bytes: 0,
             longest: 0,
             config,
@@ -234,6 +243,7 @@ impl World {
                 lost: SlotSet::new(),
                 rebuilt: BTreeSet::new(),
                 ticket: 0,
+                sends_until: world.now,
             });
         }
         world.change_ring(0);
@@ -331,11 +341,13 @@ impl World {
             self.longest = self.longest.max(bytes);
         }
         let Some(to) = self.hosts.iter().position(|host| host.id == to) else { return };
+        let leaves = self.now.max(self.hosts[from].sends_until) + self.time_per_byte * bytes as u32;
+        self.hosts[from].sends_until = leaves;
         let copies = if self.rng.chance(self.loss) { self.rng.index(3) } else { 1 };
         for _ in 0..copies {
             let most = if self.loss > 0 { 200_000 } else { 1_000 };
             self.sent += 1;
-            let at = self.now + Duration::from_micros(self.rng.between(200, most));
+            let at = leaves + self.delay + Duration::from_micros(self.rng.between(200, most));
             let flying = Flying { at, number: self.sent, from, to, message: message.clone() };
             self.flying.push(Reverse(flying));
         }

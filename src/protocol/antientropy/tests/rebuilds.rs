@@ -7,7 +7,7 @@ use super::*;
 
 impl World {
     /// Restarts a host without its disk, under an amnesia generation that the others know.
-    fn lose_disk(&mut self, host: usize, believers: &[usize]) {
+    pub(super) fn lose_disk(&mut self, host: usize, believers: &[usize]) {
         self.hosts[host].engine =
             Engine::recover(MemoryStore::default(), Scanner::new(LogId(2)).finish()).unwrap();
         self.restart(host);
@@ -27,7 +27,7 @@ impl World {
     }
 
     #[track_caller]
-    fn run_until_rebuilt(&mut self, host: usize, limit: Duration) -> Duration {
+    pub(super) fn run_until_rebuilt(&mut self, host: usize, limit: Duration) -> Duration {
         let start = self.now;
         while self.hosts[host].exchanges.rebuilding().0 > 0 {
             let left = self.hosts[host].exchanges.rebuilding();

@@ -1,0 +1,47 @@
+//! Repair and rebuilds over long links.
+
+use starling_core::wire::exchange::EXCHANGE_BYTES_MAX;
+
+use super::*;
+
+const KEYS: usize = 20_000;
+
+/// How long the repair budget needs for all keys.
+const AT_FULL_RATE: Duration = Duration::from_secs(10);
+
+/// Nodes that are 100 ms apart, of which the `holders` have all keys.
+fn distant(nodes: u64, holders: &[usize], value_bytes: usize) -> World {
+    let keys_per_second = KEYS as u64 / AT_FULL_RATE.as_secs();
+    let mut world = World::with(nodes, ExchangeConfig { keys_per_second, ..ExchangeConfig::default() }, 1);
+    world.delay = Duration::from_millis(50);
+    (0..KEYS).for_each(|number| world.put(holders, &key(number), &record(1, number as u64, value_bytes)));
+    world
+}
+
+#[test]
+fn rebuild_is_limited_by_the_repair_rate_and_not_by_round_trips() {
+    let mut world = distant(3, &[1, 2], 20);
+    world.lose_disk(0, &[1, 2]);
+    let took = world.run_until_rebuilt(0, AT_FULL_RATE * 2);
+    assert!(took >= AT_FULL_RATE && world.are_equal(), "{took:?}");
+}
+
+#[test]
+fn anti_entropy_is_limited_by_the_repair_rate_and_not_by_round_trips() {
+    for holder in 0..2 {
+        let mut world = distant(2, &[holder], 20);
+        world.run_until_equal(AT_FULL_RATE * 2);
+        assert!(world.longest <= EXCHANGE_BYTES_MAX as u64);
+    }
+}
+
+#[test]
+fn rebuild_fills_a_narrow_link_without_resending() {
+    let mut world = distant(2, &[1], 1_000);
+    world.time_per_byte = Duration::from_micros(2);
+    world.lose_disk(0, &[1]);
+    let bytes = KEYS as u64 * record(1, 1, 1_000).encoded_len();
+    world.run_until_rebuilt(0, world.time_per_byte * bytes as u32 * 5 / 4);
+    // The second reply to a resent request would not count as received.
+    assert_eq!(world.moved(), world.hosts[0].exchanges.counts().keys_received);
+}
