@@ -18,6 +18,7 @@ pub mod codec;
 pub mod config;
 pub mod consensus;
 pub mod id;
+pub mod latency;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod ring;

@@ -94,6 +94,8 @@ pub struct PeerReports {
     pub missed_writes: Vec<(NodeId, Slot)>,
     /// Members that seemed reachable but did not reply in time. The failure detector probes them promptly.
     pub unresponsive: Vec<NodeId>,
+    /// Members whose latency has not been measured lately. They are pinged too.
+    pub unmeasured: Vec<NodeId>,
 }
 
 /// The node's state, borrowed for the duration of one input.

@@ -313,7 +313,7 @@ impl Node {
         if now.monotonic >= self.ring_change_deadline() {
             self.tick_ring_change(now, out);
         }
-        for node in std::mem::take(&mut self.reports.unresponsive) {
+        for node in self.reports.unresponsive.drain(..).chain(self.reports.unmeasured.drain(..)) {
             self.membership.probe_soon(now, node);
         }
     }

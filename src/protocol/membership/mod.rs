@@ -171,6 +171,8 @@ pub struct Membership {
     prober: Prober,
     dissemination: Dissemination,
     clocks: ClockOffsets,
+    /// See [`take_acked_ping`](Membership::take_acked_ping).
+    acked_ping: Option<(NodeId, Moment)>,
     warnings: Warnings,
     rng: Rng,
     now: Now,
@@ -240,6 +242,7 @@ impl Membership {
             prober: Prober::new(settings, rng.bits()),
             dissemination: Dissemination::default(),
             clocks: ClockOffsets::default(),
+            acked_ping: None,
             warnings: Warnings::default(),
             rng,
             now: Now::default(),
@@ -297,6 +300,11 @@ impl Membership {
             self.prober.links.probe_soon(now.monotonic, member);
             self.deadline = self.deadline.min(self.prober.links.next_ping(member));
         }
+    }
+
+    /// If the last message acknowledged a ping: the member, and when the ping was sent.
+    pub fn take_acked_ping(&mut self) -> Option<(NodeId, Moment)> {
+        self.acked_ping.take()
     }
 
     /// Reports that the write with this token is durable, and resumes whatever was waiting for it.
@@ -725,6 +733,7 @@ impl Membership {
                 let has_left = self.entry(from).is_some_and(|entry| entry.phase >= Phase::RETIRED);
                 if let Some(answer) = self.prober.links.on_ack(now, from, number).filter(|_| !has_left) {
                     self.clocks.sample(self.now, answer.sent, from, wall);
+                    self.acked_ping = Some((from, answer.sent));
                 }
                 if let Some(requester) = self.prober.take_requester(from, number) {
                     self.send(requester, Body::IndirectAck { target: from }, out);

@@ -41,6 +41,9 @@ impl Node {
                 self.with_membership(now, out, |membership, effects| {
                     membership.handle(now, from, gossip, effects);
                 });
+                if let Some((peer, sent)) = self.membership.take_acked_ping() {
+                    self.reads.latencies.record(peer, sent, now.monotonic);
+                }
                 if is_ping {
                     self.notify_removed_node(from, out);
                 }

@@ -162,7 +162,7 @@ impl ConditionalPut {
         if self.change.guard == FETCH || !env.node.slots.is_readable(&self.write.key) {
             return self.read(env);
         }
-        let pause = env.reads.latency.p95().max(env.config.hedge_min);
+        let pause = env.majority_latency(&self.write.key).max(env.config.hedge_min);
         self.asked = env.node.now.monotonic;
         self.state = State::Looking(self.asked + pause);
         env.node.read_for_operation(self.request, &self.write.key);
@@ -301,12 +301,12 @@ impl ConditionalPut {
     }
 
     /// When to read the key again, or `None` if Paxos has to decide.
-    fn next_read_at(&mut self, record: &Record, env: &ReplicationEnv<'_>) -> Option<Moment> {
+    fn next_read_at(&mut self, record: &Record, env: &mut ReplicationEnv<'_>) -> Option<Moment> {
         if record.is_register() {
-            return self.rereads.next(env).filter(|_| !self.change.is_retry);
+            return self.rereads.next(&self.write.key, env).filter(|_| !self.change.is_retry);
         }
         self.repairs += 1;
-        Some(env.node.now.monotonic + env.reads.latency.p95() * self.repairs.min(REREADS_MAX))
+        Some(env.node.now.monotonic + env.majority_latency(&self.write.key) * self.repairs.min(REREADS_MAX))
     }
 
     fn on_step(&mut self, step: Step, env: &mut ReplicationEnv<'_>) -> Progress {

@@ -452,6 +452,10 @@ impl Coordinator {
 
     /// Delivers an event to the operation with this request id. Events for finished operations are dropped.
     pub fn handle(&mut self, request: RequestId, event: Event, env: &mut ReplicationEnv<'_>) {
+        if let Event::Fetched { from, .. } | Event::Equal { from, .. } | Event::Refused { from, .. } = &event
+        {
+            env.reads.latencies.on_reply(*from, request, env.node.now.monotonic);
+        }
         let mut next = self.hand_over(request, event, env);
         while let Some((request, state)) = next {
             next = self.hand_over(request, Event::Turn { state }, env);

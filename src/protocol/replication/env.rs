@@ -1,12 +1,14 @@
 //! The environment in which replication operations run.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use starling_core::causality::{Keyring, Record};
 use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use starling_core::id::{Actor, Incarnation, NodeId, ReapEpoch, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::reap::ReapWait;
 
@@ -16,6 +18,9 @@ use crate::hints::holders::HintHolders;
 use crate::local_node::LocalNode;
 use crate::output::Output;
 use crate::repair_budget::RepairBudget;
+
+/// The least time that a read is assumed to take, even if it involves no other node.
+const LOCAL_READ: Duration = Duration::from_millis(1);
 
 /// The tombstone GC rounds that this node drives, as reported by `explain`.
 pub trait DrivenReapRounds {
@@ -79,6 +84,18 @@ impl ReplicationEnv<'_> {
     #[must_use]
     pub fn recheck_at(&self) -> Moment {
         self.node.now.monotonic + self.config.resend_after
+    }
+
+    /// How long to wait for a quorum before resending: the configured time, or longer if even the nearest
+    /// replicas cannot reply by then.
+    pub(super) fn resend_after(&mut self, quorum: &Quorum) -> Duration {
+        self.config.resend_after.max(self.reads.latencies.round_trip(quorum, &mut self.node) * 3 / 2)
+    }
+
+    /// The tail latency of a majority read of the key.
+    pub(super) fn majority_latency(&mut self, key: &[u8]) -> Duration {
+        let quorum = Quorum::of_reads(&self.node.slots.of_key(key), Level::Majority);
+        self.reads.latencies.tail(&quorum, &mut self.node).max(LOCAL_READ)
     }
 
     /// Sends the response to a request.

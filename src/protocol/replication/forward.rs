@@ -13,6 +13,10 @@ use super::env::{Origin, ReplicationEnv};
 use super::key_request::KeyRequest;
 use super::quorum::Quorum;
 
+/// A distant replica gets this many round trips to respond: one for the forwarding, three for a conditional
+/// write that has to read first, and one to spare.
+const ROUND_TRIPS_MAX: u32 = 5;
+
 /// An operation that another node coordinates on behalf of this node's client.
 ///
 /// If a replica does not respond, the next one is tried, wrapping around after the last. For a write, each
@@ -96,8 +100,9 @@ impl Forward {
         self.operation.increment().is_some()
     }
 
-    /// The first reachable replica that has not been asked yet.
-    fn next_unasked(&self, env: &ReplicationEnv<'_>) -> Option<NodeId> {
+    /// The nearest reachable replica that has not been asked yet. Conditional writes use the ring's order
+    /// instead, so that they meet on one coordinator wherever they come from.
+    fn next_unasked(&self, env: &mut ReplicationEnv<'_>) -> Option<NodeId> {
         let is_first_awaited = self.is_increment() && !self.is_fully_answered();
         planted!(AdditionsAskedTwice => let is_first_awaited = false);
         if is_first_awaited {
@@ -105,10 +110,12 @@ impl Forward {
         }
         let was_asked = |owner: NodeId| self.asked.iter().any(|asked| asked.owner == owner);
         let owners = env.node.slots.of_key(self.operation.key()).read_set();
-        owners
-            .iter()
-            .copied()
-            .find(|owner| *owner != env.node.id && env.node.can_reach(*owner) && !was_asked(*owner))
+        let own = env.node.id;
+        let mut unasked = owners.iter().copied().filter(|owner| *owner != own && !was_asked(*owner));
+        if matches!(&self.operation, KeyRequest::Write(write) if write.mutation.is_conditional()) {
+            return unasked.find(|owner| env.node.can_reach(*owner));
+        }
+        env.reads.latencies.nearest_first(unasked, &mut env.node).first().copied()
     }
 
     fn send(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) {
@@ -128,7 +135,7 @@ impl Forward {
         self.asked.retain(|asked| asked.owner != owner);
         self.asked.push(Asked { owner, requests: requests + 1, has_answered: false });
         self.sends = self.sends.saturating_add(1);
-        self.next_send_at = now + self.pause;
+        self.next_send_at = now + self.pause.max(env.reads.latencies.round_trip_to(owner) * ROUND_TRIPS_MAX);
     }
 
     /// Whether every request has been answered. This is never true once a replica has been asked twice,
@@ -166,8 +173,9 @@ impl Forward {
             // An increment is resent only to the replica that has not responded.
             let may_ask = |asked: &&Asked| !self.is_increment() || !asked.has_answered;
             let asked = self.asked.iter().filter(may_ask);
+            let unasked = self.next_unasked(env);
             let first_asked = || asked.map(|asked| asked.owner).find(|owner| env.node.can_reach(*owner));
-            let next = self.next_unasked(env).or_else(first_asked);
+            let next = unasked.or_else(first_asked);
             self.pause *= 2;
             let Some(owner) = next else {
                 let message = env.describe_reachable(&self.quorum(env));

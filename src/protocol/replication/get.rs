@@ -121,7 +121,8 @@ impl Get {
     }
 
     fn is_majority_read(&self, env: &ReplicationEnv<'_>) -> bool {
-        let owners = env.node.slots.of_key(&self.read.key).read_set().len();
+        // During a ring change the old replicas decide, as in `Quorum::of_reads`.
+        let owners = env.node.slots.of_key(&self.read.key).quorum_sets().next().map_or(0, <[NodeId]>::len);
         self.read.atomic || self.read.r.of(owners) >= Level::Majority.of(owners)
     }
 
@@ -136,7 +137,7 @@ impl Get {
         let (request, key) = (self.request, &self.read.key);
         self.state = if record.is_settled() {
             State::Confirming(Box::new(RegisterProposer::confirm(request, key, (record, epoch), env)), from)
-        } else if let Some(at) = self.rereads.next(env) {
+        } else if let Some(at) = self.rereads.next(key, env) {
             State::Waiting(at)
         } else {
             let proposer = RegisterProposer::start(request, key, None, record.promised(), env);
@@ -178,7 +179,7 @@ impl Get {
             let record = RecordAtEpoch { record: record.clone(), epoch };
             env.node.merge(DiskPurpose::Operation(self.request), &self.read.key, record);
         }
-        let pause = env.config.resend_after;
+        let pause = env.resend_after(&quorum);
         // Use the newest sibling's dot rather than the context: compaction may remove the dots of superseded
         // writes from a context, but never the dot of a live sibling.
         let dots = record.siblings().iter().map(|sibling| sibling.dot);

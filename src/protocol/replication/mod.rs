@@ -41,7 +41,6 @@ mod planted;
 mod put;
 pub mod quorum;
 mod quorum_read;
-pub mod read_affinity;
 mod receiver;
 mod register;
 pub mod replica;

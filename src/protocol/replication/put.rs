@@ -225,12 +225,13 @@ impl Put {
         if self.write.mutation.is_increment() {
             env.writes.increments.confirm(self.write.operation);
         }
-        let pause = env.config.resend_after;
+        let quorum = Quorum::of_writes(&env.node.slots.of_key(&self.write.key), self.write.w);
+        let pause = env.resend_after(&quorum);
         self.state = State::Replicating {
             record,
             epoch: env.node.slots.read_epoch(Slot::of_key(&self.write.key)),
             dot,
-            quorum: Quorum::of_writes(&env.node.slots.of_key(&self.write.key), self.write.w),
+            quorum,
             resend_at: env.node.now.monotonic + pause,
             pause,
         };
@@ -335,7 +336,7 @@ impl Put {
                 let next = Quorum::of_writes(&slot, self.write.w);
                 planted!(AcksOfAnyDigest => let next = super::planted::keep_acks(next, quorum));
                 *quorum = next;
-                *pause = env.config.resend_after;
+                *pause = env.resend_after(quorum);
                 *resend_at = env.node.now.monotonic + *pause;
                 if env.node.slots.status_of(&self.write.key) != SlotStatus::Closed {
                     let record = RecordAtEpoch { record: record.clone(), epoch: *epoch };

@@ -159,11 +159,13 @@ impl Quorum {
         })
     }
 
-    /// How many replicas to contact initially: just enough for a quorum, or all of them if there are several
-    /// sets.
+    /// Requires at least a majority in every set.
     #[must_use]
-    pub fn first_asked(&self) -> usize {
-        if self.sets.len() > 1 { self.members().count() } else { self.required() }
+    pub fn at_least_majority(mut self) -> Quorum {
+        for set in &mut self.sets {
+            set.required = set.required.max(Level::Majority.of(set.members.len()));
+        }
+        self
     }
 
     /// The quorum size, or the largest one if there are several sets.

@@ -15,18 +15,20 @@ use super::env::ReplicationEnv;
 use super::quorum::{Owners, Quorum, QuorumStatus};
 use crate::disk_tracker::{EqualReply, Reply};
 
-/// Reads a key from as many replicas as the consistency level requires. If one of them refuses or is slower
+/// Reads a key from the nearest replicas that make a quorum. If one of them refuses or is slower
 /// than usual, further replicas are asked (a hedged request; Dean and Barroso, *The Tail at Scale*, 2013).
 #[derive(Debug)]
 pub(super) struct QuorumRead {
     request: RequestId,
     key: Bytes,
     quorum: Quorum,
-    /// The replicas asked so far, and when each was first asked.
-    asked: SmallVec<[(NodeId, Moment); 3]>,
-    /// In a digest read (which sends the local record's hash), the number of replicas to ask once the local
-    /// read completes.
-    deferred: usize,
+    /// The replicas asked so far.
+    asked: Owners,
+    /// The replicas that have refused. They are asked again later, but the read does not wait for them.
+    refused: Vec<NodeId>,
+    /// The replicas that are chosen but not asked yet. A digest read (which sends the local record's hash)
+    /// asks them once the local read completes.
+    deferred: Owners,
     /// In a digest read, the local record and the hash that was sent to the other replicas.
     known: Option<(RecordHash, Record)>,
     replies: SmallVec<[(NodeId, Reply); 2]>,
@@ -63,7 +65,7 @@ impl QuorumRead {
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
         let mut read = QuorumRead::new(request, key, level, env)?;
-        read.ask_more(read.quorum.first_asked(), env);
+        read.ask_deferred(None, env);
         Ok(read)
     }
 
@@ -77,22 +79,21 @@ impl QuorumRead {
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
         let mut read = QuorumRead::new(request, key, level, env)?;
-        let count = read.quorum.first_asked();
-        if read.quorum.unanswered().any(|owner| owner == env.node.id) {
-            read.ask_more(1, env);
-            read.deferred = count - 1;
+        if read.deferred.first() == Some(&env.node.id) {
+            read.asked.push(read.deferred.remove(0));
+            read.ask(env.node.id, None, env);
         } else {
-            read.ask_more(count, env);
+            read.ask_deferred(None, env);
         }
         Ok(read)
     }
 
-    /// Creates a read without sending any requests.
+    /// Creates a read and chooses its replicas, without sending any requests.
     fn new(
         request: RequestId,
         key: &Bytes,
         level: Level,
-        env: &ReplicationEnv<'_>,
+        env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
         let slot = env.node.slots.of_key(key);
         let mut quorum = Quorum::of_reads(&slot, level);
@@ -107,18 +108,22 @@ impl QuorumRead {
             });
         }
         let now = env.node.now.monotonic;
+        let chosen = env.reads.latencies.complete_quorum(&quorum, &[], quorum.unanswered(), &mut env.node);
+        let hedge_after = env.reads.latencies.late_after(&chosen, &env.node).max(env.config.hedge_min);
+        let pause = env.resend_after(&quorum);
         Ok(QuorumRead {
             request,
             key: key.clone(),
             quorum,
             asked: SmallVec::new(),
-            deferred: 0,
+            refused: Vec::new(),
+            deferred: chosen,
             known: None,
             replies: SmallVec::new(),
             outdated: Vec::new(),
-            hedge_at: now + env.reads.latency.p95().max(env.config.hedge_min),
-            resend_at: now + env.config.resend_after,
-            pause: env.config.resend_after,
+            hedge_at: now + hedge_after,
+            resend_at: now + pause,
+            pause,
         })
     }
 
@@ -141,7 +146,7 @@ impl QuorumRead {
             // The local read is waiting for a log sync, and the other replicas probably will too. Ask them
             // now, so that the waits overlap.
             Event::AwaitsSync => {
-                self.ask_more(0, env);
+                self.ask_deferred(None, env);
                 QuorumStatus::Pending
             }
             Event::Refused { from, reason } => self.on_refusal(from, &reason, env),
@@ -161,22 +166,16 @@ impl QuorumRead {
         reply: Reply,
         env: &mut ReplicationEnv<'_>,
     ) -> QuorumStatus {
-        let asked = self.asked.iter().find(|(node, _)| *node == from);
-        if let Some((_, at)) = asked
-            && !self.replies.iter().any(|(node, _)| *node == from)
-        {
-            if from != env.node.id {
-                env.reads.latency.record(env.node.now.monotonic.since(*at));
-            }
+        if self.was_asked(from) && !self.replies.iter().any(|(node, _)| *node == from) {
             if from == env.node.id && !env.node.slots.is_readable(&self.key) {
                 // This node stopped serving reads for the slot while the disk read was in flight.
                 self.quorum.decline(from);
-                self.ask_more(1, env);
+                self.ask_replacements(env);
                 return self.quorum.status();
             }
-            if self.deferred > 0 {
+            if !self.deferred.is_empty() {
                 self.known = reply.record.clone().map(|record| (record.hash(&self.key), record));
-                self.ask_next(0, self.known.as_ref().map(|(hash, _)| *hash), env);
+                self.ask_deferred(self.known.as_ref().map(|(hash, _)| *hash), env);
             }
             self.replies.push((from, reply));
             self.quorum.accept(from);
@@ -211,7 +210,7 @@ impl QuorumRead {
             self.quorum.withdraw(owner);
             if self.outdated.contains(&owner) {
                 self.quorum.decline(owner);
-                self.ask_more(1, env);
+                self.ask_replacements(env);
             } else {
                 self.outdated.push(owner);
                 self.ask(owner, None, env);
@@ -227,10 +226,11 @@ impl QuorumRead {
         reason: &PeerRefusal,
         env: &mut ReplicationEnv<'_>,
     ) -> QuorumStatus {
+        self.refused.push(from);
         if matches!(reason, PeerRefusal::Lost | PeerRefusal::Refilling) {
             self.quorum.decline(from);
         }
-        self.ask_more(1, env);
+        self.ask_replacements(env);
         self.quorum.status()
     }
 
@@ -245,7 +245,7 @@ impl QuorumRead {
         let now = env.node.now.monotonic;
         if now >= self.hedge_at {
             self.hedge_at = Moment::NEVER;
-            self.ask_more(usize::MAX, env);
+            self.ask_all(env);
         }
         if now >= self.resend_at {
             self.pause *= 2;
@@ -260,7 +260,7 @@ impl QuorumRead {
                     self.ask(owner, None, env);
                 }
             }
-            self.ask_more(usize::MAX, env);
+            self.ask_all(env);
         }
         self.quorum.status()
     }
@@ -305,25 +305,28 @@ impl QuorumRead {
     }
 
     fn was_asked(&self, owner: NodeId) -> bool {
-        self.asked.iter().any(|(asked, _)| *asked == owner)
+        self.asked.contains(&owner)
     }
 
-    /// Asks the deferred replicas, and up to `count` more, for their records.
-    fn ask_more(&mut self, count: usize, env: &mut ReplicationEnv<'_>) {
-        self.ask_next(count, None, env);
+    /// Asks the nearest replicas that make up for those that have refused or become unreachable.
+    fn ask_replacements(&mut self, env: &mut ReplicationEnv<'_>) {
+        let mut awaited = self.asked.clone();
+        awaited.retain(|owner| !self.refused.contains(owner) && env.node.can_reach(*owner));
+        let unasked = self.quorum.unanswered().filter(|owner| !self.was_asked(*owner));
+        self.deferred = env.reads.latencies.complete_quorum(&self.quorum, &awaited, unasked, &mut env.node);
+        self.ask_deferred(None, env);
     }
 
-    /// Asks the deferred replicas and up to `count` more, skipping unreachable ones. Prefers this node, then
-    /// replicas that [other reads](super::read_affinity) in the batch are using.
-    fn ask_next(&mut self, count: usize, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
-        let count = count.saturating_add(std::mem::take(&mut self.deferred));
+    /// Asks every reachable replica that has not been asked yet.
+    fn ask_all(&mut self, env: &mut ReplicationEnv<'_>) {
         let is_next = |owner: &NodeId| !self.was_asked(*owner) && env.node.can_reach(*owner);
-        let mut owners: Owners = self.quorum.unanswered().filter(is_next).collect();
-        let now = env.node.now.monotonic;
-        owners.sort_by_key(|owner| (*owner != env.node.id, !env.reads.affinity.has_batch(*owner, now)));
-        for owner in owners.into_iter().take(count) {
-            self.asked.push((owner, now));
-            env.reads.affinity.record(owner, now);
+        self.deferred = self.quorum.unanswered().filter(is_next).collect();
+        self.ask_deferred(None, env);
+    }
+
+    fn ask_deferred(&mut self, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
+        for owner in std::mem::take(&mut self.deferred) {
+            self.asked.push(owner);
             self.ask(owner, known, env);
         }
     }
@@ -332,6 +335,7 @@ impl QuorumRead {
         if owner == env.node.id {
             env.node.read_for_operation(self.request, &self.key);
         } else {
+            env.reads.latencies.on_read_sent(owner, self.request, env.node.now.monotonic);
             let digest = env.node.slots.of_key(&self.key).digest;
             env.node.send(
                 owner,

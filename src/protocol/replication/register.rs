@@ -193,7 +193,7 @@ impl RegisterProposer {
         self.restart_at = Moment::NEVER;
         let is_accepted = matches!(self.phase, Phase::Accepting { .. });
         self.quorum = voters(&self.key, if is_accepted { self.w } else { Level::Majority }, env);
-        self.pause = env.config.resend_after;
+        self.pause = env.resend_after(&self.quorum);
         self.resend_at = env.node.now.monotonic + self.pause;
         let (record, epoch) = self.message(env);
         if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_owner(env.node.id) {
@@ -323,8 +323,11 @@ impl RegisterProposer {
 
     /// Schedules a new ballot after a random backoff. Without the backoff, two proposers could pre-empt each
     /// other forever.
-    fn restart_soon(&mut self, env: &ReplicationEnv<'_>) {
+    fn restart_soon(&mut self, env: &mut ReplicationEnv<'_>) {
         if self.restart_at == Moment::NEVER {
+            // The rival needs at least a round trip to finish.
+            let voters = voters(&self.key, Level::Majority, env);
+            self.backoff = self.backoff.max(env.reads.latencies.round_trip(&voters, &mut env.node));
             let seed = [self.ballot.round, self.ballot.actor.0].map(u64::to_le_bytes).concat();
             let pause = 1 + xxh3_64(&seed) % self.backoff.as_micros() as u64;
             self.restart_at = env.node.now.monotonic + Duration::from_micros(pause);
@@ -432,9 +435,7 @@ impl RegisterProposer {
 /// the key's slot.
 fn voters(key: &Bytes, level: Level, env: &ReplicationEnv<'_>) -> Quorum {
     let slot = env.node.slots.of_key(key);
-    let owners = slot.read_set().len();
-    let is_more = level.of(owners) > Level::Majority.of(owners);
-    let mut quorum = Quorum::of_writes(&slot, if is_more { level } else { Level::Majority });
+    let mut quorum = Quorum::of_writes(&slot, level).at_least_majority();
     if !env.node.slots.is_readable(key) {
         quorum.decline(env.node.id);
     }

@@ -25,9 +25,9 @@ impl Rereads {
     }
 
     /// When to read again, or `None` if it is time to start a ballot.
-    pub(super) fn next(&mut self, env: &ReplicationEnv<'_>) -> Option<Moment> {
+    pub(super) fn next(&mut self, key: &[u8], env: &mut ReplicationEnv<'_>) -> Option<Moment> {
         self.count += 1;
-        let at = env.node.now.monotonic + env.reads.latency.p95() * self.count;
+        let at = env.node.now.monotonic + env.majority_latency(key) * self.count;
         (self.count <= REREADS_MAX && at <= self.until).then_some(at)
     }
 }

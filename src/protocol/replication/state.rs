@@ -7,8 +7,7 @@ use starling_core::time::Now;
 use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
 use super::insert::replica::PendingAcks;
-use super::latency::Latency;
-use super::read_affinity::ReadAffinity;
+use super::latency::PeerLatencies;
 use super::staleness::Staleness;
 
 /// The state that all writes on a node share.
@@ -40,10 +39,8 @@ impl WriteState {
 /// The state that a node keeps across the reads that it coordinates.
 #[derive(Debug, Default)]
 pub struct ReadState {
-    /// Tracks the read latency of replicas.
-    pub latency: Latency,
-    /// The replicas that reads in the current batch have contacted.
-    pub affinity: ReadAffinity,
+    /// The latency of each peer.
+    pub latencies: PeerLatencies,
     /// Statistics on stale single-replica reads.
     pub staleness: Staleness,
 }

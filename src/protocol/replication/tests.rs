@@ -5,6 +5,7 @@ mod hint_holders;
 mod hint_scan;
 mod hints;
 mod joint_quorums;
+mod latency;
 mod lost_slots;
 
 use std::time::Duration;

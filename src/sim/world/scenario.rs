@@ -6,6 +6,8 @@ mod members;
 mod planted_bugs;
 #[cfg(test)]
 mod restarts;
+#[cfg(test)]
+mod sites;
 mod updates;
 
 use std::time::Duration;

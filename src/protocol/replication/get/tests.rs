@@ -88,7 +88,7 @@ fn simultaneous_gets_ask_the_same_replica() {
 fn get_does_not_wait_for_a_slow_local_disk() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(get()));
-    assert_eq!(harness.wait_for(harness.reads.latency.p95()), [harness.fetch(B), harness.fetch(C)]);
+    assert_eq!(harness.wait_for(Duration::from_millis(20)), [harness.fetch(B), harness.fetch(C)]);
     harness.fetched_from(B, None);
     assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [B, C]);
 }
@@ -197,23 +197,10 @@ fn get_reads_as_many_replicas_as_the_consistency_level_requires() {
 }
 
 #[test]
-fn get_asks_another_replica_after_the_95th_percentile_of_latency() {
-    let mut harness = Harness::new();
-    let usual = harness.reads.latency.p95();
-    harness.send_request(Request::Read(get()));
-    harness.run_disk();
-    assert_eq!(harness.wait_for(usual - Duration::from_micros(1)), []);
-    assert_eq!(harness.wait_for(Duration::from_micros(1)), [harness.fetch(C)]);
-    assert_eq!(read_answer(&harness.fetched_from(C, None)).replies, [OWN, C]);
-    // The hedged request's latency is measured from when it was sent.
-    assert!(harness.reads.latency.p95() < usual);
-}
-
-#[test]
 fn get_resends_to_silent_replicas_but_not_to_the_local_disk() {
     let mut harness = Harness::new();
     harness.send_request(Request::Read(Read { r: Level::All, ..get() }));
-    let (asked, usual) = (harness.disk_requests.len(), harness.reads.latency.p95());
+    let (asked, usual) = (harness.disk_requests.len(), Duration::from_millis(20));
     harness.wait_for(usual);
     assert_eq!(harness.wait_for(Duration::from_millis(250) - usual), [harness.fetch(B), harness.fetch(C)]);
     assert_eq!(harness.disk_requests.len(), asked);

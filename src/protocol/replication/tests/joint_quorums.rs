@@ -1,6 +1,9 @@
 //! Requests in the joint stage of a ring change.
 
+use starling_core::causality::Record;
+use starling_core::consensus::Ballot;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Read};
+use starling_core::wire::peer::PeerRefusal;
 
 use super::*;
 
@@ -45,11 +48,21 @@ fn get_needs_a_majority_of_both_old_and_new_replicas() {
     let (mut harness, [leaving, staying, new]) = changing();
     let record = written(5, Some("v1"));
     harness.records.insert(key(), record.clone());
+    harness.ping_took(staying, 40);
     assert_eq!(harness.send_request(Request::Read(get())), []);
-    assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, staying, new]));
+    assert_eq!(asked(&harness.run_disk()), sorted(vec![leaving, new]));
     assert_eq!(harness.fetched_from(new, None), [], "two new replicas, but only one old replica");
     let out = harness.fetched_from(leaving, Some(&record));
     assert_eq!(read_answer(&out).values.len(), 1);
+}
+
+#[test]
+fn near_replica_in_both_sets_is_enough_until_it_refuses() {
+    let (mut harness, [leaving, staying, new]) = changing();
+    harness.ping_took(new, 40);
+    harness.send_request(Request::Read(get()));
+    assert_eq!(asked(&harness.run_disk()), [staying]);
+    assert_eq!(asked(&harness.refused_by(staying, PeerRefusal::NotReady)), sorted(vec![leaving, new]));
 }
 
 #[test]
@@ -68,4 +81,14 @@ fn errors_name_the_replica_set_that_has_no_quorum() {
     assert_eq!(read.code, Code::Unavailable);
     let expected = "need 2 of the key's 3 new replicas during a ring change, and 1 can be reached";
     assert!(read.message.starts_with(expected), "{}", read.message);
+}
+
+#[test]
+fn numeric_majority_does_not_return_a_register_state_that_is_not_chosen() {
+    let (mut harness, [_, staying, new]) = changing();
+    harness.ping_took(new, 40);
+    harness.send_request(Request::Read(Read { r: Level::Count(2), ..get() }));
+    harness.run_disk();
+    let promise = Record::promise(Ballot { round: 9, actor: OTHER }, Default::default());
+    assert_eq!(harness.fetched_from(staying, Some(&promise)), [], "two of three is a majority of each set");
 }
