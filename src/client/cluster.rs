@@ -6,15 +6,17 @@
 //! topology_refresh ── refresh ────┘ every 10 s, and when a change is suspected; also reconnects to nodes
 //! ```
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
 use starling_core::causality::{OperationId, Session};
 use starling_core::id::NodeId;
+use starling_core::ring::member::Zone;
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Code, Problem};
 use starling_transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
@@ -25,7 +27,7 @@ use super::bootstrap::{self, ContactedNode};
 use super::clock;
 use super::cluster_view::ClusterView;
 use super::connection::{Attempt, Connection, ConnectionLoad};
-use super::latency::ReadLatencies;
+use super::latency::RequestKind;
 use super::options::ConnectOptions;
 use super::routing::{Candidate, Candidates, Reachability, Refusals};
 use super::throttle::Throttle;
@@ -59,7 +61,8 @@ pub(super) struct Cluster {
     host_names: Mutex<Vec<String>>,
     state: Mutex<State>,
     rng: Mutex<Rng>,
-    read_latencies: Mutex<ReadLatencies>,
+    /// The number of successful reads, counted only until the client starts to hedge.
+    pub(super) first_reads: AtomicU32,
     /// Whether a topology refresh has been requested. Stays set if the refresh task is busy, so that the
     /// request is not lost.
     refresh_requested: AtomicBool,
@@ -83,6 +86,8 @@ struct Node {
     /// Failed dials and lost connections since the last successful dial.
     failures: u32,
     refusals: Refusals,
+    /// The distance that was measured before the connection was closed as unused.
+    last_distance: Option<Duration>,
     /// The refresh task dials the node again at this time.
     redial_at: Option<Instant>,
     /// The address that last worked. Tried before the node's advertised addresses.
@@ -136,7 +141,7 @@ impl Cluster {
                 credentials_version: 0,
             }),
             rng: Mutex::new(rng),
-            read_latencies: Mutex::default(),
+            first_reads: AtomicU32::new(0),
             refresh_requested: AtomicBool::new(false),
             refresh_event: Event::new(),
         }
@@ -172,10 +177,6 @@ impl Cluster {
         })
     }
 
-    pub(super) fn with_read_latencies<T>(&self, access: impl FnOnce(&mut ReadLatencies) -> T) -> T {
-        access(&mut lock(&self.read_latencies))
-    }
-
     /// Asks the refresh task to refresh the topology soon.
     pub(super) fn request_refresh(&self) {
         self.refresh_requested.store(true, Ordering::SeqCst);
@@ -195,19 +196,39 @@ impl Cluster {
 
     /// The nodes that could serve a request for `key`. `key` is `None` for a request that has no key.
     /// `attempted` lists the target of each earlier attempt of the operation.
-    pub(super) fn candidates(&self, key: Option<&[u8]>, attempted: &[NodeId], now: Instant) -> Candidates {
+    pub(super) fn candidates(
+        &self,
+        key: Option<&[u8]>,
+        kind: RequestKind,
+        attempted: &[NodeId],
+        now: Instant,
+    ) -> Candidates {
         let state = self.state();
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
+        let nearest = OnceCell::new();
+        // Nodes in the nearest known zone are worth trying before they have been measured.
+        let guess_distance = |node| {
+            let (zone, distance) = (*nearest.get_or_init(|| state.nearest_zone()))?;
+            (state.view.member(node)?.entry.zone == *zone).then_some(distance)
+        };
         let candidate = |node: NodeId| {
             let entry = state.nodes.get(&node);
-            let ConnectionLoad { pending, is_prompt, is_silent, takes_direct_reads } =
-                entry.map(|entry| entry.connection.load(now)).unwrap_or_default();
+            let ConnectionLoad {
+                pending,
+                distance,
+                response_time,
+                late_after,
+                is_silent,
+                takes_direct_reads,
+            } = entry.map(|entry| entry.connection.load(kind, now)).unwrap_or_default();
             Candidate {
                 node,
                 is_owner: owners.contains(&node),
                 reachability: if is_silent { Reachability::Doubtful } else { state.reachability(node, now) },
                 is_connected: state.connection(node).is_some(),
-                is_prompt,
+                distance: distance.or_else(|| entry?.last_distance).or_else(|| guess_distance(node)),
+                response_time,
+                late_after,
                 takes_direct_reads,
                 pending,
                 refused: entry.map_or(0, |entry| entry.refusals.count(now)),
@@ -221,6 +242,20 @@ impl Cluster {
             return from_owners;
         }
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
+    }
+
+    /// Dials a node in the background, unless it is connected or has failed.
+    pub(super) fn measure_distance(self: &Arc<Cluster>, node: NodeId, now: Instant) {
+        let mut state = self.state();
+        if state.closed {
+            return;
+        }
+        let entry = state.nodes.entry(node).or_default();
+        if entry.is_disconnected() && entry.failures == 0 {
+            entry.connection = NodeConnection::Dialling { since: now, waiting: Vec::new(), replaces: None };
+            drop(state);
+            async_std::task::spawn(Arc::clone(self).dial(node));
+        }
     }
 
     /// Records that `node` rejected a request that another node may be able to serve.
@@ -390,6 +425,8 @@ impl Cluster {
         if state.closed {
             return;
         }
+        let zone = state.view.member(node).map(|member| &member.entry.zone);
+        let is_probably_near = state.nearest_zone().is_none_or(|(nearest, _)| Some(nearest) == zone);
         let entry = state.nodes.entry(node).or_default();
         if matches!(entry.connection, NodeConnection::Open(_))
             && entry.credentials_version > credentials_version
@@ -403,7 +440,7 @@ impl Cluster {
         let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
         // Start the connection under the lock, so that its close callback cannot run before it is stored in
         // `entry`.
-        let connection = Connection::start(link, move || {
+        let connection = Connection::start(link, is_probably_near, move || {
             if let Some(cluster) = cluster.upgrade() {
                 cluster.connection_lost(node, generation);
             }
@@ -503,6 +540,14 @@ impl State {
         }
     }
 
+    /// The zone and distance of the nearest connected node.
+    fn nearest_zone(&self) -> Option<(&Zone, Duration)> {
+        let distances =
+            self.nodes.keys().filter_map(|node| Some((self.connection(*node)?.distance(), *node)));
+        let (distance, node) = distances.min()?;
+        Some((&self.view.member(node)?.entry.zone, distance))
+    }
+
     /// How well this client can reach `node`. The caller checks separately whether an open connection has
     /// stopped responding.
     fn reachability(&self, node: NodeId, now: Instant) -> Reachability {
@@ -522,9 +567,9 @@ impl State {
 }
 
 impl NodeConnection {
-    fn load(&self, now: Instant) -> ConnectionLoad {
+    fn load(&self, kind: RequestKind, now: Instant) -> ConnectionLoad {
         match self {
-            NodeConnection::Open(connection) => connection.load(now),
+            NodeConnection::Open(connection) => connection.load(kind, now),
             NodeConnection::Dialling { waiting, .. } => {
                 ConnectionLoad { pending: waiting.len(), ..ConnectionLoad::default() }
             }
@@ -560,6 +605,7 @@ impl Node {
         let NodeConnection::Open(connection) = &self.connection else { return };
         if now.checked_sub(UNUSED_MAX).is_some_and(|long_ago| connection.is_unused_since(long_ago)) {
             connection.close();
+            self.last_distance = Some(connection.distance());
             self.connection = NodeConnection::None;
             // This close must not count as a failure or trigger a redial.
             self.generation += 1;

@@ -15,13 +15,14 @@ use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
 use super::clock;
+use super::latency::{Distance, RequestKind, ResponseTimes};
 use super::replies::{AttemptReply, Reply, ReplySender};
 
 /// An upper bound on the size of a request, excluding its key, value and context.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 
 /// A connection is *silent* once a request has waited this long without any response arriving on the
-/// connection.
+/// connection, or twice the node's usual response time if that is longer.
 const SILENT_AFTER: Duration = Duration::from_millis(300);
 
 /// A connection stops counting as silent after this long, so that it gets tried again. Only a response ends
@@ -34,8 +35,8 @@ const SILENCE_EXPIRES_AFTER: Duration = Duration::from_secs(3);
 /// example in a restart. QUIC on its own would only keep probing at ever longer intervals.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
-/// A connection is *prompt* while none of its requests has waited this long.
-const PROMPT_WITHIN: Duration = Duration::from_millis(20);
+/// How often to fetch the round-trip time from QUIC, which takes a lock.
+const DISTANCE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long to stop sending direct reads to a node that declined one. Most reasons for declining last a
 /// while, and each declined read wastes a round trip.
@@ -65,15 +66,23 @@ struct State {
     is_draining: bool,
     /// When the node last declined a direct read.
     declined_at: Option<Instant>,
+    response_times: ResponseTimes,
+    distance: Distance,
+    /// When the distance was last fetched from QUIC.
+    distance_at: Instant,
 }
 
-/// How busy a connection is.
+/// How busy and how fast a connection is.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionLoad {
     /// The number of requests awaiting a response.
     pub(super) pending: usize,
-    /// Whether there are pending requests and all are younger than [`PROMPT_WITHIN`].
-    pub(super) is_prompt: bool,
+    /// The shortest network round trip.
+    pub(super) distance: Option<Duration>,
+    /// See [`ResponseTimes::expected`].
+    pub(super) response_time: Duration,
+    /// See [`ResponseTimes::late_after`].
+    pub(super) late_after: Option<Duration>,
     /// Whether requests have waited longer than [`SILENT_AFTER`] without any response.
     pub(super) is_silent: bool,
     /// Whether the protocol version supports direct reads and the node has not declined one recently.
@@ -83,7 +92,6 @@ pub(super) struct ConnectionLoad {
 struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
-    sent_at: Instant,
     is_direct_read: bool,
 }
 
@@ -113,7 +121,11 @@ impl Attempt {
 impl Connection {
     /// Takes ownership of a link and spawns an async-std task that reads from it. `on_end` runs once, after
     /// the connection closes.
-    pub(super) fn start(link: Link, on_end: impl FnOnce() + Send + 'static) -> Arc<Connection> {
+    pub(super) fn start(
+        link: Link,
+        is_probably_near: bool,
+        on_end: impl FnOnce() + Send + 'static,
+    ) -> Arc<Connection> {
         let state = State {
             next: 1,
             pending: BTreeMap::new(),
@@ -123,6 +135,9 @@ impl Connection {
             used_at: clock::now(),
             is_draining: false,
             declined_at: None,
+            response_times: ResponseTimes::default(),
+            distance: Distance::new(link.sender.shortest_round_trip(), is_probably_near),
+            distance_at: clock::now(),
         };
         let connection = Arc::new(Connection { sender: link.sender, state: Mutex::new(state) });
         let reader = Arc::clone(&connection);
@@ -171,10 +186,10 @@ impl Connection {
             state.unanswered_since.get_or_insert(now);
             state.unacknowledged_since.get_or_insert_with(|| (now, self.sender.datagrams_received()));
             state.used_at = now;
+            state.response_times.on_sent(RequestKind::of(&attempt.request), id, now);
             let request = PendingRequest {
                 replies: Arc::clone(&attempt.replies),
                 attempt: attempt.number,
-                sent_at: now,
                 is_direct_read: matches!(attempt.request, Request::DirectRead(_)),
             };
             state.pending.insert(id, request);
@@ -222,24 +237,39 @@ impl Connection {
         }
     }
 
-    /// The load figures that routing uses to choose a node.
-    pub(super) fn load(&self, now: Instant) -> ConnectionLoad {
+    /// The figures that routing uses to choose a node for a request of this kind.
+    pub(super) fn load(&self, kind: RequestKind, now: Instant) -> ConnectionLoad {
         let mut state = self.state();
         state.unanswered_since.take_if(|since| now - *since > SILENCE_EXPIRES_AFTER);
-        let is_silent = state.unanswered_since.is_some_and(|since| now - since > SILENT_AFTER);
-        let is_prompt =
-            state.pending.values().next().is_some_and(|oldest| now - oldest.sent_at < PROMPT_WITHIN);
+        let silence = state.unanswered_since.map(|since| now - since).unwrap_or_default();
+        let is_silent = silence > SILENT_AFTER && silence > state.response_times.slowest() * 2;
+        if now - state.distance_at >= DISTANCE_INTERVAL {
+            (state.distance.measured, state.distance_at) = (self.sender.shortest_round_trip(), now);
+        }
         let takes_direct_reads = self.sender.version() > ProtocolVersion::V1
             && state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
-        ConnectionLoad { pending: state.pending.len(), is_prompt, is_silent, takes_direct_reads }
+        ConnectionLoad {
+            pending: state.pending.len(),
+            distance: Some(state.distance.get()),
+            response_time: state.response_times.expected(kind, now),
+            late_after: state.response_times.late_after(kind),
+            is_silent,
+            takes_direct_reads,
+        }
+    }
+
+    /// The shortest network round trip.
+    pub(super) fn distance(&self) -> Duration {
+        self.state().distance.get()
     }
 
     /// Whether the node appears not to be receiving our datagrams; see [`STALE_AFTER`]. Call this before
     /// sending a request.
     pub(super) fn is_stale(&self, now: Instant) -> bool {
         let mut state = self.state();
-        let Some((_, before)) = state.unacknowledged_since.filter(|(since, _)| now - *since >= STALE_AFTER)
-        else {
+        // On a long path, leave time for QUIC to retransmit.
+        let limit = STALE_AFTER.max(state.distance.get() * 4);
+        let Some((_, before)) = state.unacknowledged_since.filter(|(since, _)| now - *since >= limit) else {
             return false;
         };
         let received = self.sender.datagrams_received();
@@ -283,15 +313,18 @@ impl Connection {
     fn dispatch(&self, payloads: &mut Vec<Bytes>) -> Result<(), codec::DecodeError> {
         let mut answered = Vec::with_capacity(payloads.len());
         let mut decode_error = None;
+        let now = clock::now();
         {
             let mut state = self.state();
             (state.unanswered_since, state.unacknowledged_since) = (None, None);
+            state.distance.on_round_trip();
             for payload in payloads.drain(..) {
                 match AnswerFrame::decode(self.sender.version(), &payload) {
                     Ok(Some(frame)) => {
+                        state.response_times.on_response(frame.id, now);
                         let Some(request) = state.pending.remove(&frame.id) else { continue };
                         if request.is_direct_read && !matches!(frame.answer, Answer::Direct(Some(_))) {
-                            state.declined_at = Some(clock::now());
+                            state.declined_at = Some(now);
                         }
                         answered.push((request, frame.answer));
                     }
@@ -303,7 +336,7 @@ impl Connection {
                 }
             }
             if !state.pending.is_empty() {
-                state.unanswered_since = Some(clock::now());
+                state.unanswered_since = Some(now);
             }
             self.close_if_drained(&state);
         }

@@ -13,6 +13,7 @@ use starling_core::wire::direct_read::agreed;
 
 use super::cluster::Cluster;
 use super::connection::Attempt;
+use super::latency::RequestKind;
 use super::replies::{Reply, ReplyReceiver};
 use super::routing::{self, Preference, Reachability};
 use super::{Client, clock};
@@ -35,35 +36,45 @@ pub(super) enum DirectResult {
     Pending,
 }
 
-/// Picks the least busy majority of the key's replicas. Returns `None` if the read is better left to a
-/// coordinator.
-pub(super) fn choose_owners(cluster: &Cluster, key: &[u8], r: Level, now: Instant) -> Option<Owners> {
+/// Picks the least busy majority of the key's nearest replicas, and says when their responses count as late.
+/// Returns `None` if the read is better left to a coordinator.
+pub(super) fn choose_owners(
+    cluster: &Cluster,
+    key: &[u8],
+    r: Level,
+    now: Instant,
+) -> Option<(Owners, Duration)> {
     let (reads, writes) = (cluster.read_throttle.running(), cluster.write_throttle.running());
     // In a write-heavy workload, send reads to the coordinator that gets the writes, which keeps the batches
     // large; see `Preference::Together`.
     if writes > reads {
         return None;
     }
-    let mut candidates = cluster.candidates(Some(key), &[], now);
+    let mut candidates = cluster.candidates(Some(key), RequestKind::DirectRead, &[], now);
     candidates.retain(|candidate| candidate.is_owner);
     let majority = Level::Majority.of(candidates.len());
     if majority < 2 || r.of(candidates.len()) != majority {
         return None;
     }
     candidates.retain(|owner| owner.reachability == Reachability::Good);
+    // If the majority spans sites, a nearby coordinator is as fast, and needs no second round trip when the
+    // replicas differ.
+    routing::keep_nearest(&mut candidates);
     // Direct reads use only replicas that are already connected, and never open a connection. If a replica is
     // not connected yet, keep using coordinated reads, which will eventually dial it.
     if candidates.iter().any(|owner| !owner.is_connected) {
         return None;
     }
     candidates.retain(|owner| owner.takes_direct_reads);
+    // The hedged request may need any of these replicas, so the slowest of them sets the limit.
+    let late_after = candidates.iter().filter_map(|owner| owner.late_after).max()?;
     cluster.with_rng(|rng| {
         let choose_next = |_| {
             let node = routing::choose(&candidates, Preference::LeastBusy, rng)?;
             candidates.retain(|owner| owner.node != node);
             Some(node)
         };
-        (0..majority).map(choose_next).collect()
+        Some(((0..majority).map(choose_next).collect::<Option<Owners>>()?, late_after))
     })
 }
 

@@ -3,6 +3,7 @@
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use super::options::{CommonOptions, ReadOptions};
 use super::outcome::AttemptOutcome;
 use super::reading::Reading;
 use super::throttle::Throttle;
+
+/// A client hedges, and reads directly, once it has timed this many reads.
+const READS_BEFORE_HEDGING: u32 = 32;
 
 /// A read request. Set any options, then await it. Created by [`Client::get`](super::Client::get).
 #[derive(Clone)]
@@ -100,17 +104,13 @@ impl Get {
     /// back to a coordinator, and the client must have a latency estimate, to decide when to fall back.
     fn start_directly(&self, started: Instant) -> Option<DirectAttempt> {
         let Get { cluster, key, options } = self;
-        let may_hedge = cluster.options.hedge && cluster.options.via.is_none() && options.common.attempts > 1;
-        if options.atomic || options.coordinated || !may_hedge {
+        if options.atomic || options.coordinated || options.common.attempts <= 1 || !may_hedge(cluster) {
             return None;
         }
-        let hedge_after = cluster.with_read_latencies(|latencies| {
-            latencies.direct.hedge_after().or_else(|| latencies.coordinated.hedge_after())
-        })?;
         let (now, deadline) = (clock::now(), started + options.common.deadline);
+        let (owners, late_after) = direct_read::choose_owners(cluster, key, options.r, now)?;
         // Leave at least half of the time for the coordinator.
-        let hedge_at = now + hedge_within_limits(hedge_after, cluster).min((deadline - now) / 2);
-        let owners = direct_read::choose_owners(cluster, key, options.r, now)?;
+        let hedge_at = now + hedge_within_limits(late_after, cluster).min((deadline - now) / 2);
         Some(DirectAttempt {
             requests: DirectRequests::send(cluster, key, owners, now, deadline),
             began: now,
@@ -122,11 +122,7 @@ impl Get {
     /// coordinator and takes the first result.
     async fn finish_directly(&self, started: Instant, direct: DirectAttempt) -> ReadResult {
         let DirectAttempt { requests, began, hedge_at } = &direct;
-        let succeed = |answer| {
-            let latency = clock::now() - *began;
-            self.cluster.with_read_latencies(|latencies| latencies.direct.record(*began, latency));
-            Ok((answer, requests.first_owner()))
-        };
+        let succeed = |answer| Ok((answer, requests.first_owner()));
         let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
         match requests.result(*began, *hedge_at).await {
             DirectResult::Agreed(answer) => return succeed(answer),
@@ -163,12 +159,14 @@ impl Get {
     ) -> ReadResult {
         let Get { cluster, key, options } = self;
         let via = cluster.via();
-        let read = ReadOperation { key, options: *options, cluster, via, slow_nodes };
+        let read = ReadOperation { key, options: *options, cluster, slow_nodes };
         let target = via.map_or(Target::Key(key), Target::Node);
         let success = operation::run_admitted(cluster, target, common, started, None, read)
             .await
             .map_err(ReadError::new)?;
-        cluster.with_read_latencies(|latencies| latencies.coordinated.record(success.began, success.latency));
+        if cluster.first_reads.load(Ordering::Relaxed) < READS_BEFORE_HEDGING {
+            cluster.first_reads.fetch_add(1, Ordering::Relaxed);
+        }
         Ok((success.value, success.node))
     }
 }
@@ -182,6 +180,12 @@ struct DirectAttempt {
     began: Instant,
     /// When to send a hedged request to a coordinator.
     hedge_at: Instant,
+}
+
+fn may_hedge(cluster: &Cluster) -> bool {
+    cluster.options.hedge
+        && cluster.options.via.is_none()
+        && cluster.first_reads.load(Ordering::Relaxed) >= READS_BEFORE_HEDGING
 }
 
 fn hedge_within_limits(after: Duration, cluster: &Cluster) -> Duration {
@@ -202,7 +206,6 @@ struct ReadOperation<'a> {
     key: &'a Bytes,
     options: ReadOptions,
     cluster: &'a Cluster,
-    via: Option<NodeId>,
     slow_nodes: &'a [NodeId],
 }
 
@@ -230,13 +233,12 @@ impl Operation for ReadOperation<'_> {
         }
     }
 
-    /// Hedges the first attempt once it is slower than usual, unless all requests are pinned to one node.
-    fn patience(&self, attempt: u32) -> Duration {
-        let may_hedge = attempt == 1 && self.cluster.options.hedge && self.via.is_none();
-        let estimate = || self.cluster.with_read_latencies(|latencies| latencies.coordinated.hedge_after());
-        let after = may_hedge.then(estimate).flatten();
-        after
-            .map_or(self.cluster.options.deadlines.patience, |after| hedge_within_limits(after, self.cluster))
+    fn patience(&self) -> Duration {
+        self.cluster.options.deadlines.patience
+    }
+
+    fn hedge_after(&self, late_after: Duration) -> Option<Duration> {
+        may_hedge(self.cluster).then(|| hedge_within_limits(late_after, self.cluster))
     }
 
     fn is_atomic_read(&self) -> bool {

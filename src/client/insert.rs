@@ -11,6 +11,7 @@ use starling_core::wire::client::{Answer, Code, Level, Request};
 use starling_core::wire::insert::{Insert, Insertion};
 
 use super::cluster::Cluster;
+use super::latency::RequestKind;
 use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
@@ -57,7 +58,7 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
             continue;
         }
         let best = || {
-            let candidates = cluster.candidates(Some(key), &[], clock::now());
+            let candidates = cluster.candidates(Some(key), RequestKind::Other, &[], clock::now());
             cluster.with_rng(|rng| routing::choose(&candidates, Preference::LeastBusy, rng))
         };
         groups.extend(via.or_else(best).filter(|node| owners.contains(node)).map(|node| (node, vec![place])));
@@ -100,7 +101,7 @@ impl Operation for &Insert {
         }
     }
 
-    fn patience(&self, _attempt: u32) -> Duration {
+    fn patience(&self) -> Duration {
         DEADLINE
     }
 }

@@ -167,6 +167,13 @@ impl Client {
         CommonOptions::new(&self.cluster.options.deadlines)
     }
 
+    /// The client's UDP port, by which a node's fault rules can match it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_port(&self) -> u16 {
+        self.cluster.endpoint().local_address().port()
+    }
+
     fn patience(&self) -> Duration {
         self.cluster.options.deadlines.patience
     }
@@ -211,7 +218,7 @@ impl<T, P: Fn(Answer) -> Option<T>> Operation for Query<P> {
         }
     }
 
-    fn patience(&self, _attempt: u32) -> Duration {
+    fn patience(&self) -> Duration {
         self.patience
     }
 }

@@ -1,65 +1,135 @@
-//! Tracks the 95th percentile of read latency to decide when to hedge a read.
+//! Tracks how far away one node is and how fast it responds, for routing and hedging.
 
 use std::time::{Duration, Instant};
 
-/// The size of the sample window.
-const SAMPLES_MAX: usize = 256;
+use starling_core::latency::Latency;
+use starling_core::wire::client::{Level, Request};
 
-/// The estimate is recomputed after this many samples: sorting on every read would cost too much.
-const SAMPLES_PER_ESTIMATE: usize = 32;
+/// An unanswered request stops counting against its node after this long, so that the node is tried again.
+const UNANSWERED_MAX: Duration = Duration::from_secs(3);
 
-/// Reads that start within this interval of each other yield a single sample. Such reads travel in one batch,
-/// and if each of them were sampled, a few batches would fill the window.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
+/// A response time counts against its node for this many times its own length. Trying a slow node again
+/// therefore costs about one percent of the client's time.
+const VALID_FOR_FACTOR: u32 = 100;
 
-/// Separate estimates, since a coordinated read takes twice as many hops as a direct one.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ReadLatencies {
-    pub(super) coordinated: ReadLatency,
-    pub(super) direct: ReadLatency,
+const VALID_FOR_MAX: Duration = Duration::from_secs(10);
+
+/// How much a handshake on a busy machine can overstate the round trip.
+const HANDSHAKE_ERROR: Duration = Duration::from_millis(25);
+
+/// A measured distance is reliable after this many round trips with requests.
+const ROUND_TRIPS_TO_CONFIRM: u32 = 32;
+
+/// The network round trip to a node.
+///
+/// A node that seems far away gets no requests, so a first measurement that is too high would never be
+/// corrected. A node that is probably near therefore gets the benefit of the doubt at first.
+#[derive(Debug)]
+pub(super) struct Distance {
+    pub(super) measured: Duration,
+    round_trips_left: u32,
 }
 
-/// A latency estimate for one kind of read, used for hedging (*The Tail at Scale*, Dean and Barroso, 2013).
-/// When all reads slow down, the estimate rises with them, so hedging does not add load to an overloaded
-/// cluster for long.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ReadLatency {
-    /// A ring buffer, in microseconds.
-    samples: Vec<u32>,
-    next: usize,
-    /// When the most recently sampled read started.
-    sampled: Option<Instant>,
-    p95: Option<Duration>,
+impl Distance {
+    pub(super) fn new(measured: Duration, is_probably_near: bool) -> Distance {
+        Distance { measured, round_trips_left: if is_probably_near { ROUND_TRIPS_TO_CONFIRM } else { 0 } }
+    }
+
+    pub(super) fn on_round_trip(&mut self) {
+        self.round_trips_left = self.round_trips_left.saturating_sub(1);
+    }
+
+    pub(super) fn get(&self) -> Duration {
+        if self.round_trips_left > 0 { self.measured.saturating_sub(HANDSHAKE_ERROR) } else { self.measured }
+    }
 }
 
-impl ReadLatency {
-    /// Records the latency of one read. Every read is sampled until there is a first estimate.
-    pub(super) fn record(&mut self, began: Instant, latency: Duration) {
-        // Compare in both directions: a slow read finishes after reads that started later.
-        let is_near = |other: Instant| began.max(other) - began.min(other) < SAMPLE_INTERVAL;
-        if self.p95.is_some() && self.sampled.is_some_and(is_near) {
-            return;
+/// Requests of one kind need the same round trips between nodes, so their response times are comparable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    DirectRead,
+    Read(Level),
+    Write(Level),
+    ConditionalWrite,
+    /// These requests are not timed.
+    Other,
+}
+
+impl RequestKind {
+    pub(super) fn of(request: &Request) -> RequestKind {
+        match request {
+            Request::DirectRead(_) => RequestKind::DirectRead,
+            Request::Read(read) => RequestKind::Read(read.r),
+            Request::Write(write) if write.mutation.is_conditional() => RequestKind::ConditionalWrite,
+            Request::Write(write) => RequestKind::Write(write.w),
+            _ => RequestKind::Other,
         }
-        self.sampled = Some(began);
-        let micros = u32::try_from(latency.as_micros()).unwrap_or(u32::MAX);
-        if self.samples.len() < SAMPLES_MAX {
-            self.samples.push(micros);
-        } else {
-            self.samples[self.next % SAMPLES_MAX] = micros;
-        }
-        self.next += 1;
-        if self.next.is_multiple_of(SAMPLES_PER_ESTIMATE) {
-            let mut sorted = self.samples.clone();
-            let rank = sorted.len() * 95 / 100;
-            let (_, p95, _) = sorted.select_nth_unstable(rank);
-            self.p95 = Some(Duration::from_micros(u64::from(*p95)));
+    }
+}
+
+/// One node's response times, by kind of request.
+#[derive(Debug, Default)]
+pub(super) struct ResponseTimes(Vec<Timing>);
+
+#[derive(Debug)]
+struct Timing {
+    kind: RequestKind,
+    latency: Latency,
+    /// Until when routing believes the usual latency.
+    valid_until: Instant,
+    /// The request that is being timed, and when it was sent. Its response counts even if a hedged request
+    /// has won by then.
+    timed: Option<(u64, Instant)>,
+}
+
+impl Timing {
+    fn waited(&self, now: Instant) -> Option<Duration> {
+        self.timed.map(|(_, sent)| now - sent).filter(|waited| *waited < UNANSWERED_MAX)
+    }
+}
+
+impl ResponseTimes {
+    /// Times a request, unless another of its kind is being timed.
+    pub(super) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Instant) {
+        let timed = Some((id, now));
+        match self.0.iter_mut().find(|timing| timing.kind == kind) {
+            Some(timing) if timing.waited(now).is_none() => timing.timed = timed,
+            None if kind != RequestKind::Other => {
+                self.0.push(Timing { kind, latency: Latency::default(), valid_until: now, timed });
+            }
+            _ => {}
         }
     }
 
-    /// Twice the 95th percentile, or `None` before the first [`SAMPLES_PER_ESTIMATE`] reads. Hedging at the
-    /// percentile itself would duplicate one read in twenty, mostly just before its response arrives.
-    pub(super) fn hedge_after(&self) -> Option<Duration> {
-        self.p95.map(|p95| p95 * 2)
+    pub(super) fn on_response(&mut self, id: u64, now: Instant) {
+        for timing in &mut self.0 {
+            if let Some((_, sent)) = timing.timed.take_if(|(timed, _)| *timed == id) {
+                timing.latency.record(now - sent);
+                timing.valid_until = now + VALID_FOR_MAX.min((now - sent) * VALID_FOR_FACTOR);
+            }
+        }
+    }
+
+    /// How long a request will probably take; zero without recent evidence.
+    pub(super) fn expected(&self, kind: RequestKind, now: Instant) -> Duration {
+        let Some(timing) = self.of(kind) else { return Duration::ZERO };
+        let usual = timing.latency.usual().filter(|_| now < timing.valid_until);
+        usual.max(timing.waited(now)).unwrap_or_default()
+    }
+
+    /// When a response counts as late. A kind without samples is judged by the slowest kind.
+    pub(super) fn late_after(&self, kind: RequestKind) -> Option<Duration> {
+        let late_after = |timing: &Timing| timing.latency.late_after();
+        self.of(kind).and_then(late_after).or_else(|| self.0.iter().filter_map(late_after).max())
+    }
+
+    /// The usual response time of the slowest kind.
+    pub(super) fn slowest(&self) -> Duration {
+        self.0.iter().filter_map(|timing| timing.latency.usual()).max().unwrap_or_default()
+    }
+
+    fn of(&self, kind: RequestKind) -> Option<&Timing> {
+        self.0.iter().find(|timing| timing.kind == kind)
     }
 }
 
@@ -68,30 +138,43 @@ mod tests {
     use super::super::clock;
     use super::*;
 
+    const LOCAL: RequestKind = RequestKind::Read(Level::One);
+    const MAJORITY: RequestKind = RequestKind::Read(Level::Majority);
+
     fn millis(count: u64) -> Duration {
         Duration::from_millis(count)
     }
 
     #[test]
-    fn estimate_is_the_percentile_and_follows_a_change() {
-        let (mut latency, start) = (ReadLatency::default(), clock::now());
-        assert_eq!(latency.hedge_after(), None);
-        for read in 0..200 {
-            latency.record(start + millis(read), millis(read % 100));
-        }
-        let early = latency.hedge_after().unwrap();
-        assert!((millis(2 * 90)..millis(2 * 99)).contains(&early), "{early:?}");
-        for read in 0..2 * SAMPLES_MAX as u64 {
-            latency.record(start + millis(200 + read), millis(500));
-        }
-        assert_eq!(latency.hedge_after(), Some(millis(1_000)));
+    fn slow_handshake_counts_against_a_nearby_node_only_once_requests_confirm_it() {
+        assert_eq!(Distance::new(millis(5), false).get(), millis(5));
+        let mut distance = Distance::new(millis(5), true);
+        assert_eq!(distance.get(), Duration::ZERO);
+        (0..ROUND_TRIPS_TO_CONFIRM).for_each(|_| distance.on_round_trip());
+        assert_eq!(distance.get(), millis(5));
     }
 
     #[test]
-    fn one_fast_batch_does_not_displace_earlier_samples() {
-        let (mut latency, start) = (ReadLatency::default(), clock::now());
-        (0..SAMPLES_MAX as u64).for_each(|read| latency.record(start + millis(read), millis(8)));
-        (0..4 * SAMPLES_MAX).for_each(|_| latency.record(start + millis(1_000), millis(1)));
-        assert_eq!(latency.hedge_after(), Some(millis(16)));
+    fn each_kind_of_request_has_its_own_estimate() {
+        let (mut times, start) = (ResponseTimes::default(), clock::now());
+        assert_eq!(times.late_after(LOCAL), None);
+        times.on_sent(MAJORITY, 1, start);
+        times.on_sent(LOCAL, 2, start);
+        times.on_response(2, start + millis(1));
+        times.on_response(1, start + millis(40));
+        let late_after = [LOCAL, MAJORITY, RequestKind::DirectRead].map(|kind| times.late_after(kind));
+        assert_eq!(late_after, [2, 80, 80].map(millis).map(Some));
+    }
+
+    #[test]
+    fn slow_or_missing_response_counts_only_for_a_while() {
+        let (mut times, start) = (ResponseTimes::default(), clock::now());
+        times.on_sent(MAJORITY, 1, start);
+        times.on_sent(MAJORITY, 2, start + millis(20));
+        assert_eq!(times.expected(MAJORITY, start + millis(30)), millis(30));
+        assert_eq!(times.expected(MAJORITY, start + UNANSWERED_MAX), Duration::ZERO);
+        times.on_response(1, start + millis(40));
+        assert_eq!(times.expected(MAJORITY, start + millis(4_000)), millis(40));
+        assert_eq!(times.expected(MAJORITY, start + millis(4_040)), Duration::ZERO);
     }
 }

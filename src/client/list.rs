@@ -185,7 +185,7 @@ impl Operation for Query {
         }
     }
 
-    fn patience(&self, _attempt: u32) -> Duration {
+    fn patience(&self) -> Duration {
         self.patience
     }
 }

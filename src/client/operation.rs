@@ -20,11 +20,13 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
+use starling_core::latency::is_as_near;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
 
 use super::clock;
 use super::cluster::Cluster;
 use super::connection::Attempt;
+use super::latency::RequestKind;
 use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
 use super::replies::{AttemptReply, Reply, ReplyReceiver};
@@ -45,8 +47,13 @@ pub(super) trait Operation {
     /// Decides from the response whether the attempt succeeded.
     fn interpret(&mut self, answer: Answer) -> Interpretation<Self::Output>;
 
-    /// How long to wait for this attempt's response before sending the next attempt in parallel.
-    fn patience(&self, attempt: u32) -> Duration;
+    /// How long to wait for an attempt's response before sending the next attempt in parallel.
+    fn patience(&self) -> Duration;
+
+    /// A shorter wait for the first attempt, given when its node's response counts as late.
+    fn hedge_after(&self, _late_after: Duration) -> Option<Duration> {
+        None
+    }
 
     /// Whether the operation writes. Before a write gives up because too few replicas are available, it waits
     /// up to one more [`patience`](Operation::patience) for the response to any attempt that was already
@@ -126,8 +133,6 @@ pub(super) struct Success<T> {
     pub(super) node: NodeId,
     /// The attempt's number, starting at 1.
     pub(super) attempt: u32,
-    /// When the attempt started.
-    pub(super) began: Instant,
     /// The time from the start of the attempt to its response.
     pub(super) latency: Duration,
 }
@@ -214,8 +219,7 @@ pub(super) async fn run_admitted<O: Operation>(
         if next_at.is_some_and(|at| now >= at) {
             let too_late = last_start.is_some_and(|last| now >= last);
             next_at = if run.attempts.count() < attempts_max && !too_late {
-                let number = run.begin_attempt(&operation, now);
-                Some(now + operation.patience(number))
+                Some(now + run.begin_attempt(&operation, now))
             } else {
                 None
             };
@@ -224,7 +228,7 @@ pub(super) async fn run_admitted<O: Operation>(
             break;
         }
         let owners_until = run.wait_for_owners_until;
-        let wake_times = [next_at, owners_until, owners_until.map(|until| until + operation.patience(1))];
+        let wake_times = [next_at, owners_until, owners_until.map(|until| until + operation.patience())];
         let until = wake_times.into_iter().flatten().filter(|at| *at > now).fold(run.deadline, Instant::min);
         let Some(AttemptReply { attempt, reply }) = run.replies.next(now, until).await else { continue };
         let (outcome, problem) = match reply {
@@ -305,8 +309,8 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Sends the next attempt to the best node for it, and returns its number.
-    fn begin_attempt<O: Operation>(&mut self, operation: &O, now: Instant) -> u32 {
+    /// Sends the next attempt to the best node for it, and returns how long to wait for it.
+    fn begin_attempt<O: Operation>(&mut self, operation: &O, now: Instant) -> Duration {
         let in_doubt = if operation.stays_with_node() { self.withdraw_unsent() } else { Vec::new() };
         let number = self.attempts.begin();
         let known_number = if operation.stays_with_node() { in_doubt.len() as u32 + 1 } else { number };
@@ -317,8 +321,11 @@ impl Run<'_> {
             replies: Arc::clone(self.replies.sender()),
         };
         let former = in_doubt.first().map(|attempt| self.sent[*attempt as usize - 1].0);
-        match former.or_else(|| self.choose_node(operation, now)) {
-            Some(node) => {
+        let kind = RequestKind::of(&attempt.request);
+        let mut hedge_after = None;
+        match former.map(|node| (node, None)).or_else(|| self.choose_node(operation, kind, now)) {
+            Some((node, late_after)) => {
+                hedge_after = late_after.filter(|_| number == 1).and_then(|late| operation.hedge_after(late));
                 self.sent.push((node, now));
                 self.cluster.send(node, attempt, now);
             }
@@ -328,7 +335,7 @@ impl Run<'_> {
                 attempt.fail(Problem::new(Code::Connection, "the client knows of no nodes in the cluster"));
             }
         }
-        number
+        hedge_after.unwrap_or_else(|| operation.patience())
     }
 
     /// Withdraws the attempts that are still waiting for a connection. Returns the attempts that may have
@@ -342,11 +349,17 @@ impl Run<'_> {
         self.attempts.in_doubt()
     }
 
-    fn choose_node<O: Operation>(&self, operation: &O, now: Instant) -> Option<NodeId> {
+    /// The best node, and when its response counts as late.
+    fn choose_node<O: Operation>(
+        &self,
+        operation: &O,
+        kind: RequestKind,
+        now: Instant,
+    ) -> Option<(NodeId, Option<Duration>)> {
         if let Target::Node(node) = &self.target {
-            return Some(*node);
+            return Some((*node, None));
         }
-        let candidates = self.candidates(operation.slow_nodes(), now);
+        let candidates = self.candidates(kind, operation.slow_nodes(), now);
         let writes = self.cluster.write_throttle.running();
         let preference = match () {
             () if operation.prefers_first_owner() => Preference::First,
@@ -355,14 +368,25 @@ impl Run<'_> {
             () if (writes > 0 || operation.is_atomic_read()) && !operation.is_large() => Preference::Together,
             () => Preference::LeastBusy,
         };
-        self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))
+        let node = self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))?;
+        let chosen = candidates.iter().find(|candidate| candidate.node == node)?;
+        // Replicas that seem farther away get no requests, so only a connection can show that they are not.
+        for other in candidates.iter().filter(|other| other.is_owner && !other.is_connected) {
+            if !other.distance.zip(chosen.distance).is_some_and(|(other, chosen)| is_as_near(other, chosen)) {
+                self.cluster.measure_distance(other.node, now);
+            }
+        }
+        Some((
+            node,
+            chosen.late_after.or_else(|| candidates.iter().filter_map(|other| other.late_after).max()),
+        ))
     }
 
-    fn candidates(&self, slow_nodes: &[NodeId], now: Instant) -> Candidates {
+    fn candidates(&self, kind: RequestKind, slow_nodes: &[NodeId], now: Instant) -> Candidates {
         let key = if let Target::Key(key) = &self.target { Some(*key) } else { None };
         let attempted: Vec<NodeId> =
             self.sent.iter().map(|(node, _)| node).chain(slow_nodes).copied().collect();
-        self.cluster.candidates(key, &attempted, now)
+        self.cluster.candidates(key, kind, &attempted, now)
     }
 
     /// Whether `wait_for_owners` has elapsed and every reachable replica has been tried. An untried replica
@@ -374,7 +398,7 @@ impl Run<'_> {
         // abandoned.
         let awaits_sent_write =
             operation.is_write() && self.attempts.any_pending_of(&self.replies.sent_attempts());
-        if awaits_sent_write && now < until + operation.patience(1) {
+        if awaits_sent_write && now < until + operation.patience() {
             return false;
         }
         let is_untried_owner = |candidate: &Candidate| {
@@ -382,12 +406,12 @@ impl Run<'_> {
         };
         let has_one_node = matches!(self.target, Target::Node(_))
             || (operation.stays_with_node() && !self.attempts.in_doubt().is_empty());
-        has_one_node || !self.candidates(&[], now).iter().any(is_untried_owner)
+        has_one_node || !self.candidates(RequestKind::Other, &[], now).iter().any(is_untried_owner)
     }
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {
         let (node, began) = self.sent[attempt as usize - 1];
-        Success { value, node, attempt, began, latency: clock::now() - began }
+        Success { value, node, attempt, latency: clock::now() - began }
     }
 
     fn failed(mut self, deadline: Duration, slow_nodes: &[NodeId]) -> Failure {

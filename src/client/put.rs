@@ -407,7 +407,7 @@ impl Operation for WriteOperation<'_> {
         }
     }
 
-    fn patience(&self, _attempt: u32) -> Duration {
+    fn patience(&self) -> Duration {
         self.patience
     }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
+use starling_core::latency::is_as_near;
 use starling_core::rng::Rng;
 
 /// How well this client can reach a node, best first.
@@ -26,8 +27,12 @@ pub(super) struct Candidate {
     pub(super) is_owner: bool,
     pub(super) reachability: Reachability,
     pub(super) is_connected: bool,
-    /// Whether the node has pending requests from this client, all of them recent.
-    pub(super) is_prompt: bool,
+    /// The network round trip to the node, if it is known or can be guessed.
+    pub(super) distance: Option<Duration>,
+    /// How long the node has lately taken for this kind of request; zero if that is unknown.
+    pub(super) response_time: Duration,
+    /// When the node's response to this kind of request counts as late.
+    pub(super) late_after: Option<Duration>,
     /// Whether the node is connected and likely to accept a direct read.
     pub(super) takes_direct_reads: bool,
     /// The number of this client's requests that the node has not responded to yet.
@@ -36,6 +41,17 @@ pub(super) struct Candidate {
     pub(super) refused: usize,
     /// The number of this operation's attempts that went to the node.
     pub(super) attempts: u32,
+}
+
+impl Candidate {
+    /// The distance, with unmeasured nodes last.
+    fn distance(&self) -> Duration {
+        self.distance.unwrap_or(Duration::MAX)
+    }
+
+    fn expected_latency(&self) -> Duration {
+        self.distance().max(self.response_time)
+    }
 }
 
 /// The nodes that could serve a request: usually the replicas of its key.
@@ -69,20 +85,23 @@ const NON_OWNER_HANDICAP: u32 = 3;
 /// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
 
-/// Under [`Preference::Together`], a replica that responds promptly is preferred until it has this many
-/// pending requests.
+/// A node is *slow* if it takes twice as long as the fastest candidate, plus this margin for queues and syncs.
+const SLOW_MARGIN: Duration = Duration::from_millis(20);
+
+/// Under [`Preference::Together`], a replica is preferred until it has this many pending requests.
 const TOGETHER_MAX: usize = 64;
 
 /// How to choose between equally good replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preference {
-    /// The key's first replica. This is for operations that contend with each other if different nodes
-    /// coordinate them for the same key.
+    /// The key's first replica, however far away. This is for operations that contend with each other if
+    /// different nodes coordinate them for the same key.
     First,
     /// The replica with the fewest pending requests.
     LeastBusy,
-    /// A replica that already has requests from this client and is responding promptly; otherwise as
-    /// `LeastBusy`. Writes through one coordinator stay batched and share group commits on all replicas. If
+    /// A replica that already has requests from this client; otherwise as `LeastBusy`.
+    ///
+    /// Writes through one coordinator stay batched and share group commits on all replicas. If
     /// the writes were spread over several coordinators, they would split into ever smaller groups.
     Together,
 }
@@ -92,38 +111,54 @@ impl Preference {
     fn rank(self, candidate: &Candidate) -> (u8, usize) {
         let Candidate { pending, refused, .. } = *candidate;
         match self {
-            Preference::First => (0, 0),
-            Preference::Together if candidate.is_prompt && refused == 0 && pending < TOGETHER_MAX => {
+            Preference::Together if refused == 0 && (1..TOGETHER_MAX).contains(&pending) => {
                 (0, TOGETHER_MAX - pending)
             }
-            Preference::LeastBusy | Preference::Together => (1, pending + refused),
+            _ => (1, pending + refused),
         }
     }
 }
 
+/// The lowest latency among the candidates. A node that is rejecting requests does not count, so requests can
+/// leave a site that is cut off or overloaded.
+fn lowest(candidates: &[Candidate], latency: impl Fn(&Candidate) -> Duration) -> Duration {
+    candidates.iter().filter(|candidate| candidate.refused == 0).map(latency).min().unwrap_or(Duration::MAX)
+}
+
+/// Drops the [slow](SLOW_MARGIN) candidates.
+fn drop_slow(candidates: &mut Candidates) {
+    let limit = lowest(candidates, Candidate::expected_latency).saturating_mul(2).saturating_add(SLOW_MARGIN);
+    candidates.retain(|candidate| candidate.expected_latency() <= limit);
+}
+
+/// Keeps the candidates with about the shortest network round trip.
+pub(super) fn keep_nearest(candidates: &mut Candidates) {
+    let nearest = lowest(candidates, Candidate::distance);
+    candidates.retain(|candidate| is_as_near(candidate.distance(), nearest));
+}
+
 /// Picks the node for the next attempt. Nodes are ranked first by how many attempts they have had (plus
-/// [`NON_OWNER_HANDICAP`] and [`DOWN_HANDICAP`] where those apply), then by reachability, and then by
-/// `preference`. Ties are broken at random, except under [`Preference::First`]. Among non-replicas, connected
+/// [`NON_OWNER_HANDICAP`] and [`DOWN_HANDICAP`] where those apply), then by reachability, then by
+/// latency, and then by `preference`. Ties are broken at random. Among non-replicas, connected
 /// nodes come first, so that a client does not end up connected to every node of a large cluster.
 pub(super) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut Rng) -> Option<NodeId> {
     let rank = |candidate: &Candidate| {
         let non_owner = if candidate.is_owner { 0 } else { NON_OWNER_HANDICAP };
         let down = if candidate.reachability == Reachability::Down { DOWN_HANDICAP } else { 0 };
         let needs_connection = !candidate.is_owner && !candidate.is_connected;
-        (
-            candidate.attempts + non_owner + down,
-            candidate.reachability,
-            needs_connection,
-            preference.rank(candidate),
-        )
+        (candidate.attempts + non_owner + down, candidate.reachability, needs_connection)
     };
     let best = candidates.iter().map(rank).min()?;
-    let equals: SmallVec<[NodeId; 4]> = candidates
-        .iter()
-        .filter(|candidate| rank(candidate) == best)
-        .map(|candidate| candidate.node)
-        .collect();
-    if preference == Preference::First { equals.first().copied() } else { rng.pick(&equals).copied() }
+    let mut equals: Candidates =
+        candidates.iter().copied().filter(|candidate| rank(candidate) == best).collect();
+    if preference == Preference::First {
+        return equals.first().map(|candidate| candidate.node);
+    }
+    drop_slow(&mut equals);
+    keep_nearest(&mut equals);
+    let best = equals.iter().map(|candidate| preference.rank(candidate)).min()?;
+    equals.retain(|candidate| preference.rank(candidate) == best);
+    rng.pick(&equals).map(|candidate| candidate.node)
 }
 
 #[cfg(test)]
@@ -139,7 +174,9 @@ mod tests {
             is_owner,
             reachability,
             is_connected: false,
-            is_prompt: false,
+            distance: Some(Duration::ZERO),
+            response_time: Duration::ZERO,
+            late_after: None,
             takes_direct_reads: false,
             pending: 0,
             refused: 0,
@@ -211,13 +248,13 @@ mod tests {
 
     #[test]
     fn writes_stick_to_a_replica_until_it_is_full_slow_or_rejecting() {
-        let busy = |node, pending| Candidate { is_prompt: true, pending, ..candidate(node, true, Good, 0) };
+        let busy = |node, pending| Candidate { pending, ..candidate(node, true, Good, 0) };
         let chosen = |first| {
             let all = [first, busy(2, 1), candidate(3, true, Good, 0)];
             choose(&all, Preference::Together, &mut Rng::from_number(3)).unwrap().0
         };
         assert_eq!([chosen(busy(1, TOGETHER_MAX - 1)), chosen(busy(1, TOGETHER_MAX))], [1, 2]);
-        assert_eq!(chosen(Candidate { is_prompt: false, ..busy(1, 9) }), 2);
+        assert_eq!(chosen(Candidate { response_time: SLOW_MARGIN * 2, ..busy(1, 9) }), 2);
         assert_eq!(chosen(Candidate { refused: 1, ..busy(1, 9) }), 2);
     }
 
@@ -230,6 +267,36 @@ mod tests {
             |now| chosen(&[busy, Candidate { refused: refusals.count(now), ..candidate(2, true, Good, 0) }]);
         assert_eq!(chosen_at(now), [1].into());
         assert_eq!(chosen_at(now + Refusals::FORGOTTEN_AFTER), [2].into());
+    }
+
+    /// A replica with this distance and response time, in milliseconds.
+    fn at(node: u64, distance: u64, response_time: u64) -> Candidate {
+        let [distance, response_time] = [distance, response_time].map(Duration::from_millis);
+        Candidate { distance: Some(distance), response_time, ..candidate(node, true, Good, 0) }
+    }
+
+    #[test]
+    fn nearest_replicas_share_the_load_however_idle_the_others_are() {
+        assert_eq!(
+            chosen(&[at(1, 40, 0), at(2, 5, 0), Candidate { pending: 99, ..at(3, 0, 7) }]),
+            [3].into()
+        );
+        assert_eq!(chosen(&[at(1, 40, 0), at(2, 100, 0), at(3, 0, 42)]), [3].into());
+        assert_eq!(chosen(&[at(1, 0, 3), at(2, 1, 9), at(3, 5, 0)]), [1, 2].into());
+        assert_eq!(chosen(&[at(1, 40, 0), Candidate { distance: None, ..at(2, 0, 0) }]), [1].into());
+    }
+
+    #[test]
+    fn next_site_takes_over_from_a_slow_or_rejecting_replica() {
+        for local in [at(1, 0, 100), Candidate { refused: 1, ..at(1, 0, 0) }] {
+            assert_eq!(chosen(&[local, at(2, 40, 0), at(3, 5, 0)]), [3].into());
+        }
+    }
+
+    #[test]
+    fn conditional_writes_ignore_latency() {
+        let all = [at(1, 100, 180), at(2, 0, 0)];
+        assert_eq!(choose(&all, Preference::First, &mut Rng::from_number(3)), Some(NodeId(1)));
     }
 
     #[test]

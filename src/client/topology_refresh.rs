@@ -100,7 +100,7 @@ impl Operation for GetTopology {
         }
     }
 
-    fn patience(&self, _attempt: u32) -> Duration {
+    fn patience(&self) -> Duration {
         self.patience
     }
 }

@@ -347,6 +347,12 @@ impl LinkSender {
     pub fn round_trip(&self) -> std::time::Duration {
         self.shared.connection.rtt()
     }
+
+    /// The shortest round trip so far. It measures distance, and does not grow when either side is busy.
+    #[must_use]
+    pub fn shortest_round_trip(&self) -> std::time::Duration {
+        self.shared.connection.min_rtt()
+    }
 }
 
 impl LinkReceiver {
