@@ -44,7 +44,7 @@ pub(super) struct Get {
 
 #[derive(Debug)]
 enum State {
-    Reading(QuorumRead),
+    Reading(Box<QuorumRead>),
     /// A proposal for the register is in progress. Waiting until this time to read again.
     Waiting(Moment),
     /// Using Paxos to confirm the register's state.
@@ -77,7 +77,7 @@ impl Get {
     ) -> Option<Get> {
         match QuorumRead::start_digest_read(request, &read.key, read.r, env) {
             Ok(reading) => {
-                let state = State::Reading(reading);
+                let state = State::Reading(Box::new(reading));
                 let started = env.node.node_time();
                 let rereads = Rereads::new(env.node.now.monotonic, deadline);
                 Some(Get { request, origin, read, deadline, state, rereads, started, check: None })
@@ -160,7 +160,7 @@ impl Get {
     fn read_again(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         match QuorumRead::start(self.request, &self.read.key, self.read.r, env) {
             Ok(read) => {
-                self.state = State::Reading(read);
+                self.state = State::Reading(Box::new(read));
                 Progress::Pending
             }
             Err(problem) => self.fail(problem, env),
@@ -278,7 +278,7 @@ impl Get {
         self.request = fresh;
         match &mut self.state {
             State::Reading(read) => match read.restart(fresh, self.read.r, env) {
-                Ok(restarted) => *read = restarted,
+                Ok(restarted) => **read = restarted,
                 Err(problem) => return self.fail(problem, env),
             },
             State::WritingBack { record, epoch, quorum, .. } => {
