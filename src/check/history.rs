@@ -99,8 +99,12 @@ impl fmt::Debug for WriteId {
 /// The operations of all clients, plus the facts about the run that the checkers need.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The number of replicas per key: the replication factor, capped at the number of nodes.
+    /// The number of replicas per key: the replication factor, capped at the number of nodes. If it changes
+    /// during the run, this is its largest value, since a level that is a majority of that many replicas is also
+    /// a majority of fewer.
     pub owners: usize,
+    /// Each number of replicas per key, and when it took effect. Empty if the number never changed.
+    pub owner_counts: Vec<(Moment, usize)>,
     /// Whether the run has ring changes, which move keys between nodes. If it does, only majority reads and
     /// writes are guaranteed to overlap.
     pub owners_change: bool,
@@ -479,6 +483,25 @@ impl History {
         lost.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len()
     }
 
+    /// Records the number of replicas per key from this time on.
+    pub fn set_owners(&mut self, at: Moment, owners: usize) {
+        if self.owners_since(at).any(|current| current != owners) {
+            if self.owner_counts.is_empty() {
+                self.owner_counts.push((Moment::default(), self.owners));
+            }
+            self.owner_counts.push((at, owners));
+            self.owners = self.owners.max(owners);
+        }
+    }
+
+    /// The number of replicas per key at this time, followed by its later values.
+    pub fn owners_since(&self, time: Moment) -> impl Iterator<Item = usize> {
+        let (earlier, later) =
+            self.owner_counts.split_at(self.owner_counts.partition_point(|(at, _)| *at <= time));
+        let first = earlier.last().map_or(self.owners, |(_, owners)| *owners);
+        std::iter::once(first).chain(later.iter().map(|(_, owners)| *owners))
+    }
+
     /// The history adjusted for lost disks. A committed write that was sloppy, or whose W is below a
     /// majority, becomes *unknown* if at least W machines have lost their disks since it started.
     #[must_use]
@@ -488,11 +511,12 @@ impl History {
         }
         let mut history = self.clone();
         let majority = Level::Majority.of(self.owners);
+        let fewest = self.owner_counts.iter().map(|(_, owners)| *owners).min().unwrap_or(self.owners);
         for (index, operation) in history.operations.iter_mut().enumerate() {
             if let (Action::Write { w, sloppy, .. }, Ending::Committed(dot)) =
                 (&operation.action, &operation.ending)
                 && (*sloppy || w.of(self.owners) < majority)
-                && self.disks_lost_since(operation.invoked) >= w.of(self.owners)
+                && self.disks_lost_since(operation.invoked) >= w.of(fewest)
             {
                 history.downgraded_dots.extend(dot.map(|dot| (index, dot)));
                 operation.ending = Ending::Unknown;

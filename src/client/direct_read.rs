@@ -53,7 +53,8 @@ pub(super) fn choose_owners(
     let mut candidates = cluster.candidates(Some(key), RequestKind::DirectRead, &[], now);
     candidates.retain(|candidate| candidate.is_owner);
     let majority = Level::Majority.of(candidates.len());
-    if majority < 2 || r.of(candidates.len()) != majority {
+    // `r` is not capped at the number of replicas here, because that number may have just been raised.
+    if majority < 2 || (r != Level::Majority && r.of(usize::MAX) != majority) {
         return None;
     }
     candidates.retain(|owner| owner.reachability == Reachability::Good);

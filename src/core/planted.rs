@@ -131,6 +131,9 @@ pub enum Planted {
     VersionIgnoresSiblings,
     SumsKeepTheirVersions,
     NegativeCountersUnlisted,
+    JointQuorumOfUnion,
+    JointQuorumOfOldSize,
+    RemainingUnsynchronised,
     /// Not in the catalogue: found by the storage engine's tests. Outside those tests, the slot checksums
     /// reveal the missing data before it does any harm.
     FlushForgetsReplaced,

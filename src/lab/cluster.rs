@@ -105,8 +105,8 @@ impl Lab {
             }
             if replicas.is_some_and(|replicas| replicas != record.replicas) {
                 return Err(LabError::Mismatch(format!(
-                    "the lab in {} has {} replicas per key, which cannot be changed; start it without \
-                     --replicas, or create a new lab in another directory",
+                    "the lab in {} was created with {} replicas per key; start it without --replicas, and \
+                     use the command `replicas N` to change the number",
                     dir.display(),
                     record.replicas
                 )));

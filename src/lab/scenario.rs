@@ -135,6 +135,9 @@ impl ScenarioTarget for LabTarget<'_> {
             Command::Replace(old, new) => {
                 self.lab.replace(old, new.as_deref())?;
             }
+            Command::Replicas(count) => {
+                self.lab.set_replicas(*count)?;
+            }
             Command::Wait(span) => self.lab.wait(*span, &mut |_| {})?,
             Command::Status | Command::Stop => {
                 return Err("this command is not allowed in a scenario".to_owned());

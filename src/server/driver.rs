@@ -10,11 +10,12 @@ use event_listener::Event;
 use futures_lite::future;
 use prometheus::proto::MetricFamily;
 use starling_core::id::{Incarnation, NodeId, SessionId};
-use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
+use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{
     Answer, AnswerFrame, ClientFault, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
 };
+use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
@@ -196,12 +197,10 @@ impl Driver {
             .map(PeerMessage::Gossip)
     }
 
-    /// Whether the membership has changed since bootstrap. Once it has, nodes that run 0.1.0 can no longer be
-    /// part of the cluster.
-    pub(super) fn has_ring_changed(&self) -> bool {
+    /// The oldest release that can follow this node's ring.
+    pub(super) fn required_release(&self) -> Release {
         let state = self.lock_unless_poisoned();
-        let version = state.and_then(|state| state.node.ring().map(VersionedRing::version));
-        version.is_some_and(|version| version > RingVersion::FIRST)
+        state.and_then(|state| state.node.ring().map(Release::required_by)).unwrap_or(Release::V0_1)
     }
 
     /// The Starling version of this node and of each peer that it has connected to.
@@ -565,5 +564,6 @@ fn log_ring(ring: &VersionedRing, name: impl Fn(NodeId) -> String) {
     }
     let joining = ring.joining().map(&name).collect::<Vec<_>>().join(", ");
     let leaving = ring.leaving().map(&name).collect::<Vec<_>>().join(", ");
-    tracing::info!(version, stage = ring.stage().name(), joining, leaving, "the ring is changing");
+    let replicas = ring.replica_change().map(|change| change.to.get());
+    tracing::info!(version, stage = ring.stage().name(), joining, leaving, replicas, "the ring is changing");
 }

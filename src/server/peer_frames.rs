@@ -3,10 +3,26 @@
 use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::wire::envelope;
+use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
+use starling_core::wire::program::Program;
 use starling_transport::link::{CloseCode, LinkSender};
 
 use super::driver::Driver;
+
+const OUTDATED_PROGRAM: &str = "the cluster's members or number of replicas have changed, and this node's \
+     version of Starling does not support that change: upgrade it";
+
+/// Closes the link if the peer's release cannot follow the ring. Returns whether it did.
+pub(super) fn close_if_outdated(driver: &Driver, sender: &LinkSender, program: Option<&Program>) -> bool {
+    let release = Release::of_peer(sender.version(), program);
+    let is_outdated = release < Release::NEWEST && release < driver.required_release();
+    if is_outdated {
+        driver.peers().log_refusal(sender.remote_address(), OUTDATED_PROGRAM);
+        sender.close(CloseCode::FORBIDDEN, OUTDATED_PROGRAM);
+    }
+    is_outdated
+}
 
 /// Decodes a peer's frames and passes the messages to the node. A peer that runs a newer release may send
 /// kinds of message that were added after protocol version 1. If such a message is of an unknown kind or does
@@ -18,7 +34,13 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
     for frame in frames.drain(..) {
         match PeerMessage::decode(sender.version(), &frame) {
             Ok(ReceivedMessage::Known(message)) => messages.push(message),
-            Ok(ReceivedMessage::Program(program)) => driver.peers().set_program(peer, program),
+            Ok(ReceivedMessage::Program(program)) => {
+                let is_closed = close_if_outdated(driver, sender, Some(&program));
+                driver.peers().set_program(peer, program);
+                if is_closed {
+                    break;
+                }
+            }
             // This node does not yet send any message to which a peer could reply `UNSUPPORTED`.
             Ok(ReceivedMessage::Unsupported) => {}
             Ok(ReceivedMessage::Undecodable(error)) => skip(&error),

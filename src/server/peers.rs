@@ -11,7 +11,7 @@ use futures_lite::future;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::time::Moment;
 use starling_core::wire::envelope::{self, ProtocolVersion};
-use starling_core::wire::feature::{Feature, FeatureLevel, Release};
+use starling_core::wire::feature::{FeatureLevel, Release};
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::program::Program;
 use starling_protocol::output::Destination;
@@ -46,10 +46,6 @@ const DIAL_RACE_MAX: Duration = Duration::from_secs(10);
 /// The initial and maximum backoff after a failed dial. It doubles with each failure.
 const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(200);
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// The reason given for refusing a node that does not support ring changes, once the ring has changed.
-const OUTDATED_PROGRAM: &str = "the cluster's membership has changed, and this node's version of Starling \
-     does not support ring changes: upgrade it";
 
 /// How long a failed dial counts as recent.
 const RECENT_FAILURE_WITHIN: Duration = Duration::from_secs(30);
@@ -331,7 +327,7 @@ impl Peers {
 
     /// Logs a refusal. Repeated refusals are logged at an interval, so that a peer which keeps trying cannot
     /// fill the log.
-    fn log_refusal(&self, from: SocketAddr, reason: &str) {
+    pub(super) fn log_refusal(&self, from: SocketAddr, reason: &str) {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
         // Also match on the address. For one peer, the reason may alternate between this node's own reason
@@ -535,11 +531,7 @@ async fn serve(
 ) {
     if let Some(driver) = driver.upgrade() {
         let sender = &peer_link.sender;
-        if Release::of_peer(sender.version(), None) < Feature::RingChanges.since()
-            && driver.has_ring_changed()
-        {
-            driver.peers().log_refusal(sender.remote_address(), OUTDATED_PROGRAM);
-            sender.close(CloseCode::FORBIDDEN, OUTDATED_PROGRAM);
+        if peer_frames::close_if_outdated(&driver, sender, None) {
             early_frames.clear();
         }
         peer_frames::handle(&driver, peer, sender, &mut early_frames);

@@ -55,6 +55,8 @@ pub struct Swarm {
     pub sync_max: Duration,
     /// The probability that a client request or response is lost.
     pub client_loss_per_mille: u32,
+    /// The lowest replication factor that a ring change may set; `None` if the factor stays the same.
+    pub replicas_min: Option<u8>,
 }
 
 /// One fault. Hosts are given by index.
@@ -176,6 +178,7 @@ impl Swarm {
             flush_per_mille: FLUSH_PER_MILLE,
             sync_max: Duration::from_millis(2),
             client_loss_per_mille: 0,
+            replicas_min: None,
         }
     }
 
@@ -238,6 +241,8 @@ impl Swarm {
             swarm.kinds.insert(FaultKind::Ring);
             swarm.single_kinds.push(FaultKind::Ring);
         }
+        // Some runs keep at least three replicas, because only those runs can lose disks.
+        swarm.replicas_min = [None, None, Some(1), Some(3)][rng.index(4)].filter(|_| swarm.changes_ring());
         swarm
     }
 

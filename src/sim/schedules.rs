@@ -56,6 +56,8 @@ pub(super) enum Step {
     /// The node on this host starts to leave, unless a ring change is in progress or the ring has no member
     /// to spare.
     Leave(usize),
+    /// The node on this host proposes a random replication factor, unless a ring change is in progress.
+    ChangeReplicas(usize),
 }
 
 /// The kinds of message that a schedule can drop.
@@ -147,6 +149,10 @@ pub(super) const RING_SCHEDULES_WITH_COPIES: [(&str, Schedule); 5] = [
     RING_SCHEDULES[3],
     ("a voter restarts from a stale backup", ring_changes::voter_comes_back_from_a_copy),
 ];
+
+/// Schedules for runs in which the replication factor changes.
+pub(super) const REPLICA_SCHEDULES: [(&str, Schedule); 1] =
+    [("some replicas miss a write while their number changes", ring_changes::write_while_the_count_changes)];
 
 const MAJORITY: Level = Level::Majority;
 
@@ -506,7 +512,11 @@ mod tests {
     use super::*;
 
     fn all_schedules() -> impl Iterator<Item = (&'static str, Schedule)> {
-        SCHEDULES.into_iter().chain(SCHEDULES_OF_FIVE).chain(RING_SCHEDULES_WITH_COPIES)
+        SCHEDULES
+            .into_iter()
+            .chain(SCHEDULES_OF_FIVE)
+            .chain(RING_SCHEDULES_WITH_COPIES)
+            .chain(REPLICA_SCHEDULES)
     }
 
     /// The steps of a schedule under many seeds.

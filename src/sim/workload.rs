@@ -494,7 +494,7 @@ impl Workload {
         let key = &self.history.operations[active.index].key;
         let owners: Vec<_> =
             explanation.replicas.into_iter().map(|replica| (replica.node, replica.record.ok())).collect();
-        let is_equal = owners.len() == self.history.owners
+        let is_equal = self.history.owners_since(cluster.now).any(|count| count == owners.len())
             && owners.iter().all(|(_, record)| record.is_some() && *record == owners[0].1);
         let read = active.index;
         let final_reads = self.history.final_reads.entry(key.clone());

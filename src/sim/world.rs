@@ -343,6 +343,10 @@ impl World {
                         backups.restore(cluster, host);
                     }
                 }
+                Step::ChangeReplicas(host) => {
+                    let ring = self.nemesis.draw_replica_change(&self.cluster, host);
+                    self.propose(host, ring);
+                }
                 Step::Leave(host) => self.propose(host, nemesis::ring_without(&self.cluster, host)),
             }
         }
@@ -469,10 +473,14 @@ impl World {
 
     /// Passes an input to a host's node, if it is running, and executes the outputs.
     fn input(&mut self, index: usize, input: Input) {
-        let Cluster { hosts, checkers, queue, .. } = &mut self.cluster;
+        let Cluster { hosts, checkers, queue, replicas, .. } = &mut self.cluster;
         let host = &mut hosts[index];
         let Some(process) = &mut host.process else { return };
         let admission = checkers.input(index, &process.node, queue.now(), &input);
+        if let Some(ring) = checkers.rings.newest().filter(|ring| ring.stated_replicas().is_some()) {
+            let owners = ring.replicas(*replicas).get().min(ring.members().as_slice().len());
+            self.clients.workload.history.set_owners(queue.now(), owners);
+        }
         let cause = Cause::of(&input);
         if let Some(recorder) = &mut self.recorder {
             recorder.observe(index, queue.now(), |tap| tap.input(&process.node, &input));

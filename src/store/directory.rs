@@ -26,7 +26,7 @@ use super::files::sync_folder;
 use super::stores::CORRUPT_PREFIX;
 
 /// The data directory format that this release writes. Earlier ones are [migrated](super::migration).
-pub(super) const FORMAT: u32 = 9;
+pub(super) const FORMAT: u32 = 10;
 
 /// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -386,7 +386,7 @@ mod tests {
         let mut directory = Directory::open(folder.path()).unwrap();
         assert_eq!(read_format(folder.path()).unwrap(), (8, LogId(5)));
         directory.raise_format().unwrap();
-        assert_eq!(read_format(folder.path()).unwrap(), (9, LogId(5)));
+        assert_eq!(read_format(folder.path()).unwrap(), (FORMAT, LogId(5)));
     }
 
     #[test]

@@ -26,6 +26,9 @@ use super::stores::StoreNumber;
 use super::usage::Usage;
 use super::{OpenError, os, sled_files, value_log};
 
+/// Later formats have the current store layout. Format 10 only adds a field to ring versions.
+const LAST_MIGRATED_FORMAT: u32 = 8;
+
 /// Entries are copied in batches of about this size.
 const BATCH_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };
 
@@ -133,7 +136,7 @@ impl Opening<'_> {
     /// key.
     fn partial_copy(&mut self, number: StoreNumber) -> Result<Option<(SledStore, Bytes)>, OpenError> {
         let folder = self.stores.folder(number);
-        if self.directory.format == FORMAT
+        if self.directory.format > LAST_MIGRATED_FORMAT
             && !has_earlier_format(&folder)?
             && !sled_files::inspect(&folder, SLED_SEGMENT_BYTES, true, None)?.is_corrupt
         {

@@ -37,6 +37,7 @@ mod process_life;
 mod prompt;
 mod redis;
 mod repair;
+mod replica_changes;
 mod ring_changes;
 mod scenarios;
 mod soak;

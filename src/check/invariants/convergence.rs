@@ -24,8 +24,9 @@ pub fn check(history: &History) -> Vec<Violation> {
         });
         let evidence = if let Some((node, _)) = silent {
             format!("node {node} did not return its record")
-        } else if final_reads.owners.len() != history.owners {
-            format!("the key has {} replicas instead of {}", final_reads.owners.len(), history.owners)
+        } else if history.owners_since(read.invoked).all(|owners| owners != final_reads.owners.len()) {
+            let expected = history.owners_since(read.invoked).last().unwrap_or_default();
+            format!("the key has {} replicas instead of {expected}", final_reads.owners.len())
         } else if let Some((first, held, node, other)) = differing {
             let bytes = |record: &Option<_>| record.as_ref().map_or(0, |r: &Record| r.siblings().len());
             format!(

@@ -92,15 +92,16 @@ impl Clients {
             _ => None,
         });
         let wiped: BTreeSet<&String> = wiped.flatten().collect();
-        let history = History {
+        let mut history = History {
             owners: scenario.owners(),
-            owners_change: scenario.changes_members(),
+            owners_change: scenario.changes_ring(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
             // The times of the losses are not known until the scenario runs. `Moment::NEVER` counts as later
             // than every operation, so the checkers assume that a loss may affect any write.
             lost_disks: (0..wiped.len()).map(|machine| (Moment::NEVER, machine)).collect(),
             ..History::default()
         };
+        scenario.owners_by_step().for_each(|owners| history.set_owners(Moment::default(), owners));
         let (clients, values, pending) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let unchecked =
             scenario.unchecked_keys().iter().filter_map(|name| keys.get(*name).cloned()).collect();

@@ -14,10 +14,12 @@
 //! leave n2                        n2 hands over its data and exits
 //! remove n3                       permanently remove n3, which must be down
 //! replace n3 n6                   a new node takes over n3's slots
+//! replicas 5                      change the number of replicas per key
 //! ```
 
 use std::time::Duration;
 
+use starling_core::ring::replicas::Replicas;
 use starling_core::units::{self, Bare, Kind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub enum Command {
     GiveUp(Vec<String>),
     /// Start a new node that takes over a member's slots. It gets the next number unless a name is given.
     Replace(String, Option<String>),
+    /// Change the replication factor.
+    Replicas(Replicas),
     /// Wait until all running nodes see each other and no ring change is in progress.
     Wait(Duration),
     /// Stop all nodes and the lab.
@@ -116,6 +120,7 @@ pub const VERBS: &[(&str, &str, &str)] = &[
         "remove a stopped node permanently; --data-lost if too few replicas remain",
     ),
     ("replace", "replace n3 [n6]", "start a new node that takes over the slots of n3"),
+    ("replicas", "replicas 5", "change the number of replicas per key (1 to 7)"),
     ("wait", "wait [30s]", "wait until all running nodes see each other and membership changes are done"),
     ("stop", "stop", "stop the nodes and exit the lab"),
 ];
@@ -130,11 +135,11 @@ const WAIT_MILLIS_FROM: f64 = 1_000.0;
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
 impl Command {
-    /// Whether the command adds or removes a member.
+    /// Whether the command starts a ring change.
     #[must_use]
-    pub fn changes_members(&self) -> bool {
-        use Command::{Add, GiveUp, Leave, Remove, Replace};
-        matches!(self, Add(_) | Leave(_) | Remove(_) | GiveUp(_) | Replace(..))
+    pub fn changes_ring(&self) -> bool {
+        use Command::{Add, GiveUp, Leave, Remove, Replace, Replicas};
+        matches!(self, Add(_) | Leave(_) | Remove(_) | GiveUp(_) | Replace(..) | Replicas(_))
     }
 
     /// Parses a command, given the names of the existing nodes. Returns `None` if the first word is not a
@@ -231,6 +236,11 @@ impl Parser<'_> {
                     [_, _, word, ..] => return Err(format!("unexpected argument {word:?}")),
                 }
             }
+            "replicas" => match rest {
+                [] => return Err("missing the number of replicas".to_owned()),
+                [count] => Command::Replicas(replicas(count)?),
+                [_, word, ..] => return Err(format!("unexpected argument {word:?}")),
+            },
             "wait" => match units::take(Kind::Span, rest) {
                 None => Command::Wait(WAIT_DEFAULT),
                 Some((span, [])) => Command::Wait(self.span(&span, bare_unit_of_wait(&span))?),
@@ -323,6 +333,12 @@ fn bare_unit_of_wait(number: &str) -> Bare {
         Ok(number) if number >= WAIT_MILLIS_FROM => Bare::Millis,
         _ => Bare::Seconds,
     }
+}
+
+/// Parses a replication factor.
+pub fn replicas(text: &str) -> Result<Replicas, String> {
+    let count = text.parse().ok().and_then(|count| Replicas::new(count).ok());
+    count.ok_or_else(|| format!("{text:?} is not a valid number of replicas: use 1 to {}", Replicas::MAX))
 }
 
 /// Looks up a node name, ignoring case.

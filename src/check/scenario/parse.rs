@@ -127,9 +127,8 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
         }
         "replicas" => {
             let word = words.word("the number of replicas")?;
-            let count = word.text.parse().ok().and_then(|count| Replicas::new(count).ok());
             scenario.replicas =
-                count.ok_or_else(|| words.wrong(&word, "is not a valid number of replicas: use 1 to 7"))?;
+                command::replicas(&word.text).map_err(|error| words.error(word.column, &error))?;
             if let Some(key) = scenario.keys.first() {
                 let message = format!("must come before the line `key {} owned by ...`", key.key);
                 return Err(words.wrong(first, &message));

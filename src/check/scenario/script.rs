@@ -23,7 +23,7 @@ pub struct Scenario {
     pub nodes: u16,
     /// The number of nodes that steps add. They are numbered after the initial nodes.
     pub added: u16,
-    /// The replication factor. Default 3.
+    /// The initial replication factor. Default 3.
     pub replicas: Replicas,
     /// The keys that are pinned to particular replicas.
     pub keys: Vec<KeyOwners>,
@@ -231,19 +231,42 @@ impl Scenario {
         (1..=self.nodes + self.added).map(|number| format!("n{number}")).collect()
     }
 
-    /// Whether any step adds or removes a member.
+    /// Whether any step starts a ring change.
     #[must_use]
-    pub fn changes_members(&self) -> bool {
+    pub fn changes_ring(&self) -> bool {
         self.steps.iter().any(|step| match &step.action {
-            StepAction::Command(command) => command.changes_members(),
+            StepAction::Command(command) => command.changes_ring(),
             _ => false,
         })
     }
 
-    /// The number of replicas per key, capped at the number of nodes.
+    /// The initial number of replicas per key, capped at the number of nodes.
     #[must_use]
     pub fn owners(&self) -> usize {
         self.replicas.get().min(usize::from(self.nodes))
+    }
+
+    /// The number of replicas per key after each step.
+    pub fn owners_by_step(&self) -> impl Iterator<Item = usize> {
+        let mut members: BTreeSet<String> = self.names().into_iter().take(self.nodes.into()).collect();
+        let mut replicas = self.replicas;
+        self.steps.iter().map(move |step| {
+            if let StepAction::Command(command) = &step.action {
+                match command {
+                    Command::Replicas(count) => replicas = *count,
+                    Command::Add(name) => members.extend(name.clone()),
+                    Command::Replace(old, new) => {
+                        members.remove(old);
+                        members.extend(new.clone());
+                    }
+                    Command::Leave(names) | Command::Remove(names) | Command::GiveUp(names) => {
+                        members.retain(|name| !names.contains(name))
+                    }
+                    _ => {}
+                }
+            }
+            replicas.get().min(members.len())
+        })
     }
 
     /// The names of the keys that a step increments, or writes conditionally or repeatedly. The checkers skip

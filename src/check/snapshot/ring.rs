@@ -43,22 +43,25 @@ impl Rings {
     }
 
     /// Records a ring version, unless a newer one has already been recorded.
-    pub fn update(&mut self, ring: &VersionedRing, replicas: Replicas) {
+    pub fn update(&mut self, ring: &VersionedRing, initial: Replicas) {
         if ring.version().0 > self.version() {
             self.newest = Some(RingSnapshot {
                 version: ring.version().0,
                 stage: ring.stage().name(),
-                placement: self.number_of(ring.members(), replicas),
-                next: ring.next_members().map(|next| self.number_of(next, replicas)),
+                placement: self.number_of(ring.members(), ring.replicas(initial)),
+                next: ring.next_members().map(|next| self.number_of(next, ring.next_replicas(initial))),
             });
         }
     }
 
     fn number_of(&mut self, members: &RingMembers, replicas: Replicas) -> usize {
-        self.placements.iter().position(|(known, _)| known == members).unwrap_or_else(|| {
-            self.placements.push((members.clone(), replicas));
-            self.placements.len() - 1
-        })
+        self.placements
+            .iter()
+            .position(|(known, count)| (known, *count) == (members, replicas))
+            .unwrap_or_else(|| {
+                self.placements.push((members.clone(), replicas));
+                self.placements.len() - 1
+            })
     }
 
     /// The latest version number, or 0 if there is none yet.

@@ -70,6 +70,7 @@ pub(crate) fn change_text(client: &Client, copying: &CopyProgress) -> Option<Str
     };
     let parts = [
         (*ring.stage() != RingStage::Stable).then(|| ring.stage().name().to_owned()),
+        ring.replica_change().map(|change| format!("replicas from {} to {}", change.from, change.to)),
         list(ring.joining().collect(), "to join"),
         list(ring.leaving().collect(), "to leave"),
         list(ring.handing_over().to_vec(), "to hand over its records"),

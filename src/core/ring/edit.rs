@@ -1,9 +1,10 @@
-//! Membership edits requested by an operator, and the ring version that results from them.
+//! Ring edits requested by an operator, and the ring version that results from them.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::member::{RingMember, Weight, Zone};
+use super::replicas::{ReplicaChange, Replicas};
 use super::version::{BadRingChange, RingMembers, RingStage, VersionedRing};
 use crate::id::NodeId;
 
@@ -47,19 +48,29 @@ pub enum RingEdit {
         /// The new weight, or `None` to keep the current one.
         weight: Option<Weight>,
     },
+    /// Changes the replication factor. Of several such edits, the last one counts.
+    Replicas(Replicas),
 }
 
 impl RingEdit {
-    /// Whether the ring's membership already reflects this edit. Ignores zones and weights.
+    /// Whether the ring already reflects this edit. Ignores zones and weights. `initial` is the replication
+    /// factor at bootstrap.
     #[must_use]
-    pub fn has_wanted_members(&self, ring: &VersionedRing) -> bool {
+    pub fn is_applied(&self, ring: &VersionedRing, initial: Replicas) -> bool {
         match self {
             RingEdit::Add { node } => ring.members().contains(*node),
             RingEdit::Remove { .. } | RingEdit::GiveUp { .. } | RingEdit::Replace { .. } => {
                 self.leaving().is_some_and(|node| ring.is_retired(node))
             }
             RingEdit::Set { .. } => true,
+            RingEdit::Replicas(count) => ring.replicas(initial) == *count && ring.replica_change().is_none(),
         }
+    }
+
+    /// Whether this edit sets the replication factor.
+    #[must_use]
+    pub fn sets_replicas(&self) -> bool {
+        matches!(self, RingEdit::Replicas(_))
     }
 
     /// The member that this edit removes, if any.
@@ -69,7 +80,7 @@ impl RingEdit {
             RingEdit::Remove { node, .. }
             | RingEdit::GiveUp { node }
             | RingEdit::Replace { old: node, .. } => Some(*node),
-            RingEdit::Add { .. } | RingEdit::Set { .. } => None,
+            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) => None,
         }
     }
 
@@ -98,9 +109,11 @@ pub enum BadEdit {
 }
 
 /// Returns the next ring version for these edits, normally the start of a ring change, or `None` if they have
-/// all been applied already. `newcomer` looks up the placement data of a joining node.
+/// all been applied already. `initial` is the replication factor at bootstrap. `newcomer` looks up the
+/// placement data of a joining node.
 pub fn apply(
     ring: &VersionedRing,
+    initial: Replicas,
     edits: &[RingEdit],
     newcomer: impl Fn(NodeId) -> Option<RingMember>,
 ) -> Result<Option<VersionedRing>, BadEdit> {
@@ -108,6 +121,7 @@ pub fn apply(
         return Err(BadRingChange::UnderWay.into());
     }
     let mut members = ring.members().as_slice().to_vec();
+    let mut replicas = None;
     let (mut lost, mut released) = (Vec::new(), Vec::new());
     let mut leave = |node: NodeId, is_lost: bool| {
         match (is_lost, ring.members().contains(node)) {
@@ -148,11 +162,12 @@ pub fn apply(
                 member.zone = zone.clone().unwrap_or_else(|| member.zone.clone());
                 member.weight = weight.unwrap_or(member.weight);
             }
+            RingEdit::Replicas(to) => replicas = Some(ReplicaChange { from: initial, to: *to }),
         }
     }
     let given_up = edits.iter().filter_map(RingEdit::given_up).filter(|node| ring.members().contains(*node));
     let given_up: Vec<NodeId> = given_up.collect();
-    match ring.prepare_without(RingMembers::new(members)?, &lost, &given_up) {
+    match ring.prepare_with_replicas(RingMembers::new(members)?, &lost, &given_up, replicas) {
         Ok(next) => Ok(Some(next)),
         Err(BadRingChange::NoChange) => Ok(ring.release(&released, true)),
         Err(error) => Err(error.into()),
@@ -171,7 +186,7 @@ mod tests {
 
     fn applied(ring: &VersionedRing, edits: &[RingEdit]) -> Result<Option<VersionedRing>, BadEdit> {
         // Node 9 is unknown.
-        apply(ring, edits, |node| (node.0 < 9).then(|| RingMember::new(node)))
+        apply(ring, Replicas::THREE, edits, |node| (node.0 < 9).then(|| RingMember::new(node)))
     }
 
     fn finish(next: &VersionedRing) -> VersionedRing {
@@ -237,5 +252,29 @@ mod tests {
         }
         let all = [1, 2].map(|id| RingEdit::Remove { node: NodeId(id), is_lost: false });
         assert_eq!(applied(&ring, &all), Err(BadRingChange::Empty.into()));
+    }
+
+    #[test]
+    fn replication_factor_takes_effect_only_when_the_change_finishes() {
+        let (three, five) = (Replicas::THREE, Replicas::new(5).unwrap());
+        let set =
+            |ring: &VersionedRing, count| apply(ring, three, &[RingEdit::Replicas(count)], |_| None).unwrap();
+        let counts = |ring: &VersionedRing| (ring.replicas(three), ring.next_replicas(three));
+        let first = founded(&[1, 2, 3, 4, 5]);
+        assert_eq!(set(&first, three), None);
+        let preparing = set(&first, five).unwrap();
+        assert!(first.can_precede(&preparing));
+        assert_eq!(counts(&preparing.enter_joint().unwrap()), (three, five));
+        assert_eq!(counts(&preparing.cancel().unwrap()), (three, three));
+        let raised = finish(&preparing);
+        assert_eq!((counts(&raised), set(&raised, five)), ((five, five), None));
+        assert_eq!(counts(&set(&raised, three).unwrap()), (five, three));
+
+        let leave = [RingEdit::Remove { node: NodeId(5), is_lost: false }];
+        let leaving = apply(&raised, three, &leave, |_| None).unwrap().unwrap();
+        assert!(raised.can_precede(&leaving));
+        assert_eq!(counts(&finish(&leaving)), (five, five));
+        let cancelled = preparing.enter_joint().unwrap().cancel().unwrap();
+        assert!(!cancelled.can_precede(&leaving), "the factor cannot jump");
     }
 }

@@ -8,10 +8,9 @@ use thiserror::Error;
 
 /// The replication factor, Dynamo's N: how many nodes store each slot, provided the cluster has that many.
 ///
-/// It is fixed at bootstrap and is part of the cluster's identity: nodes with different values would always
-/// reject each other's requests. Choose an odd number, because the next even one costs another copy without
-/// tolerating more failures. With 3 replicas a majority survives the loss of one node, and with 5 it survives
-/// the loss of two.
+/// The cluster's identity contains the initial value, and a ring change can [replace](ReplicaChange) it.
+/// Choose an odd number, because the next even one costs another copy without tolerating more failures. With
+/// 3 replicas a majority survives the loss of one node, and with 5 it survives the loss of two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Replicas(NonZeroU8);
@@ -62,6 +61,21 @@ impl TryFrom<u8> for Replicas {
 
     fn try_from(count: u8) -> Result<Replicas, BadReplicas> {
         Replicas::new(count)
+    }
+}
+
+/// The replication factor before and after a ring change. The two are equal unless the change alters it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaChange {
+    pub from: Replicas,
+    pub to: Replicas,
+}
+
+impl ReplicaChange {
+    /// The factor stays at `replicas`.
+    #[must_use]
+    pub fn none(replicas: Replicas) -> ReplicaChange {
+        ReplicaChange { from: replicas, to: replicas }
     }
 }
 

@@ -1,9 +1,9 @@
-//! Ring versions: the member list, and the steps by which it may change.
+//! Ring versions: the member list and the replication factor, and the steps by which they may change.
 //!
 //! Switching straight from one member list M to another, M', would let a read quorum of M' miss a write to a
 //! quorum of M. A change therefore goes through two intermediate stages. While *preparing*, new replicas copy
 //! their slots in the background. In the *joint* stage, requests need a quorum under both lists, as in Raft's
-//! joint consensus.
+//! joint consensus. A change of the replication factor takes the same steps.
 //!
 //! ```text
 //! stable(M) ──prepare──▶ preparing(M, M') ──enter_joint──▶ joint(M, M') ──finish──▶ stable(M')
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::member::RingMember;
+use super::replicas::{ReplicaChange, Replicas};
 use crate::id::NodeId;
 
 /// A ring version number. Version 1 consists of the cluster's initial members.
@@ -152,6 +153,10 @@ pub struct VersionedRing {
     /// The version at which an operator last cancelled a change.
     #[serde(default)]
     called_off_at: Option<RingVersion>,
+    /// `None` until the first change of the replication factor begins, so that until then the encoding is the
+    /// same as in release 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replicas: Option<ReplicaChange>,
 }
 
 /// Why a ring change was rejected. The ring is unchanged.
@@ -166,7 +171,7 @@ pub enum BadRingChange {
     /// Another change is in progress.
     #[error("another ring change is in progress")]
     UnderWay,
-    /// The members would be the same.
+    /// The members and the replication factor would be the same.
     #[error("the ring already has these members")]
     NoChange,
     /// The node is a former member.
@@ -191,6 +196,7 @@ impl VersionedRing {
             given_up: Vec::new(),
             on_hold: Vec::new(),
             called_off_at: None,
+            replicas: None,
         }
     }
 
@@ -219,6 +225,31 @@ impl VersionedRing {
             RingStage::Stable => None,
             RingStage::Preparing { next } | RingStage::Joint { next } => Some(next),
         }
+    }
+
+    /// The replication factor in effect. `initial` is the factor that the cluster was bootstrapped with.
+    #[must_use]
+    pub fn replicas(&self, initial: Replicas) -> Replicas {
+        self.stated_replicas().unwrap_or(initial)
+    }
+
+    /// The replication factor after the current change, or the one in effect if the ring is stable.
+    #[must_use]
+    pub fn next_replicas(&self, initial: Replicas) -> Replicas {
+        self.replicas.map_or(initial, |change| change.to)
+    }
+
+    /// The change of the replication factor that is in progress, if any.
+    #[must_use]
+    pub fn replica_change(&self) -> Option<ReplicaChange> {
+        self.replicas.filter(|change| change.from != change.to)
+    }
+
+    /// The replication factor in effect, if this version states it. Releases before 0.3.0 cannot use a version
+    /// that does.
+    #[must_use]
+    pub fn stated_replicas(&self) -> Option<Replicas> {
+        self.replicas.map(|change| change.from)
     }
 
     /// The union of the members before and after the current change, sorted by id.
@@ -319,10 +350,25 @@ impl VersionedRing {
         lost: &[NodeId],
         given_up: &[NodeId],
     ) -> Result<VersionedRing, BadRingChange> {
+        self.prepare_with_replicas(next, lost, given_up, None)
+    }
+
+    /// Like [`prepare_without`](VersionedRing::prepare_without), but may also change the replication factor.
+    pub(super) fn prepare_with_replicas(
+        &self,
+        next: RingMembers,
+        lost: &[NodeId],
+        given_up: &[NodeId],
+        replicas: Option<ReplicaChange>,
+    ) -> Result<VersionedRing, BadRingChange> {
+        // The caller's `from` only supplies the initial factor, which this version may not state.
+        let replicas = replicas
+            .map(|change| ReplicaChange { from: self.replicas(change.from), ..change })
+            .filter(|change| change.from != change.to);
         if self.stage != RingStage::Stable {
             return Err(BadRingChange::UnderWay);
         }
-        if next == self.members {
+        if next == self.members && replicas.is_none() {
             return Err(BadRingChange::NoChange);
         }
         if let Some(node) = next.ids().find(|node| self.is_retired(*node)) {
@@ -338,6 +384,7 @@ impl VersionedRing {
         let mut preparing = self.followed_by(self.members.clone(), RingStage::Preparing { next });
         insert(&mut preparing.lost, lost.iter().copied());
         insert(&mut preparing.given_up, given_up.iter().copied());
+        preparing.replicas = replicas.or(self.replicas);
         Ok(preparing)
     }
 
@@ -357,6 +404,7 @@ impl VersionedRing {
         insert(&mut finished.handing_over, self.leaving().filter(|node| !self.lost.contains(node)));
         finished.on_hold.retain(|node| !next.contains(*node));
         finished.given_up.clear();
+        finished.replicas = self.replicas.map(|change| ReplicaChange::none(change.to));
         Some(finished)
     }
 
@@ -367,6 +415,7 @@ impl VersionedRing {
         let mut cancelled = self.followed_by(self.members.clone(), RingStage::Stable);
         cancelled.lost.retain(|node| !self.members.contains(*node));
         cancelled.given_up.clear();
+        cancelled.replicas = self.replicas.map(|change| ReplicaChange::none(change.from));
         Some(cancelled)
     }
 
@@ -410,7 +459,12 @@ impl VersionedRing {
                 steps.iter().flatten().any(|step| step == next)
             }
             RingStage::Preparing { next: members } => self
-                .prepare_without(members.clone(), &but(&next.lost, &self.lost), &next.given_up)
+                .prepare_with_replicas(
+                    members.clone(),
+                    &but(&next.lost, &self.lost),
+                    &next.given_up,
+                    next.replicas,
+                )
                 .is_ok_and(|step| step == *next),
             RingStage::Joint { .. } => self.enter_joint().is_some_and(|step| step == *next),
         }

@@ -137,8 +137,8 @@ impl<'a> SlotView<'a> {
     }
 }
 
-/// The members after the current change, and whether the change is in the joint stage.
-type NextMembers<'a> = (&'a [RingMember], bool);
+/// The members and the replication factor after the current change, and whether it is in the joint stage.
+type NextMembers<'a> = (&'a [RingMember], Replicas, bool);
 
 impl RingView {
     /// Builds the view of ring version 1 from the entries of the initial members. Returns `None` if no entry
@@ -154,18 +154,19 @@ impl RingView {
     }
 
     /// Builds the view of a later ring version. `amnesia` returns each member's amnesia generation as stored
-    /// durably on this node.
+    /// durably on this node. `initial` is the replication factor at bootstrap.
     #[must_use]
     pub fn of_version(
         cluster: ClusterId,
-        replicas: Replicas,
+        initial: Replicas,
         ring: &VersionedRing,
         amnesia: impl Fn(NodeId) -> u32,
     ) -> RingView {
+        let (replicas, next_replicas) = (ring.replicas(initial), ring.next_replicas(initial));
         let next = match ring.stage() {
             RingStage::Stable => None,
-            RingStage::Preparing { next } => Some((next.as_slice(), false)),
-            RingStage::Joint { next } => Some((next.as_slice(), true)),
+            RingStage::Preparing { next } => Some((next.as_slice(), next_replicas, false)),
+            RingStage::Joint { next } => Some((next.as_slice(), next_replicas, true)),
         };
         let owner_bytes = |node: NodeId| [&node.0.to_le_bytes()[..], &amnesia(node).to_le_bytes()].concat();
         let owner_bytes = ring.all_members().map(|node| (node, owner_bytes(node))).collect();
@@ -187,7 +188,11 @@ impl RingView {
         });
         let is_same = |view: &&Arc<RingState>| {
             // The version determines the stage, so the stage need not be compared.
-            let next_of = |change: &OwnerChange| next.is_some_and(|(next, _)| change.next.is_of(next));
+            let next_of = |change: &OwnerChange| {
+                next.is_some_and(|(next, replicas, _)| {
+                    change.next.replicas() == replicas && change.next.is_of(next)
+                })
+            };
             (view.cluster, view.version, view.ring.replicas()) == (cluster, version, replicas)
                 && view.owner_bytes == owner_bytes
                 && view.ring.is_of(members)
@@ -196,15 +201,16 @@ impl RingView {
         if let Some(view) = in_use.iter().find(is_same) {
             return RingView(Arc::clone(view));
         }
-        let ring_of = |members: &[RingMember]| {
+        let ring_of = |members: &[RingMember], replicas: Replicas| {
             let rings = in_use.iter().flat_map(|view| {
                 std::iter::once(&view.ring).chain(view.change.as_ref().map(|change| &change.next))
             });
             let same = rings.into_iter().find(|ring| ring.replicas() == replicas && ring.is_of(members));
             same.map_or_else(|| Arc::new(Ring::build(members, replicas)), Arc::clone)
         };
-        let ring = ring_of(members);
-        let change = next.map(|(next, is_joint)| OwnerChange::new(&ring, ring_of(next), is_joint));
+        let ring = ring_of(members, replicas);
+        let change =
+            next.map(|(next, replicas, is_joint)| OwnerChange::new(&ring, ring_of(next, replicas), is_joint));
         let joint = change.as_ref().filter(|change| change.is_joint).map(|change| &*change.next);
         let groups = SlotGroups::new(&ring, change.as_ref().map_or(&ring, |change| &change.next));
         let digests = digests(cluster, version, &ring, joint, &groups, &owner_bytes);

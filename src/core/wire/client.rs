@@ -108,6 +108,9 @@ impl Request {
         match self {
             Request::Write(write) => write.mutation.feature(),
             Request::Insert(_) => Some(Feature::BulkInserts),
+            Request::Ring(request) => {
+                request.edits.iter().any(|edit| edit.sets_replicas()).then_some(Feature::ReplicaChanges)
+            }
             Request::InvalidWrite(_)
             | Request::Read(_)
             | Request::Explain { .. }
@@ -115,7 +118,6 @@ impl Request {
             | Request::Status
             | Request::Admin(_)
             | Request::Programs
-            | Request::Ring(_)
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_)

@@ -97,6 +97,9 @@ impl Kind {
     pub const ONCE: Kind = Kind(18);
     /// [`SetClientFaults`](super::client::Request::SetClientFaults). Its response is a version 1 message.
     pub const CLIENT_FAULTS: Kind = Kind(19);
+    /// Like [`Kind::RING`], for messages with a ring version that states the replication factor. Release 0.2.0
+    /// would adopt such a version without that field, but it skips a message of an unknown kind.
+    pub const RING_WITH_REPLICAS: Kind = Kind(20);
 }
 
 /// A frame with its envelope parsed.

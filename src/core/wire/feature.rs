@@ -4,6 +4,7 @@ use super::client::{Code, Problem};
 use super::envelope::ProtocolVersion;
 use super::program::Program;
 use crate::id::NodeId;
+use crate::ring::version::{RingVersion, VersionedRing};
 
 /// The releases that differ in their features.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +30,18 @@ impl Release {
         }
     }
 
+    /// The oldest release that can be part of a cluster with this ring.
+    #[must_use]
+    pub fn required_by(ring: &VersionedRing) -> Release {
+        if ring.stated_replicas().is_some() {
+            Feature::ReplicaChanges.since()
+        } else if ring.version() > RingVersion::FIRST {
+            Feature::RingChanges.since()
+        } else {
+            Release::V0_1
+        }
+    }
+
     fn number(self) -> &'static str {
         match self {
             Release::V0_1 => "0.1.0",
@@ -48,6 +61,7 @@ pub enum Feature {
     RingChanges,
     AtomicUpdates,
     IdempotencyKeys,
+    ReplicaChanges,
 }
 
 impl Feature {
@@ -60,7 +74,7 @@ impl Feature {
             | Feature::ConditionalWrites
             | Feature::BulkInserts
             | Feature::RingChanges => Release::V0_2,
-            Feature::AtomicUpdates | Feature::IdempotencyKeys => Release::V0_3,
+            Feature::AtomicUpdates | Feature::IdempotencyKeys | Feature::ReplicaChanges => Release::V0_3,
         }
     }
 
@@ -74,6 +88,7 @@ impl Feature {
             Feature::RingChanges => "does not support ring changes",
             Feature::AtomicUpdates => "does not support atomic updates",
             Feature::IdempotencyKeys => "does not support idempotency keys",
+            Feature::ReplicaChanges => "does not support changing the number of replicas",
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::causality::{
     Condition, ContextToken, Dot, Expected, OperationId, Record, RecordHash, Revision, Sibling,
 };
 use crate::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, ReapEpoch, RequestId};
-use crate::ring::edit::RingEdit;
+use crate::ring::edit::{self, RingEdit};
 use crate::ring::entry::{Entry, Name, Phase};
 use crate::ring::member::RingMember;
 use crate::ring::replicas::Replicas;
@@ -121,6 +121,12 @@ fn forwarded_requests() -> Vec<(&'static str, Request)> {
 
 fn cursor() -> WatchCursor {
     WatchCursor { cluster: CLUSTER, ring: RingVersion::FIRST, caught_up_at: WallTime(5), logs: [].into() }
+}
+
+fn ring_with_replicas() -> VersionedRing {
+    let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
+    let edits = [RingEdit::Replicas(Replicas::new(5).unwrap())];
+    edit::apply(&ring, Replicas::THREE, &edits, |_| None).unwrap().unwrap()
 }
 
 fn range() -> KeyRange {
@@ -309,6 +315,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("ask-hints", PeerMessage::AskHints { request, slots: vec![slot] }),
         ("no-hints", PeerMessage::NoHints { request, slots: vec![slot] }),
         ("ring", PeerMessage::Ring(RingMessage::Newest { version: RingVersion::FIRST })),
+        ("ring-with-replicas", PeerMessage::Ring(RingMessage::Snapshot { ring: ring_with_replicas() })),
         ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
         ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
         ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress })),

@@ -98,6 +98,22 @@ pub enum RingMessage {
     },
 }
 
+impl RingMessage {
+    /// The ring versions that the message carries.
+    #[must_use]
+    pub fn rings(&self) -> &[VersionedRing] {
+        match self {
+            RingMessage::Request { request: Request::Accept(proposal), .. }
+            | RingMessage::Response {
+                response: Response::Promised { accepted: Some(proposal), .. }, ..
+            } => std::slice::from_ref(&proposal.value),
+            RingMessage::Versions { rings } => rings,
+            RingMessage::Snapshot { ring } => std::slice::from_ref(ring),
+            _ => &[],
+        }
+    }
+}
+
 /// A hash of the amnesia generations of all ring members, as one node knows them. It changes whenever the
 /// node learns that a member has lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Membership changes in a lab.
+//! Ring changes in a lab.
 
 use std::time::{Duration, Instant};
 
@@ -7,6 +7,7 @@ use starling_client::AskError;
 use starling_core::id::NodeId;
 use starling_core::ring::edit::RingEdit;
 use starling_core::ring::entry::Name;
+use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{Code, RingAnswer, RingRequest, Status};
 
@@ -95,6 +96,19 @@ impl Lab {
         self.begin_change(vec![RingEdit::Replace { old: member, new: node, is_lost }], message)
     }
 
+    /// Changes the replication factor.
+    pub fn set_replicas(&mut self, count: Replicas) -> Result<Vec<String>, String> {
+        self.wanted.edits.retain(|edit| !edit.sets_replicas());
+        let members = self.ask_ring(&RingRequest::QUESTION)?.ring.all_members().count();
+        let message =
+            format!("changing the number of replicas to {count}; use `wait` to wait for completion");
+        let mut lines = self.begin_change(vec![RingEdit::Replicas(count)], message)?;
+        if members < count.get() {
+            lines.push(format!("each key will have only {members} until you `add` more nodes"));
+        }
+        Ok(lines)
+    }
+
     /// Makes membership commands return without waiting for the change to start. The caller must then drive
     /// each change by calling [`drive_change`](Lab::drive_change) repeatedly.
     pub fn skip_change_waits(&mut self) {
@@ -125,7 +139,7 @@ impl Lab {
                     return Err(why);
                 }
             };
-            if answer.ring.version() > before.version() || self.has_wanted_members(&answer.ring) {
+            if answer.ring.version() > before.version() || self.are_edits_applied(&answer.ring) {
                 return Ok(vec![message]);
             }
             if Instant::now() > deadline || self.is_interrupted() {
@@ -157,7 +171,7 @@ impl Lab {
         if !ring.handing_over().is_empty() {
             return Some("waiting for a node to hand over its data".to_owned());
         }
-        if !self.has_wanted_members(ring) {
+        if !self.are_edits_applied(ring) {
             return Some("waiting for the ring change to start or be retried".to_owned());
         }
         for name in self.running_names() {
@@ -173,8 +187,9 @@ impl Lab {
         None
     }
 
-    fn has_wanted_members(&self, ring: &VersionedRing) -> bool {
-        self.wanted.edits.iter().all(|edit| edit.has_wanted_members(ring))
+    fn are_edits_applied(&self, ring: &VersionedRing) -> bool {
+        let initial = Replicas::new(self.record.replicas).unwrap_or_default();
+        self.wanted.edits.iter().all(|edit| edit.is_applied(ring, initial))
     }
 
     /// Sends the request to every running node, since only the ring-change leader acts on it. Returns the

@@ -401,6 +401,7 @@ mod tests {
         let history = History {
             hints: Vec::new(),
             owners: 3,
+            owner_counts: Vec::new(),
             operations: (0..).zip(told).map(operation).collect(),
             lost_disks: vec![(Moment(7), 2)],
             downgraded_dots: BTreeMap::new(),

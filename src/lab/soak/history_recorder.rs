@@ -308,6 +308,7 @@ impl HistoryRecorder {
         let history = History {
             hints: Vec::new(),
             owners: self.owners,
+            owner_counts: Vec::new(),
             lost_disks,
             downgraded_dots: Default::default(),
             // Retries are deduplicated exactly, because all nodes run on one machine and share a clock. The

@@ -116,8 +116,17 @@ impl Node {
         self.finish_synchronisation(out);
         let unsynchronised = self.antientropy.unsynchronised();
         let view = self.view.as_ref()?;
-        let is_done = self.synchronisation.is_done(view, unsynchronised) && self.is_ring_confirmed();
+        let is_done = self.synchronisation.is_done(view, unsynchronised)
+            && self.is_ring_confirmed()
+            && !self.rebuilds_last_replica(view);
         Some(ProgressReport::new(self.id(), view, is_done, |node| self.membership.is_reachable(node)))
+    }
+
+    /// Whether the change makes this node the only replica of a slot that it is still rebuilding. The change
+    /// has to wait, because afterwards there would be no replica left to rebuild the slot from.
+    fn rebuilds_last_replica(&self, view: &RingView) -> bool {
+        let rebuilding = view.changed_slots() & &self.recovery.slots().incomplete();
+        rebuilding.iter().any(|slot| view.next_owners(slot) == [self.id()])
     }
 
     /// Durably records that this node has synchronised its slots, if it has.

@@ -101,10 +101,11 @@ impl Node {
             members.retain(|member| !ring.is_released(member.entry.id));
             members.iter_mut().for_each(|member| describe_in_ring(&mut member.entry, ring));
         }
+        let initial = self.membership.cluster().map_or(self.config.replicas, |cluster| cluster.replicas);
         Topology {
             node: self.id(),
             cluster: self.cluster(),
-            replicas: self.membership.cluster().map_or(self.config.replicas, |cluster| cluster.replicas),
+            replicas: self.ring().map_or(initial, |ring| ring.replicas(initial)),
             members,
             time: node_time(now.wall, self.membership.clock_offset()),
             version,

@@ -41,6 +41,8 @@ impl Quorum {
     /// A write quorum for a slot.
     #[must_use]
     pub fn of_writes(slot: &SlotView<'_>, level: Level) -> Quorum {
+        planted!(JointQuorumOfUnion => return Quorum::over([slot.read_set()], level));
+        planted!(JointQuorumOfOldSize => let level = super::planted::level_of_old_set(slot, level));
         planted!(JointWritesAskOldOwners => return Quorum::over(slot.quorum_sets().take(1), level));
         Quorum::over(slot.quorum_sets(), level)
     }

@@ -244,7 +244,7 @@ impl ChangeLeader {
         let edits: Vec<RingEdit> = self.edits.iter().map(|(edit, _)| edit.clone()).chain(newcomers).collect();
         // An edit that has become invalid must not block the others. Drop all pending edits. Each operator's
         // command sends its edits again, and the invalid edit is rejected at that point.
-        edit::apply(env.ring, &edits, env.newcomer).map_err(|_| {
+        edit::apply(env.ring, env.view.ring().replicas(), &edits, env.newcomer).map_err(|_| {
             self.edits.clear();
             RingWait::FurtherNewcomers
         })

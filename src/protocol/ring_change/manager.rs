@@ -269,7 +269,8 @@ impl RingManager {
             );
             return Err(message);
         }
-        match edit::apply(ring, &request.edits, |node| newcomer(membership, ring, node)) {
+        let initial = membership.cluster().map(|cluster| cluster.replicas).unwrap_or_default();
+        match edit::apply(ring, initial, &request.edits, |node| newcomer(membership, ring, node)) {
             Ok(Some(_)) | Err(BadEdit::Change(BadRingChange::UnderWay))
                 if !ring.was_called_off_since(request.since) =>
             {

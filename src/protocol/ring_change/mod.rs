@@ -1,4 +1,4 @@
-//! Adds and removes members while the cluster keeps serving requests.
+//! Changes the members and the replication factor while the cluster keeps serving requests.
 //!
 //! Quorums only overlap if all nodes agree on who the replicas are, so the ring is not left to gossip. It is
 //! a sequence of [numbered versions](starling_core::ring::version), each chosen by consensus. A change takes

@@ -3,6 +3,7 @@
 use starling_core::consensus::{Request, Voter};
 use starling_core::id::NodeId;
 use starling_core::ring::version::{RingVersion, VersionedRing};
+use starling_core::ring::view::RingView;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::RingMessage;
 
@@ -22,4 +23,9 @@ pub(super) fn revote(to: NodeId, version: RingVersion, request: Request<Versione
 pub(super) fn finish(env: &LeaderEnv<'_>, is_done: impl Fn(NodeId) -> bool) -> Option<VersionedRing> {
     let has_one = |slot| env.view.next_owners(slot).iter().any(|node| is_done(*node));
     env.ring.finish().filter(|_| env.view.changed_slots().iter().all(has_one))
+}
+
+/// Whether the current change lowers the number of replicas.
+pub(super) fn is_shrinking(view: &RingView) -> bool {
+    view.representative_slots().any(|slot| view.next_owners(slot).len() < view.ring().owners(slot).len())
 }

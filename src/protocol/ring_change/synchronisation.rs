@@ -85,6 +85,7 @@ impl Synchronisation {
         } else {
             self.needed = changed;
             planted!(SurvivorsUnsynchronised if view.ring().load(own) > 0 => self.needed = SlotSet::new());
+            planted!(RemainingUnsynchronised if super::planted::is_shrinking(view) => self.needed = gained.clone());
             planted!(EarlierGainsForgotten => self.gained = SlotSet::new());
             if self.done_at.is_none() {
                 self.gained.unite(&gained);

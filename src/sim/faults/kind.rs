@@ -71,8 +71,8 @@ pub enum FaultKind {
     /// Condition: a running machine is occasionally partitioned, and its node is recovered on another
     /// machine. The network then heals while the old process (the zombie) and the new one are both running.
     Zombie,
-    /// A member leaves, is removed or changes weight, or a ring change is cancelled. In addition, some nodes
-    /// join after bootstrap.
+    /// A member leaves, is removed or changes weight, the replication factor changes, or a ring change is
+    /// cancelled. In addition, some nodes join after bootstrap.
     Ring,
 }
 

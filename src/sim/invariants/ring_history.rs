@@ -26,6 +26,12 @@ impl RingHistory {
         self.is_forced = true;
     }
 
+    /// The newest version that any host has adopted.
+    #[must_use]
+    pub fn newest(&self) -> Option<&VersionedRing> {
+        self.adopted.last_key_value().map(|(_, (_, ring))| ring)
+    }
+
     /// Checks the ring that is in effect on a host.
     pub fn check(&mut self, index: usize, ring: &VersionedRing) -> Option<Violation> {
         let version = ring.version();

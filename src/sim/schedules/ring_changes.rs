@@ -121,3 +121,25 @@ pub(super) fn voter_comes_back_from_a_copy(roles: &Roles, rng: &mut Rng) -> Vec<
         Step::Await(Trigger::Answered(0)),
     ]
 }
+
+/// The replication factor changes, and some nodes miss a write at a random stage. After the change, those
+/// nodes are partitioned from the rest and serve a read.
+pub(super) fn write_while_the_count_changes(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+    let hosts = [roles.owners.as_slice(), &roles.others].concat();
+    let (reached, missed) = hosts.split_at(roles.owners.len() / 2 + 1);
+    let (writer, reader) = (reached[0], missed[0]);
+    let stage = if rng.chance(300) { Trigger::Prepares(writer) } else { Trigger::Joint(writer) };
+    vec![
+        Step::Await(Trigger::Changed(writer)),
+        Step::ChangeReplicas(writer),
+        Step::Await(stage),
+        Step::Wait(Duration::from_millis(rng.between(1, 900))),
+        Step::Lose(Content::Write, missed.to_vec()),
+        Step::Request(0, Task::PutBlind(MAJORITY), vec![writer]),
+        Step::Await(Trigger::Changed(reader)),
+        Step::Wait(Duration::from_millis(10)),
+        Step::Cut(both_ways(reached, missed)),
+        Step::Request(1, Task::Read(MAJORITY), vec![reader]),
+        Step::Await(Trigger::Answered(1)),
+    ]
+}

@@ -25,6 +25,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// never passes an input to a node.
 pub(super) struct Cluster {
     pub(super) hosts: Hosts,
+    /// The replication factor at bootstrap.
     pub(super) replicas: Replicas,
     pub(super) network: Network,
     pub(super) queue: EventQueue,
@@ -177,6 +178,12 @@ impl Cluster {
         }
     }
 
+    /// The lowest replication factor that the run may reach. Faults must not destroy more copies than that
+    /// factor tolerates.
+    pub(super) fn fewest_replicas(&self) -> usize {
+        self.replicas.get().min(self.swarm.replicas_min.map_or(usize::MAX, usize::from))
+    }
+
     /// Whether a host can safely lose its disk: there are enough other replicas, and none of them is missing
     /// data.
     pub(super) fn may_lose_disk(&self, index: usize) -> bool {
@@ -184,7 +191,7 @@ impl Cluster {
         // nodes lost their votes, neither could restore its own.
         let votes = |host: &Host| host.node().is_some_and(|node| !node.has_forgotten_votes());
         self.hosts.len() >= 3
-            && self.replicas.get() >= 3
+            && self.fewest_replicas() >= 3
             && self.hosts.are_bootstrapped()
             && self.hosts.others(index).all(|host| {
                 !host.needs_rebuild && !host.disk.is_rotten() && (!self.swarm.changes_ring() || votes(host))

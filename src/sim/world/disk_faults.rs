@@ -59,7 +59,7 @@ impl DiskFaults {
         let is_intact =
             |host: &Host| host.has_served && host.copied == CopyState::Original && !host.disk.is_rotten();
         cluster.hosts.len() >= 5
-            && cluster.replicas.get() >= 4
+            && cluster.fewest_replicas() >= 4
             && cluster.hosts.others(index).filter(|host| host.needs_rebuild).count() == 1
             && cluster.hosts.others(index).all(is_intact)
             && self.corrupt_logs.iter().all(|host| *host == index)
@@ -168,11 +168,12 @@ fn record_destroyed(cluster: &mut Cluster, index: usize, slot: Slot, key: &Bytes
 /// A random record on this host that is safe to corrupt: no disk is corrupt yet, and the record is durable on
 /// all replicas. Hints do not count, because a slot is rebuilt only from replicas.
 pub(super) fn pick_record(cluster: &mut Cluster, index: usize) -> Option<(Slot, Bytes)> {
-    let Cluster { hosts, rng, replicas, .. } = cluster;
+    let replicas = cluster.fewest_replicas();
+    let Cluster { hosts, rng, .. } = cluster;
     if hosts.iter().any(|host| host.disk.is_rotten()) {
         return None;
     }
-    let others = hosts.len().min(replicas.get()) - 1;
+    let others = hosts.len().min(replicas) - 1;
     let keys = hosts[index].disk.keys_in_store();
     for _ in 0..CANDIDATES_MAX {
         let (slot, key) = rng.pick(&keys)?;

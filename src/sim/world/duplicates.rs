@@ -112,7 +112,7 @@ impl Duplicates {
         index: usize,
     ) {
         // With a single replica, no peer could detect the clone.
-        let has_peers = cluster.hosts.len() >= 3 && cluster.replicas.get() > 1;
+        let has_peers = cluster.hosts.len() >= 3 && cluster.fewest_replicas() > 1;
         let is_running = cluster.hosts[index].process.is_some();
         if self.running.is_some() || !is_running || !has_peers || !cluster.hosts.are_bootstrapped() {
             return;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use starling_core::ring::Weight;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::version::VersionedRing;
+use starling_core::ring::{Replicas, Weight};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 
@@ -81,7 +81,7 @@ impl Nemesis {
     }
 
     /// A ring version for a node to propose. It cancels the change in progress, or starts one in which members
-    /// leave, are removed as lost, or change weight.
+    /// leave, are removed as lost, or change weight, or in which the replication factor changes.
     pub(super) fn draw_ring(&mut self, cluster: &mut Cluster, index: usize) -> Option<VersionedRing> {
         let ring = cluster.hosts[index].node().filter(|_| cluster.swarm.changes_ring())?.ring()?;
         let is_cancelled = self.rng.chance(300);
@@ -90,10 +90,23 @@ impl Nemesis {
             while edits.is_empty() || (edits.len() < EDITS_MAX && self.rng.chance(300)) {
                 edits.push(self.draw_edit(cluster, ring, edits.len())?);
             }
-            edit::apply(ring, &edits, |_| None).ok().flatten()
+            edit::apply(ring, cluster.replicas, &edits, |_| None).ok().flatten()
         })?;
         cluster.note(|| format!("{} proposes {next:?}", host::name(index)));
         Some(next)
+    }
+
+    /// A ring version for a node to propose, in which only the replication factor changes.
+    pub(super) fn draw_replica_change(&mut self, cluster: &Cluster, index: usize) -> Option<VersionedRing> {
+        let ring = cluster.hosts[index].node()?.ring()?;
+        edit::apply(ring, cluster.replicas, &[self.draw_replicas(cluster)?], |_| None).ok().flatten()
+    }
+
+    /// The new factor may exceed the number of members.
+    fn draw_replicas(&mut self, cluster: &Cluster) -> Option<RingEdit> {
+        let least = u64::from(cluster.swarm.replicas_min?);
+        let most = (cluster.hosts.len() as u64 + 1).clamp(least, Replicas::MAX.into());
+        Replicas::new(self.rng.between(least, most) as u8).ok().map(RingEdit::Replicas)
     }
 
     fn draw_edit(
@@ -102,6 +115,9 @@ impl Nemesis {
         ring: &VersionedRing,
         earlier_edits: usize,
     ) -> Option<RingEdit> {
+        if cluster.swarm.replicas_min.is_some() && self.rng.chance(500) {
+            return self.draw_replicas(cluster);
+        }
         let members = ring.members().as_slice();
         let member = &members[self.rng.index(members.len())];
         if members.len() > members_min(cluster) + earlier_edits && self.rng.chance(500) {
@@ -122,7 +138,9 @@ fn members_min(cluster: &Cluster) -> usize {
 pub(super) fn ring_without(cluster: &Cluster, index: usize) -> Option<VersionedRing> {
     let node = cluster.hosts[index].node()?;
     let ring = node.ring().filter(|ring| ring.members().as_slice().len() > members_min(cluster))?;
-    edit::apply(ring, &[RingEdit::Remove { node: node.id(), is_lost: false }], |_| None).ok().flatten()
+    edit::apply(ring, cluster.replicas, &[RingEdit::Remove { node: node.id(), is_lost: false }], |_| None)
+        .ok()
+        .flatten()
 }
 
 /// Drops these links. They heal within `span`, either all at once or piece by piece in random order.

@@ -65,7 +65,7 @@ pub(crate) fn record(scenario: &Scenario, seed: u64, recorder: Recorder) -> (Out
 
 /// Options for a scenario. They fix everything that the scenario controls, so that the seed cannot vary it.
 fn options(scenario: &Scenario, seed: u64, recording: Recording) -> Options {
-    let ring = scenario.changes_members().then_some(FaultKind::Ring);
+    let ring = scenario.changes_ring().then_some(FaultKind::Ring);
     Options {
         nodes: Some(scenario.nodes + scenario.added),
         replicas: Some(scenario.replicas),
@@ -267,6 +267,7 @@ impl ScenarioTarget for SimTarget {
             Command::Resume(names) => self.hosts(names).into_iter().for_each(|host| self.resume(host)),
             Command::Wait(span) => self.wait(*span)?,
             Command::Add(_)
+            | Command::Replicas(_)
             | Command::Leave(_)
             | Command::Remove(_)
             | Command::GiveUp(_)

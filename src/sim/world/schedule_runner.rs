@@ -17,8 +17,8 @@ use crate::host;
 use crate::hosts::Hosts;
 use crate::network::Network;
 use crate::schedules::{
-    Content, OWNERS_MIN, RING_SCHEDULES, RING_SCHEDULES_WITH_COPIES, Roles, SCHEDULES, SCHEDULES_OF_FIVE,
-    Step, Trigger,
+    Content, OWNERS_MIN, REPLICA_SCHEDULES, RING_SCHEDULES, RING_SCHEDULES_WITH_COPIES, Roles, SCHEDULES,
+    SCHEDULES_OF_FIVE, Step, Trigger,
 };
 use crate::trace;
 use crate::workload::Workload;
@@ -86,6 +86,7 @@ impl ScheduleRunner {
             roles.others.sort_by_key(|host| preference.iter().position(|preferred| preferred == host));
         }
         let schedules = match (is_about_the_ring, swarm.kinds.contains(&FaultKind::Backup)) {
+            (true, _) if swarm.replicas_min.is_some() && rng.chance(700) => &REPLICA_SCHEDULES[..],
             (true, true) => &RING_SCHEDULES_WITH_COPIES[..],
             (true, false) => &RING_SCHEDULES[..],
             (false, _) if roles.owners.len() == 5 && rng.chance(FIVE_OWNERS_PER_MILLE) => {

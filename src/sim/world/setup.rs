@@ -1,6 +1,7 @@
 //! Derives the initial state of a run from its seed.
 
 use starling_check::history::History;
+use starling_core::ring::Replicas;
 use starling_core::rng::Rng;
 
 use super::checkers::Checkers;
@@ -69,9 +70,10 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         retries_are_exact: swarm.clocks_agree_within(40_000),
         ..History::default()
     };
+    let owners_max = swarm.replicas_min.map_or(layout.owners(), |_| hosts.len().min(Replicas::MAX.into()));
     let cluster = Cluster {
         network: Network::new(hosts.len(), swarm.conditions.clone()),
-        checkers: Checkers::new(Observer::new(&hosts, layout.owners(), swarm.changes_ring())),
+        checkers: Checkers::new(Observer::new(&hosts, owners_max, swarm.changes_ring())),
         hosts,
         replicas: layout.replicas,
         queue: EventQueue::default(),

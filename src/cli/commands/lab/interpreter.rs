@@ -55,6 +55,7 @@ pub(super) const WORDS: &[&str] = &[
     "leave",
     "remove",
     "replace",
+    "replicas",
     "wait",
     "stop",
     "members",
@@ -358,6 +359,7 @@ impl Interpreter {
             Command::Remove(names) => self.lab.remove(&names)?,
             Command::GiveUp(names) => self.lab.give_up(&names)?,
             Command::Replace(old, new) => self.lab.replace(&old, new.as_deref())?,
+            Command::Replicas(count) => self.lab.set_replicas(count)?,
             Command::Wait(span) => {
                 self.lab.wait(span, &mut |_| {})?;
                 vec!["all running nodes can reach each other".to_owned()]

@@ -4,10 +4,12 @@ use std::io::{IsTerminal, Write, stdin};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_check::scenario::command;
 use starling_client::Client;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::entry::{Entry, Name};
 use starling_core::ring::member::{RingMember, Weight, Zone};
+use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
 use starling_core::wire::ring::RingWait;
@@ -87,22 +89,29 @@ Examples:
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Change the zone or weight of members
+    /// Change the zone or weight of members, or the number of replicas
     #[command(after_help = "\
+The cluster keeps serving while the data moves. Before you raise --replicas, check that your applications \
+use the level `majority`: numeric levels such as r=2, w=2 overlap at three replicas, but not at five.
+
 Examples:
   starling members set n1 weight=2
-  starling members set n1 n2 zone=room-b weight=1")]
+  starling members set n1 n2 zone=room-b weight=1
+  starling members set --replicas 5 --dry-run")]
     Set {
         /// Member names, followed by their new settings: weight=NUMBER, zone=NAME
-        #[arg(value_name = "NODE|weight=N|zone=NAME", required = true)]
+        #[arg(value_name = "NODE|weight=N|zone=NAME", required_unless_present = "replicas")]
         words: Vec<String>,
+        /// The new number of replicas per key, from 1 to 7
+        #[arg(long, value_name = "N", value_parser = command::replicas)]
+        replicas: Option<Replicas>,
         #[command(flatten)]
         options: ChangeOptions,
     },
     /// Cancel the ring change in progress
     #[command(after_help = "\
-The membership stays as it was before the change. New nodes that the change would have admitted then wait \
-for `members add`.
+The members and the number of replicas stay as they were before the change. New nodes that the change \
+would have admitted then wait for `members add`.
 
 Examples:
   starling members cancel")]
@@ -147,10 +156,14 @@ impl Change {
             | Change::Leave(Nodes { options, .. })
             | Change::Remove { members: Nodes { options, .. }, .. }
             | Change::Replace { options, .. } => change(options, |members| self.edits(members)),
-            Change::Set { words, options } => {
-                let settings = Settings::parse(words).map_err(Failure::Usage)?;
+            Change::Set { words, replicas, options } => {
+                let settings = match words[..] {
+                    [] => Settings::default(),
+                    _ => Settings::parse(words).map_err(Failure::Usage)?,
+                };
                 change(options, |members| {
-                    settings.names.iter().map(|name| members.set(name, &settings)).collect()
+                    let edits = settings.names.iter().map(|name| members.set(name, &settings));
+                    edits.chain(replicas.map(RingEdit::Replicas).map(Ok)).collect()
                 })
             }
         }
@@ -190,6 +203,9 @@ impl Settings {
                     let number =
                         text.parse().map_err(|_| format!("invalid weight {text:?}: expected 1 to 1024"))?;
                     settings.weight = Some(Weight::new(number).map_err(|error| error.to_string())?);
+                }
+                Some((what, _)) if what.eq_ignore_ascii_case("replicas") => {
+                    return Err("the number of replicas is not a member setting: use --replicas N".to_owned());
                 }
                 Some((what, _)) => {
                     return Err(format!("unknown member setting {what:?}: expected zone or weight"));
@@ -276,7 +292,7 @@ impl Members<'_> {
     /// The ring version that would start the change, or `None` if the edits change nothing.
     fn next(&self, edits: &[RingEdit]) -> Result<Option<VersionedRing>, String> {
         let newcomer = |node| self.entries().find(|entry| entry.id == node).map(RingMember::from);
-        edit::apply(self.ring, edits, newcomer).map_err(|error| {
+        edit::apply(self.ring, self.topology.replicas, edits, newcomer).map_err(|error| {
             let names = NodeNames::of_members(&self.topology.members);
             let name = |text: String, entry: &Entry| text.replace(&entry.id.to_string(), &names.of(entry.id));
             self.entries().fold(error.to_string(), name)
@@ -395,9 +411,7 @@ fn follow(
                 }
                 if answer.ring.was_called_off_since(request.since) {
                     progress.finish_and_clear();
-                    return Err(Failure::failed(
-                        "the ring change was cancelled; the membership is unchanged",
-                    ));
+                    return Err(Failure::failed("the ring change was cancelled; the ring is unchanged"));
                 }
                 let mut text = progress_text(client, &answer);
                 if waits_for != answer.waits_for {
@@ -437,7 +451,12 @@ fn follow(
 fn summary(ring: &VersionedRing) -> String {
     let (members, version) = (ring.members().as_slice().len(), ring.version().0);
     let plural = if members == 1 { "" } else { "s" };
-    format!("the ring has {members} member{plural} (version {version})")
+    let replicas = match ring.stated_replicas().map(Replicas::get) {
+        None => String::new(),
+        Some(1) => " and 1 replica per key".to_owned(),
+        Some(count) => format!(" and {count} replicas per key"),
+    };
+    format!("the ring has {members} member{plural}{replicas} (version {version})")
 }
 
 fn cancel(connection: &ConnectionArgs) -> CommandResult {

@@ -36,8 +36,8 @@ impl Preview {
         let slots = answered.clone().map(|status| f64::from(status.slots_owned)).sum::<f64>().max(1.0);
         Preview {
             names: NodeNames::of_members(&topology.members),
-            before: Ring::build(ring.members().as_slice(), topology.replicas),
-            after: Ring::build(members, topology.replicas),
+            before: Ring::build(ring.members().as_slice(), ring.replicas(topology.replicas)),
+            after: Ring::build(members, next.next_replicas(topology.replicas)),
             given_up: next.given_up().to_vec(),
             per_slot: (sum("keys") / slots, sum("live_bytes") / slots),
         }
@@ -130,8 +130,9 @@ impl Preview {
             zones
         };
         let (zones_before, zones_after) = (zones(&self.before), zones(&self.after));
-        let few = (members.len() < wanted)
-            .then(|| format!("only {} left for {wanted} replicas of each key", members_are(members.len())));
+        let few = (members.len() < wanted).then(|| {
+            format!("only {} available for {wanted} replicas of each key", members_are(members.len()))
+        });
         let two = (members.len() == 2).then(|| {
             "with two members, both must be up for every majority write and every ring change".to_owned()
         });
@@ -158,8 +159,39 @@ impl Preview {
             &|left, needed| left > 0 && left < needed,
             "may lose their latest writes: the remaining replicas may not have them",
         );
-        [gone, stale, few, two, few_zones, heavy].into_iter().flatten()
+        [gone, stale, few, two, few_zones, heavy]
+            .into_iter()
+            .flatten()
+            .chain(replica_warnings(self.before.replicas().get(), wanted))
     }
+}
+
+/// The consequences of changing the number of replicas.
+fn replica_warnings(from: usize, to: usize) -> Vec<String> {
+    let (old_majority, tolerated) = (from / 2 + 1, |replicas: usize| (replicas - 1) / 2);
+    let mut warnings = Vec::new();
+    if to > from {
+        // The most balanced pair that overlaps at the old number.
+        let (r, w) = (from + 1 - old_majority, old_majority);
+        warnings.push(format!(
+            "numeric consistency levels such as r={r}, w={w} no longer overlap at {to} replicas, so such \
+             reads can miss committed writes; switch those clients to `majority` first"
+        ));
+    }
+    if to < from && to == 1 {
+        warnings.push("with one replica, losing a node's disk loses its keys".to_owned());
+    } else if tolerated(to) < tolerated(from) {
+        warnings.push(format!(
+            "majority requests will tolerate the failure of {} of a key's replicas instead of {}",
+            tolerated(to),
+            tolerated(from)
+        ));
+    }
+    if to != from && to.is_multiple_of(2) {
+        warnings
+            .push(format!("a majority of {to} replicas tolerates no more failures than one of {}", to - 1));
+    }
+    warnings
 }
 
 fn members_are(count: usize) -> String {

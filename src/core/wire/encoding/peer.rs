@@ -41,6 +41,11 @@ impl Encoder<'_, ()> {
             PeerMessage::Hinted { request, progress } => self.v1(12, &(request, progress)),
             PeerMessage::AskHints { request, slots } => self.v1(13, &(request, slots)),
             PeerMessage::NoHints { request, slots } => self.v1(14, &(request, slots)),
+            PeerMessage::Ring(message)
+                if message.rings().iter().any(|ring| ring.stated_replicas().is_some()) =>
+            {
+                self.named(Kind::RING_WITH_REPLICAS, message);
+            }
             PeerMessage::Ring(message) => self.named(Kind::RING, message),
             PeerMessage::Keys(message) => self.named(Kind::KEYS, message),
             PeerMessage::History(message) => self.named(Kind::CHANGES, message),
@@ -127,7 +132,7 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
     Ok(ReceivedMessage::Known(match kind {
         Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
         Kind::PROGRAM => return codec::decode_named(body).map(ReceivedMessage::Program),
-        Kind::RING => PeerMessage::Ring(codec::decode_named(body)?),
+        Kind::RING | Kind::RING_WITH_REPLICAS => PeerMessage::Ring(codec::decode_named(body)?),
         Kind::KEYS => PeerMessage::Keys(codec::decode_named(body)?),
         Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
         Kind::FETCH_UNLESS_EQUAL => {

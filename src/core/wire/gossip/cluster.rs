@@ -19,7 +19,7 @@ pub struct Cluster {
     pub id: ClusterId,
     /// The key that signs context tokens. Only holders of a node certificate ever receive this message.
     pub secret: ClusterSecret,
-    /// The replication factor, which can never change.
+    /// The replication factor at bootstrap. A later ring version may state another.
     pub replicas: Replicas,
     pub founders: Founders,
 }

@@ -1,4 +1,4 @@
-//! Members that join and leave in a scenario.
+//! Ring changes in a scenario.
 
 use std::time::Duration;
 
@@ -95,6 +95,10 @@ impl SimTarget {
                 let is_lost = host.and_then(|host| self.id_if_running(host)).is_none();
                 vec![RingEdit::Replace { old: member, new: self.start_new(new.as_deref(), false)?, is_lost }]
             }
+            Command::Replicas(count) => {
+                self.wanted.edits.retain(|edit| !edit.sets_replicas());
+                vec![RingEdit::Replicas(*count)]
+            }
             _ => Vec::new(),
         };
         let before =
@@ -126,7 +130,7 @@ impl SimTarget {
             let until =
                 if has_edits { deadline.min(self.world.cluster.now() + REPEAT_EVERY) } else { deadline };
             self.world.run_to(until, is_settled);
-            if is_settled(&self.world) && self.has_wanted_members() {
+            if is_settled(&self.world) && self.are_edits_applied() {
                 self.wanted.edits.clear();
                 return Ok(());
             }
@@ -151,13 +155,13 @@ impl SimTarget {
         hosts.is_member(&hosts[host])
     }
 
-    fn has_wanted_members(&self) -> bool {
+    fn are_edits_applied(&self) -> bool {
         let Some(ring) = self.world.cluster.hosts.newest_ring() else { return true };
-        self.wanted.edits.iter().all(|edit| edit.has_wanted_members(ring))
+        self.wanted.edits.iter().all(|edit| edit.is_applied(ring, self.world.cluster.replicas))
     }
 
     fn request_edits(&mut self) {
-        if self.has_wanted_members() {
+        if self.are_edits_applied() {
             return;
         }
         for host in 0..self.world.cluster.hosts.len() {
