@@ -43,8 +43,9 @@ pub(super) struct Get {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "every get uses the largest variant")]
 enum State {
-    Reading(Box<QuorumRead>),
+    Reading(QuorumRead),
     /// A proposal for the register is in progress. Waiting until this time to read again.
     Waiting(Moment),
     /// Using Paxos to confirm the register's state.
@@ -77,7 +78,7 @@ impl Get {
     ) -> Option<Get> {
         match QuorumRead::start_digest_read(request, &read.key, read.r, env) {
             Ok(reading) => {
-                let state = State::Reading(Box::new(reading));
+                let state = State::Reading(reading);
                 let started = env.node.node_time();
                 let rereads = Rereads::new(env.node.now.monotonic, deadline);
                 Some(Get { request, origin, read, deadline, state, rereads, started, check: None })
@@ -160,7 +161,7 @@ impl Get {
     fn read_again(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         match QuorumRead::start(self.request, &self.read.key, self.read.r, env) {
             Ok(read) => {
-                self.state = State::Reading(Box::new(read));
+                self.state = State::Reading(read);
                 Progress::Pending
             }
             Err(problem) => self.fail(problem, env),
@@ -278,7 +279,7 @@ impl Get {
         self.request = fresh;
         match &mut self.state {
             State::Reading(read) => match read.restart(fresh, self.read.r, env) {
-                Ok(restarted) => **read = restarted,
+                Ok(restarted) => *read = restarted,
                 Err(problem) => return self.fail(problem, env),
             },
             State::WritingBack { record, epoch, quorum, .. } => {
