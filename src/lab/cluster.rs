@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_check::scenario::link_faults::LinkFaults;
+use starling_check::scenario::zones::{ZoneList, Zones};
 use starling_client::{Client, ConnectOptions};
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, RingRequest, Status, Topology};
@@ -49,6 +50,7 @@ pub struct Lab {
     record: LabRecord,
     nodes: Vec<NodeProcess>,
     faults: LinkFaults,
+    zones: Zones,
     client_faults: ClientFaults,
     /// The port at which nodes ask for client faults, once any has been set.
     client_fault_port: Option<u16>,
@@ -79,20 +81,23 @@ pub struct NodeReport {
 }
 
 impl Lab {
-    /// Opens the lab in `dir`, or creates one with the given number of nodes (default 5) and replicas
-    /// (default 3). Does not start any nodes.
+    /// Opens the lab in `dir`, or creates one with the given number of nodes (default 5), replicas
+    /// (default 3) and zones (default none). Does not start any nodes.
     ///
     /// Setting `interrupted` aborts long waits.
     pub fn open(
         dir: &Path,
         nodes: Option<u16>,
         replicas: Option<u8>,
+        zones: Option<&ZoneList>,
         interrupted: Arc<AtomicBool>,
     ) -> Result<Lab, LabError> {
         let failed = |error| LabError::File { path: dir.to_owned(), error };
         std::fs::create_dir_all(dir).map_err(failed)?;
         let dir = dir.canonicalize().map_err(failed)?;
         let lock = LabLock::take(&dir)?;
+        let assign =
+            |nodes: u16| zones.map(|zones| zones.assign(nodes)).transpose().map_err(LabError::Mismatch);
         let record = if LabRecord::exists(&dir) {
             let record = LabRecord::load(&dir)?;
             let (has, wants) = (record.nodes.len(), nodes.map(usize::from));
@@ -111,14 +116,23 @@ impl Lab {
                     record.replicas
                 )));
             }
+            if assign(has as u16)?.is_some_and(|zones| zones.names() != record.zones().names()) {
+                return Err(LabError::Mismatch(format!(
+                    "the lab in {} was not created with these zones; start it without --zones, or create a \
+                     new lab in another directory",
+                    dir.display()
+                )));
+            }
             record
         } else {
-            LabRecord::new(nodes.unwrap_or(5), replicas.unwrap_or(3))?
+            let nodes = nodes.unwrap_or(5);
+            LabRecord::new(nodes, replicas.unwrap_or(3), &assign(nodes)?.unwrap_or_default())?
         };
         let nodes = record.nodes.iter().map(|node| NodeProcess::new(&dir, &node.name)).collect();
         let (faults, clients) = (LinkFaults::default(), BTreeMap::new());
         Ok(Lab {
             dir,
+            zones: record.zones(),
             record,
             nodes,
             faults,
@@ -144,6 +158,12 @@ impl Lab {
     #[must_use]
     pub fn record(&self) -> &LabRecord {
         &self.record
+    }
+
+    /// Where the nodes are.
+    #[must_use]
+    pub fn zones(&self) -> &Zones {
+        &self.zones
     }
 
     /// Starts all nodes and waits until they can all reach each other. `say` receives progress messages.

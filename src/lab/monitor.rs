@@ -121,6 +121,7 @@ impl Monitor {
         Snapshot {
             nodes,
             faults: FaultyLink::between(&names, |from, to| layout.faults.of(&names[from], &names[to])),
+            zones: snapshot::ZoneSnapshot::all(&layout.zones),
             ring: self.rings.newest(),
             keys: vec![KeySnapshot::new(key, key.as_bytes(), held.collect())],
         }

@@ -202,6 +202,9 @@ impl NodeProcess {
         if record.nodes.iter().any(|node| node.name == self.name && !node.joined) {
             command.args(["--found", &record.founders().to_string()]);
         }
+        if let Some(zone) = record.zones().of(&self.name) {
+            command.args(["--zone", zone.as_str()]);
+        }
         if self.waits_to_join {
             command.args(["--join", "manual"]);
         }

@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use starling_check::scenario::zones::Zones;
+use starling_core::ring::Zone;
 use starling_transport::authority::{Authority, AuthorityError, CONFIG_DIR_VARIABLE, development_directory};
 use starling_transport::certificate::{Credentials, CredentialsError};
 use starling_transport::identity::Role;
@@ -21,7 +23,7 @@ pub struct LabRecord {
     /// The cluster name in the certificates, unique to each lab. A user's labs share a CA and may reuse each
     /// other's ports, but must not accept each other's nodes.
     pub cluster: String,
-    /// Replicas per key.
+    /// Replicas per key at bootstrap.
     pub replicas: u8,
     /// The configuration directory that holds the CA. It overrides the current user's configuration
     /// directory.
@@ -41,6 +43,9 @@ pub struct NodeRecord {
     /// Whether the node joined later, instead of being an initial member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
+    /// The zone that the node starts with, if the lab has zones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Zone>,
 }
 
 /// An error from opening, starting or contacting a lab.
@@ -136,7 +141,7 @@ pub(super) fn holder(dir: &Path) -> Option<String> {
 
 impl LabRecord {
     /// Describes a new lab with nodes n1, n2, ... on free ports.
-    pub fn new(nodes: u16, replicas: u8) -> Result<LabRecord, LabError> {
+    pub fn new(nodes: u16, replicas: u8, zones: &Zones) -> Result<LabRecord, LabError> {
         let mut random = [0; 6];
         getrandom::fill(&mut random)
             .map_err(|error| LabError::Process(format!("cannot generate a random cluster name: {error}")))?;
@@ -149,7 +154,10 @@ impl LabRecord {
         let addresses = free_addresses(usize::from(nodes))?;
         let nodes = addresses.into_iter().enumerate();
         let nodes = nodes
-            .map(|(at, address)| NodeRecord { name: format!("n{}", at + 1), address, joined: false })
+            .map(|(at, address)| {
+                let name = format!("n{}", at + 1);
+                NodeRecord { zone: zones.of(&name).cloned(), name, address, joined: false }
+            })
             .collect();
         Ok(LabRecord { cluster, replicas, config_dir, nodes })
     }
@@ -189,6 +197,12 @@ impl LabRecord {
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.address).collect()
+    }
+
+    /// Where the nodes are.
+    #[must_use]
+    pub fn zones(&self) -> Zones {
+        self.nodes.iter().filter_map(|node| Some((node.name.clone(), node.zone.clone()?))).collect()
     }
 
     /// The names of the nodes.
@@ -243,6 +257,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(matches!(LabRecord::load(dir.path()), Err(LabError::NoLab(_))));
         let nodes = vec![NodeRecord {
+            zone: Zone::new("east").ok(),
             name: "n1".to_owned(),
             address: ([127, 0, 0, 1], 7_000).into(),
             joined: false,

@@ -96,6 +96,9 @@ impl ScenarioTarget for LabTarget<'_> {
             Command::Fault(links, change) => {
                 self.lab.change_faults(|faults, nodes| faults.change(links, *change, nodes))?;
             }
+            Command::RoundTrip(pairs, millis) => {
+                self.lab.set_round_trip(pairs, *millis)?;
+            }
             Command::Heal => {
                 self.lab.change_faults(|faults, _| faults.heal())?;
             }
@@ -120,8 +123,8 @@ impl ScenarioTarget for LabTarget<'_> {
             Command::Resume(names) => {
                 self.lab.resume(names)?;
             }
-            Command::Add(name) => {
-                self.lab.add(name.as_deref())?;
+            Command::Add(name, zone) => {
+                self.lab.add(name.as_deref(), zone.clone())?;
             }
             Command::Leave(names) => {
                 self.lab.leave(names)?;

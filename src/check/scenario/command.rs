@@ -6,6 +6,7 @@
 //! cut n1 > n2                     drop traffic from n1 to n2; <> for both directions
 //! delay 50ms 10ms n1 > n2         delay by 50 ms ± 10 ms; applies to every link if none is given
 //! loss 5% n1 <> n2                drop 5 % of datagrams; likewise duplicate and reorder
+//! rtt 40ms east <> west           set the round-trip time between two zones
 //! heal                            remove all network faults
 //! kill n1                         SIGKILL; likewise restart, pause (SIGSTOP) and resume
 //! wipe n1                         SIGKILL and delete its data; restart then rebuilds it
@@ -19,8 +20,11 @@
 
 use std::time::Duration;
 
+use starling_core::ring::Zone;
 use starling_core::ring::replicas::Replicas;
 use starling_core::units::{self, Bare, Kind};
+
+use super::zones::{self, Zones};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -30,6 +34,8 @@ pub enum Command {
     Partition(Vec<Vec<String>>),
     /// Change the faults on some links.
     Fault(Links, FaultChange),
+    /// Set the round-trip time between these pairs of zones, in milliseconds.
+    RoundTrip(Vec<(Zone, Zone)>, u32),
     /// Remove all network faults.
     Heal,
     /// SIGKILL.
@@ -47,7 +53,7 @@ pub enum Command {
     /// SIGCONT.
     Resume(Vec<String>),
     /// Start a new node, which joins the cluster. It gets the next number unless a name is given.
-    Add(Option<String>),
+    Add(Option<String>, Option<Zone>),
     /// Make running members hand over their data and exit.
     Leave(Vec<String>),
     /// Remove members that are down.
@@ -104,6 +110,7 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("loss", "loss 5% [n1 > n2]", "drop this share of datagrams; 0% turns it off"),
     ("duplicate", "duplicate 5% [n1 > n2]", "send this share of datagrams twice"),
     ("reorder", "reorder 5% [n1 > n2]", "deliver this share of datagrams out of order"),
+    ("rtt", "rtt 40ms [east <> west]", "set the round-trip time between two zones, or between all"),
     ("heal", "heal", "remove all network faults"),
     ("kill", "kill n2", "send SIGKILL"),
     ("wipe", "wipe n2", "kill the node and delete its data; restart rebuilds it"),
@@ -112,7 +119,7 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("restart", "restart n2", "start the node, stopping it gracefully first if it is running"),
     ("pause", "pause n2", "send SIGSTOP"),
     ("resume", "resume n2", "send SIGCONT"),
-    ("add", "add [n6]", "start a new node, which joins the cluster"),
+    ("add", "add [n6] [zone=east]", "start a new node, which joins the cluster"),
     ("leave", "leave n2", "make the node hand over its data and exit"),
     (
         "remove",
@@ -139,24 +146,26 @@ impl Command {
     #[must_use]
     pub fn changes_ring(&self) -> bool {
         use Command::{Add, GiveUp, Leave, Remove, Replace, Replicas};
-        matches!(self, Add(_) | Leave(_) | Remove(_) | GiveUp(_) | Replace(..) | Replicas(_))
+        matches!(self, Add(..) | Leave(_) | Remove(_) | GiveUp(_) | Replace(..) | Replicas(_))
     }
 
     /// Parses a command, given the names of the existing nodes. Returns `None` if the first word is not a
     /// command.
     pub fn parse(words: &[String], nodes: &[String]) -> Option<Result<Command, String>> {
-        Command::parse_noting(words, nodes, &mut Vec::new())
+        Command::parse_noting(words, nodes, &Zones::default(), &mut Vec::new())
     }
 
-    /// Like [`Command::parse`], but adds a note to `assumed` for each number whose unit had to be guessed.
+    /// Like [`Command::parse`], but accepts a zone in place of its nodes, and adds a note to `assumed` for
+    /// each number whose unit had to be guessed.
     pub fn parse_noting(
         words: &[String],
         nodes: &[String],
+        zones: &Zones,
         assumed: &mut Vec<String>,
     ) -> Option<Result<Command, String>> {
         let (first, rest) = words.split_first()?;
         let (verb, usage, _) = VERBS.iter().find(|(name, _, _)| name.eq_ignore_ascii_case(first))?;
-        let mut parser = Parser { nodes, usage, assumed };
+        let mut parser = Parser { nodes, zones, usage, assumed };
         Some(parser.command(verb, rest).map_err(|error| format!("{error}; usage: {usage}")))
     }
 }
@@ -164,6 +173,7 @@ impl Command {
 /// Parses a command's arguments.
 struct Parser<'a> {
     nodes: &'a [String],
+    zones: &'a Zones,
     usage: &'a str,
     assumed: &'a mut Vec<String>,
 }
@@ -204,6 +214,10 @@ impl Parser<'_> {
                 };
                 Command::Fault(self.links(rest)?, change)
             }
+            "rtt" => {
+                let (millis, rest) = self.millis(rest)?;
+                Command::RoundTrip(self.zone_pairs(&rest.join(" "))?, millis)
+            }
             "kill" => Command::Kill(self.some_names(rest)?),
             "wipe" => Command::Wipe(self.some_names(rest)?),
             "backup" => Command::Backup(self.some_names(rest)?),
@@ -211,11 +225,7 @@ impl Parser<'_> {
             "restart" => Command::Restart(self.some_names(rest)?),
             "pause" => Command::Pause(self.some_names(rest)?),
             "resume" => Command::Resume(self.some_names(rest)?),
-            "add" => match rest {
-                [] => Command::Add(None),
-                [name] => Command::Add(Some(name.clone())),
-                [_, word, ..] => return Err(format!("unexpected argument {word:?}")),
-            },
+            "add" => self.add(rest)?,
             "leave" => Command::Leave(self.names(&rest.join(" "))?),
             "remove" => {
                 let (flags, names): (Vec<&str>, Vec<&str>) =
@@ -308,6 +318,53 @@ impl Parser<'_> {
         }
     }
 
+    fn add(&self, words: &[String]) -> Result<Command, String> {
+        let (mut name, mut zone) = (None, None);
+        for word in words {
+            match word.split_once('=') {
+                None if self.zones.find(word).is_ok() => {
+                    return Err(format!("{word} is a zone: write zone={word}"));
+                }
+                None if name.is_none() => name = Some(word.clone()),
+                Some((option, text)) if option.eq_ignore_ascii_case("zone") && zone.is_none() => {
+                    zone = Some(self.zones()?.find(text).cloned().or_else(|_| zones::parse_name(text))?);
+                }
+                _ => return Err(format!("unexpected argument {word:?}")),
+            }
+        }
+        Ok(Command::Add(name, zone))
+    }
+
+    fn zones(&self) -> Result<&Zones, String> {
+        let hint =
+            "this cluster has no zones: use `starling lab --zones a,b,c`, or `zones a,b,c` in a scenario";
+        if self.zones.is_empty() { Err(hint.to_owned()) } else { Ok(self.zones) }
+    }
+
+    /// Parses `east <> west`. No text means all pairs of zones.
+    fn zone_pairs(&self, text: &str) -> Result<Vec<(Zone, Zone)>, String> {
+        let zones = self.zones()?;
+        if text.is_empty() || text.eq_ignore_ascii_case("all") {
+            let names = zones.names();
+            let pairs = names.iter().flat_map(|&one| names.iter().map(|&other| (one.clone(), other.clone())));
+            return Ok(pairs.filter(|(one, other)| one < other).collect());
+        }
+        let (one, other) = text.split_once("<>").ok_or_else(|| format!("{text:?} is not a pair of zones"))?;
+        match (zones.find(one.trim())?, zones.find(other.trim())?) {
+            (one, other) if one == other => Err("name two different zones".to_owned()),
+            (one, other) => Ok(vec![(one.clone(), other.clone())]),
+        }
+    }
+
+    fn node_or_zone(&self, name: &str) -> Result<Vec<String>, String> {
+        match (node(name, self.nodes), self.zones.find(name)) {
+            (Ok(node), _) => Ok(vec![node]),
+            (_, Ok(zone)) => Ok(self.zones.nodes_in(zone)),
+            (Err(error), _) if self.zones.is_empty() => Err(error),
+            (Err(error), _) => Err(format!("{error}, and the zones are {}", self.zones.list())),
+        }
+    }
+
     fn some_names(&self, words: &[String]) -> Result<Vec<String>, String> {
         if matches!(words, [word] if word.eq_ignore_ascii_case("all")) {
             return Ok(self.nodes.to_vec());
@@ -318,9 +375,10 @@ impl Parser<'_> {
     fn names(&self, text: &str) -> Result<Vec<String>, String> {
         let mut names: Vec<String> = Vec::new();
         for name in text.split([',', ' ']).filter(|name| !name.is_empty()) {
-            let node = node(name, self.nodes)?;
-            if !names.contains(&node) {
-                names.push(node);
+            for node in self.node_or_zone(name)? {
+                if !names.contains(&node) {
+                    names.push(node);
+                }
             }
         }
         if names.is_empty() { Err("name at least one node".to_owned()) } else { Ok(names) }
@@ -427,7 +485,7 @@ mod tests {
         ] {
             let mut assumed = Vec::new();
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-            Command::parse_noting(&words, &[], &mut assumed).unwrap().unwrap();
+            Command::parse_noting(&words, &[], &Zones::default(), &mut assumed).unwrap().unwrap();
             assert_eq!(assumed, [said]);
         }
     }

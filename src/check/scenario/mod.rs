@@ -12,7 +12,7 @@
 //!
 //! * [`script`] holds a parsed scenario, and [`parse`] is the parser.
 //! * [`command`] defines the commands shared with the lab's prompt, and [`link_faults`] tracks the network
-//!   faults that they inject.
+//!   faults that they inject. [`zones`] places the nodes at sites.
 //! * [`expectation`] compares the result of a step with the expected one.
 //! * [`run`] runs the steps on a [`target::ScenarioTarget`], using [`clients`] to send requests and
 //!   [`report_text`] to format the report.
@@ -29,6 +29,7 @@ pub mod report_text;
 pub mod run;
 pub mod script;
 pub mod target;
+pub mod zones;
 
 pub use encoding::decode;
 pub use parse::ScenarioError;

@@ -5,6 +5,7 @@
 //! only in sim                                      needed for faults that the lab cannot inject
 //! nodes 5                                          default 5
 //! replicas 3                                       default 3
+//! zones east,west,north                            n1 is in east, n2 in west, and so on; default none
 //! key cart owned by n1,n2,n3                       the key's replicas, in preference order
 //! at 5s   partition n1,n2 | n3,n4,n5               time since the start
 //! then    put cart apple via n1 w=one as alice     once all earlier steps have completed
@@ -21,6 +22,7 @@ use starling_core::units::{self, Bare, Kind};
 use self::requests::client_request;
 use super::command::{self, Command, VERBS};
 use super::script::{ClientOperation, ClientRequest, KeyOwners, Scenario, Step, StepAction, StepStart};
+use super::zones::{ZoneList, Zones};
 
 mod expectations;
 mod requests;
@@ -87,6 +89,7 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
         nodes: 5,
         added: 0,
         replicas: Replicas::default(),
+        zones: ZoneList::default(),
         keys: Vec::new(),
         steps: Vec::new(),
     };
@@ -134,6 +137,10 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
                 return Err(words.wrong(first, &message));
             }
         }
+        "zones" => {
+            let zones = ZoneList::parse(&words.rest().join(" "));
+            scenario.zones = zones.map_err(|error| words.error(first.column, &error))?;
+        }
         "key" => {
             let key = words.word("a key")?.text;
             words.literal("owned")?;
@@ -173,8 +180,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             step.expectations.push(expectation);
         }
         _ => {
-            let what =
-                "is not a keyword: a line must start with only, nodes, replicas, key, at, then or expect";
+            let what = "is not a keyword: a line must start with only, nodes, replicas, zones, key, at, then or expect";
             return Err(words.wrong(first, what));
         }
     }
@@ -184,6 +190,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
 fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str) -> Parsed<()> {
     let verb = words.word("a command")?.lowercase();
     let names = scenario.names();
+    let zones = current_zones(scenario).map_err(|error| words.error(verb.column, &error))?;
     let action = match verb.text.as_str() {
         known if requests::verbs().any(|verb| verb == known) => {
             StepAction::Request(client_request(&verb, words, &names)?)
@@ -198,7 +205,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
         _ => {
             let rest = words.rest();
             let all: Vec<String> = std::iter::once(verb.text.clone()).chain(rest).collect();
-            match Command::parse(&all, &names) {
+            match Command::parse_noting(&all, &names, &zones, &mut Vec::new()) {
                 Some(Ok(Command::Status | Command::Stop)) => {
                     return Err(words.wrong(&verb, "works only at the lab's prompt, not in a scenario"));
                 }
@@ -247,16 +254,27 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
     Ok(())
 }
 
+/// Where the nodes are after the steps so far.
+fn current_zones(scenario: &Scenario) -> Result<Zones, String> {
+    let mut zones = scenario.zones.assign(scenario.nodes)?;
+    for step in &scenario.steps {
+        match &step.action {
+            StepAction::Command(Command::Add(Some(name), zone)) => zones.add_node(name, zone.clone()),
+            StepAction::Command(Command::Replace(old, Some(name))) => {
+                zones.add_node(name, zones.of(old).cloned())
+            }
+            _ => None,
+        };
+    }
+    Ok(zones)
+}
+
 /// Chooses the name of the node that `add` or `replace` starts. The node gets the next number, unless the
 /// command reuses the name of a node that has left.
-fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command, String> {
-    let (name, is_replaced) = match &command {
-        Command::Add(name) => (name.clone(), None),
-        Command::Replace(old, new) => (new.clone(), Some(old.clone())),
-        _ => return Ok(command),
-    };
+fn with_named_node(mut command: Command, scenario: &mut Scenario) -> Result<Command, String> {
+    let (Command::Add(name, _) | Command::Replace(_, name)) = &mut command else { return Ok(command) };
     let next = format!("n{}", scenario.nodes + scenario.added + 1);
-    let name = match name {
+    *name = Some(match name.take() {
         Some(name) if !name.eq_ignore_ascii_case(&next) => {
             let named = command::node(&name, &scenario.names()).ok();
             let has_left = |step: &Step| match &step.action {
@@ -275,11 +293,8 @@ fn with_named_node(command: Command, scenario: &mut Scenario) -> Result<Command,
             scenario.added += 1;
             next
         }
-    };
-    Ok(match is_replaced {
-        Some(old) => Command::Replace(old, Some(name)),
-        None => Command::Add(Some(name)),
-    })
+    });
+    Ok(command)
 }
 
 /// A step's verb, which determines the expectations that may follow it.

@@ -119,6 +119,10 @@ impl ScenarioRun<'_> {
             self.write_line(&format!("# {}", scenario.title));
         }
         let mut text = format!("{} nodes, {} replicas", scenario.nodes, scenario.replicas);
+        let zones = scenario.initial_zones();
+        for zone in zones.names() {
+            text += &format!("; zone {zone} has {}", zones.nodes_in(zone).join(", "));
+        }
         for owned in &scenario.keys {
             text += &format!("; {} is owned by {}", owned.key, owned.owners.join(", "));
         }

@@ -11,6 +11,7 @@ pub use starling_text::request::ContextSource;
 use super::command::Command;
 use super::expectation::Expectation;
 use super::parse::{self, ScenarioError};
+use super::zones::{ZoneList, Zones};
 
 /// A scenario: the cluster, the steps, and the expected results.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub struct Scenario {
     pub added: u16,
     /// The initial replication factor. Default 3.
     pub replicas: Replicas,
+    /// The zones of the initial nodes. Default none.
+    pub zones: ZoneList,
     /// The keys that are pinned to particular replicas.
     pub keys: Vec<KeyOwners>,
     pub steps: Vec<Step>,
@@ -231,6 +234,12 @@ impl Scenario {
         (1..=self.nodes + self.added).map(|number| format!("n{number}")).collect()
     }
 
+    /// Where the initial nodes are.
+    #[must_use]
+    pub fn initial_zones(&self) -> Zones {
+        self.zones.assign(self.nodes).unwrap_or_default()
+    }
+
     /// Whether any step starts a ring change.
     #[must_use]
     pub fn changes_ring(&self) -> bool {
@@ -254,7 +263,7 @@ impl Scenario {
             if let StepAction::Command(command) = &step.action {
                 match command {
                     Command::Replicas(count) => replicas = *count,
-                    Command::Add(name) => members.extend(name.clone()),
+                    Command::Add(name, _) => members.extend(name.clone()),
                     Command::Replace(old, new) => {
                         members.remove(old);
                         members.extend(new.clone());

@@ -13,6 +13,7 @@ use serde::Serialize;
 use starling_core::wire::client::{Fault, Health, MemberView};
 
 use super::scenario::link_faults;
+use super::scenario::zones::Zones;
 pub use key::{ActorNames, Held, KeySnapshot};
 pub use messages::{Labels, Message, MessageLog};
 pub use operation::{Operation, OperationEnding, ShownOperation, Verdict};
@@ -26,6 +27,8 @@ pub struct Snapshot {
     pub nodes: Vec<NodeSnapshot>,
     /// The directed links that have a fault.
     pub faults: Vec<FaultyLink>,
+    /// Empty if the cluster has no zones.
+    pub zones: Vec<ZoneSnapshot>,
     /// The latest ring version that any node has reported.
     pub ring: Option<RingSnapshot>,
     /// The keys that the page is following.
@@ -63,6 +66,31 @@ pub struct NodeSnapshot {
     pub slots_refilling: u64,
     /// Its clock's offset from the median of the other clocks, in whole seconds.
     pub clock_offset_s: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ZoneSnapshot {
+    name: String,
+    nodes: Vec<String>,
+    /// The round-trip times to the zones that come later in the list, unless they are zero.
+    round_trips_ms: BTreeMap<String, u32>,
+}
+
+impl ZoneSnapshot {
+    #[must_use]
+    pub fn all(zones: &Zones) -> Vec<ZoneSnapshot> {
+        let snapshots = zones.names().into_iter().map(|zone| {
+            let round_trips = zones.round_trips().iter().filter(|((first, _), _)| first == zone);
+            ZoneSnapshot {
+                name: zone.to_string(),
+                nodes: zones.nodes_in(zone),
+                round_trips_ms: round_trips
+                    .map(|((_, other), millis)| (other.to_string(), *millis))
+                    .collect(),
+            }
+        });
+        snapshots.collect()
+    }
 }
 
 /// A directed link with a fault.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use starling_check::scenario::link_faults::LinkFaults;
 use starling_client::{AdminError, Client};
+use starling_core::ring::Zone;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{AdminAnswer, AdminRequest, ClientFaultSource, Code, Request};
 
@@ -39,8 +40,18 @@ impl Lab {
         self.change_faults(|faults, _| faults.heal())
     }
 
+    /// Sets the round-trip time between zones. The result is as for [`change_faults`](Lab::change_faults).
+    pub fn set_round_trip(&mut self, pairs: &[(Zone, Zone)], millis: u32) -> Result<Vec<String>, String> {
+        self.zones.set_round_trip(pairs, millis);
+        self.change_faults(|_, _| {})
+    }
+
+    fn has_plain_links(&self) -> bool {
+        self.faults.is_empty() && self.zones.round_trips().is_empty()
+    }
+
     pub(super) fn has_faults(&self) -> bool {
-        !self.faults.is_empty() || !self.client_faults.is_empty()
+        !self.has_plain_links() || !self.client_faults.is_empty()
     }
 
     /// Changes the link faults and applies them on the running nodes. Paused and stopped nodes get them when
@@ -87,13 +98,14 @@ impl Lab {
     pub(super) fn apply_faults(&mut self, names: &[String]) -> Result<(), String> {
         let mut tasks = Vec::new();
         for name in names {
-            let link_faults: Vec<AdminRequest> = if self.faults.is_empty() {
+            let link_faults: Vec<AdminRequest> = if self.has_plain_links() {
                 vec![AdminRequest::ClearFaults]
             } else {
                 let peers = self.record.nodes.iter().filter(|peer| peer.name != *name);
                 peers
                     .map(|peer| {
                         let (outbound, inbound) = self.faults.at(name, &peer.name);
+                        let outbound = self.zones.delayed(name, &peer.name, outbound);
                         AdminRequest::SetFault { peer: peer.address, outbound, inbound }
                     })
                     .collect()

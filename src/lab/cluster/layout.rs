@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use starling_check::scenario::link_faults::LinkFaults;
+use starling_check::scenario::zones::Zones;
 
 use super::super::process::{NodeProcess, State};
 use super::Lab;
@@ -16,6 +17,8 @@ pub struct Layout {
     pub nodes: Vec<(String, SocketAddr, State)>,
     /// The link faults in effect.
     pub faults: LinkFaults,
+    /// Where the nodes are.
+    pub zones: Zones,
     /// The sockets over which the processes report messages.
     pub sockets: Vec<Arc<UnixStream>>,
 }
@@ -46,7 +49,7 @@ impl Lab {
             .map(|(node, record)| (record.name.clone(), record.address, node.state(&mut self.supervisor)));
         let nodes = nodes.collect();
         let sockets = self.nodes.iter().filter_map(NodeProcess::socket).collect();
-        let layout = Layout { nodes, faults: self.faults.clone(), sockets };
+        let layout = Layout { nodes, faults: self.faults.clone(), zones: self.zones.clone(), sockets };
         *self.layout.0.lock().unwrap_or_else(PoisonError::into_inner) = layout;
     }
 }

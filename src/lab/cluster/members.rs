@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use starling_client::AskError;
 use starling_core::id::NodeId;
+use starling_core::ring::Zone;
 use starling_core::ring::edit::RingEdit;
 use starling_core::ring::entry::Name;
 use starling_core::ring::replicas::Replicas;
@@ -25,8 +26,8 @@ const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
 impl Lab {
     /// Starts a new node that joins the ring. Without a name, it gets the next number.
-    pub fn add(&mut self, name: Option<&str>) -> Result<Vec<String>, String> {
-        let (name, node) = self.start_new(name, true)?;
+    pub fn add(&mut self, name: Option<&str>, zone: Option<Zone>) -> Result<Vec<String>, String> {
+        let (name, node) = self.start_new(name, zone, true)?;
         let message = format!("{name}: started and joining; use `wait` to wait until it has its slots");
         self.begin_change(vec![RingEdit::Add { node }], message)
     }
@@ -91,7 +92,7 @@ impl Lab {
             _ => true,
         };
         let member = self.id_of_member(old)?;
-        let (new, node) = self.start_new(new, false)?;
+        let (new, node) = self.start_new(new, self.zones.of(old).cloned(), false)?;
         let message = format!("{new}: started and replacing {old}; use `wait` to wait for completion");
         self.begin_change(vec![RingEdit::Replace { old: member, new: node, is_lost }], message)
     }
@@ -225,7 +226,12 @@ impl Lab {
     }
 
     /// Starts a node with an empty data directory. If `joins` is false, it waits to be admitted.
-    fn start_new(&mut self, name: Option<&str>, joins: bool) -> Result<(String, NodeId), String> {
+    fn start_new(
+        &mut self,
+        name: Option<&str>,
+        zone: Option<Zone>,
+        joins: bool,
+    ) -> Result<(String, NodeId), String> {
         let number = |name: &String| name.strip_prefix('n').and_then(|number| number.parse::<u32>().ok());
         let last = self.record().names().iter().filter_map(number).max().unwrap_or_default();
         let name = name.map_or_else(|| format!("n{}", last + 1), str::to_owned);
@@ -236,13 +242,14 @@ impl Lab {
             Some(_) => return Err(format!("a node named {name} already exists")),
             None => {
                 let addresses = free_addresses(1).map_err(|error| error.to_string())?;
-                let record = |address| NodeRecord { name: name.clone(), address, joined: true };
+                let record = |address| NodeRecord { name: name.clone(), address, joined: true, zone: None };
                 self.record.nodes.extend(addresses.into_iter().map(record));
                 self.nodes.push(NodeProcess::new(&self.dir, &name));
                 self.nodes.len() - 1
             }
         };
         let name = self.nodes[index].name.clone();
+        self.record.nodes[index].zone = self.zones.add_node(&name, zone);
         self.faults.add_node(&name, &self.record.names());
         self.start_empty(index, joins).map_err(|error| error.to_string())?;
         if self.has_faults() {

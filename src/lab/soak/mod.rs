@@ -77,7 +77,7 @@ impl Soak {
         // This flag is never set. Setting it would abort the lab's long-running operations, but an
         // interrupted soak must still heal the cluster and check the history.
         let interrupted = Arc::new(AtomicBool::new(false));
-        let mut lab = Lab::open(dir, Some(options.nodes), Some(REPLICAS), interrupted)?;
+        let mut lab = Lab::open(dir, Some(options.nodes), Some(REPLICAS), None, interrupted)?;
         let started = lab.start(say).and_then(|()| {
             let connections = Connections::open(&lab, options.clients).map_err(LabError::Process)?;
             let redis = options.redis.then(|| RedisWorkload::open(&lab)).transpose();

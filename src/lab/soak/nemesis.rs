@@ -301,7 +301,7 @@ impl Nemesis {
             Fault::Replace(node) if is_running(&mut self.lab, node) => {
                 self.lab.replace(node, free.as_deref())
             }
-            _ if self.nodes.len() < self.nodes_min + 2 => self.lab.add(free.as_deref()),
+            _ if self.nodes.len() < self.nodes_min + 2 => self.lab.add(free.as_deref(), None),
             _ => return,
         };
         match changed {

@@ -42,6 +42,7 @@ const FILES: &[(&str, &str)] = files![
     "picture/layout.js",
     "picture/picture.css",
     "picture/ring.js",
+    "picture/zones.js",
     "picture/controls.js",
     "placement.js",
     "preferences.js",

@@ -9,12 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_check::history::WriteId;
 use starling_check::invariants::Invariant;
+use starling_check::scenario::zones::Zones;
 use starling_check::snapshot::{
     self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
+    ZoneSnapshot,
 };
 use starling_core::causality::Record;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::Moment;
+use starling_core::wire::client::Fault;
 use starling_core::wire::tap::Sighting;
 use starling_protocol::tap::Tap;
 
@@ -44,6 +47,8 @@ const KEYS_MAX: usize = 16;
 pub(crate) struct Recorder {
     pub(crate) frames: Vec<Frame>,
     pub(crate) rings: Rings,
+    /// A scenario's zones.
+    pub(super) zones: Zones,
     pub(crate) actors: ActorNames,
     pub(crate) taps: Taps,
     /// When each scenario step started, in microseconds.
@@ -159,7 +164,13 @@ impl Recorder {
         };
         Snapshot {
             nodes: hosts().map(|(host, name)| node_snapshot(cluster, host, name.clone())).collect(),
-            faults: FaultyLink::between(&names, |from, to| cluster.network.fault(from, to)),
+            faults: FaultyLink::between(&names, |from, to| {
+                // The distance between two zones is not a fault.
+                let (fault, distance) =
+                    (cluster.network.fault(from, to), self.zones.delay_ms(&names[from], &names[to]));
+                Fault { delay_ms: fault.delay_ms.saturating_sub(distance), ..fault }
+            }),
+            zones: ZoneSnapshot::all(&self.zones),
             ring: self.rings.newest(),
             keys: self.taps.names.keys.iter().map(key).collect(),
         }

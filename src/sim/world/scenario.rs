@@ -19,6 +19,7 @@ use starling_check::scenario::script::{DiskState, SimFault};
 use starling_check::scenario::target::{
     ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest,
 };
+use starling_check::scenario::zones::Zones;
 use starling_check::scenario::{Outcome, Scenario, clients, run_on};
 use starling_core::causality::OperationId;
 use starling_core::id::NodeId;
@@ -82,6 +83,7 @@ struct SimTarget {
     /// The virtual time at which the scenario began.
     began: Moment,
     faults: LinkFaults,
+    zones: Zones,
     names: Vec<String>,
     /// The membership changes that the scenario has requested.
     wanted: RingRequest,
@@ -95,13 +97,16 @@ impl SimTarget {
         // A node whose directory is moved aside should come back quickly, whatever the seed.
         world.cluster.swarm.span_max = Duration::from_secs(1);
         let founders = usize::from(scenario.nodes);
+        let zones = scenario.initial_zones();
         for (index, host) in world.cluster.hosts.iter_mut().enumerate() {
             host.config.found = (index < founders).then_some(scenario.nodes);
+            host.config.zone = zones.of(&host::name(index)).cloned().unwrap_or_default();
         }
         SimTarget {
             world,
             began: Moment::default(),
             faults: LinkFaults::default(),
+            zones,
             names: scenario.names(),
             wanted: RingRequest::QUESTION,
         }
@@ -123,6 +128,7 @@ impl SimTarget {
     }
 
     fn bootstrap(&mut self) -> Result<(), String> {
+        self.apply_faults();
         for host in 0..self.world.cluster.hosts.len() {
             if self.world.cluster.hosts[host].config.found.is_some() {
                 self.world.cluster.queue.push(Moment::default(), Event::Start { host });
@@ -139,9 +145,13 @@ impl SimTarget {
     }
 
     fn apply_faults(&mut self) {
+        if let Some(recorder) = &mut self.world.recorder {
+            recorder.zones = self.zones.clone();
+        }
         for (from, sender) in self.names.iter().enumerate() {
             for (to, receiver) in self.names.iter().enumerate() {
-                self.world.cluster.network.set_fault((from, to), self.faults.of(sender, receiver));
+                let fault = self.zones.delayed(sender, receiver, self.faults.of(sender, receiver));
+                self.world.cluster.network.set_fault((from, to), fault);
             }
         }
     }
@@ -222,6 +232,7 @@ impl ScenarioTarget for SimTarget {
         match command {
             Command::Partition(groups) => self.faults.partition(groups),
             Command::Fault(links, change) => self.faults.change(links, *change, &self.names),
+            Command::RoundTrip(pairs, millis) => self.zones.set_round_trip(pairs, *millis),
             Command::Heal => {
                 self.faults.heal();
                 self.world.connections.echoes.clear();
@@ -266,7 +277,7 @@ impl ScenarioTarget for SimTarget {
             }
             Command::Resume(names) => self.hosts(names).into_iter().for_each(|host| self.resume(host)),
             Command::Wait(span) => self.wait(*span)?,
-            Command::Add(_)
+            Command::Add(..)
             | Command::Replicas(_)
             | Command::Leave(_)
             | Command::Remove(_)

@@ -102,3 +102,14 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     open_panel(&browser, "membership");
     browser.sees("#members", "n1 running 16,384 0");
 }
+
+#[test]
+fn zones_are_drawn_and_can_be_selected() {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    browser.open(&lab.url("scenario=lost_site&step=4"));
+    browser.sees("#zone-labels", "40 ms");
+    assert_eq!((browser.count(".zone"), browser.count(".link.impaired")), (3, 0));
+    browser.click(".zone-name");
+    browser.sees("#selection", "n4");
+    assert_eq!(browser.errors(), [""; 0]);
+}

@@ -222,10 +222,10 @@ fn new_node_gets_the_next_number_or_reuses_a_departed_name() {
     assert_eq!(
         commands.collect::<Vec<_>>(),
         [
-            Command::Add(Some(name("n4"))),
+            Command::Add(Some(name("n4")), None),
             Command::Replace(name("n2"), Some(name("n5"))),
             Command::Leave(vec![name("n1"), name("n4")]),
-            Command::Add(Some(name("n1"))),
+            Command::Add(Some(name("n1")), None),
             Command::Kill(vec![name("n5")]),
         ]
     );

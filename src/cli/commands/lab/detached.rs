@@ -12,6 +12,7 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 
 use nix::sys::signal::SigSet;
+use starling_check::scenario::zones::ZoneList;
 use starling_lab::cluster::Lab;
 use starling_lab::program;
 use starling_lab::record::LabRecord;
@@ -46,6 +47,8 @@ pub(crate) struct DetachedLabArgs {
     nodes: Option<u16>,
     #[arg(long)]
     replicas: Option<u8>,
+    #[arg(long, value_parser = ZoneList::parse)]
+    zones: Option<ZoneList>,
     #[arg(long)]
     web: Option<u16>,
     #[arg(long, default_value = "detached")]
@@ -85,7 +88,7 @@ pub(super) fn detach(dir: &Path, args: &LabArgs) -> CommandResult {
 
 /// Starts a lab in a background process, and waits until all of its nodes are running.
 pub(super) fn start(dir: &Path, args: &LabArgs, lifetime: Lifetime) -> Result<Started, Failure> {
-    let LabArgs { nodes, replicas, web, .. } = args;
+    let LabArgs { nodes, replicas, zones, web, .. } = args;
     std::fs::create_dir_all(dir).map_err(|error| Failure::Failed(format!("{}: {error}", dir.display())))?;
     let log = dir.join("supervisor.log");
     let log = File::options().create(true).append(true).open(&log).map_err(Failure::failed)?;
@@ -96,6 +99,9 @@ pub(super) fn start(dir: &Path, args: &LabArgs, lifetime: Lifetime) -> Result<St
     }
     if let Some(replicas) = replicas {
         command.args(["--replicas", &replicas.to_string()]);
+    }
+    if let Some(zones) = zones {
+        command.args(["--zones", &zones.to_string()]);
     }
     if let Some(port) = web {
         command.args(["--web", &port.to_string()]);
@@ -166,8 +172,9 @@ impl DetachedLabArgs {
     fn start(&self) -> Result<(Interpreter, Events), Failure> {
         let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
         let interrupted = super::catch_signals()?;
-        let mut lab = Lab::open(&self.dir, self.nodes, self.replicas, Arc::clone(&interrupted))
-            .map_err(Failure::failed)?;
+        let mut lab =
+            Lab::open(&self.dir, self.nodes, self.replicas, self.zones.as_ref(), Arc::clone(&interrupted))
+                .map_err(Failure::failed)?;
         if let Err(error) = lab.start(&mut send) {
             lab.shutdown();
             return Err(Failure::failed(error));

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_check::scenario::command::{Command, VERBS, node};
+use starling_check::scenario::zones::Zones;
 use starling_lab::cluster::client_faults::command::{self as client_faults, Rule};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{ControlReply, ControlRequest};
@@ -39,6 +40,7 @@ pub(super) const WORDS: &[&str] = &[
     "loss",
     "duplicate",
     "reorder",
+    "rtt",
     "lose-reply",
     "lose-request",
     "delay-reply",
@@ -143,6 +145,8 @@ struct DoneJson<'a> {
 #[derive(Serialize)]
 struct NodeJson {
     node: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<String>,
     address: String,
     process: &'static str,
     pid: Option<u32>,
@@ -266,7 +270,7 @@ impl Interpreter {
             return self.operate(operation, shown, origin);
         }
         let names = self.lab.record().names();
-        if let Some(command) = Command::parse_noting(&words, &names, assumed) {
+        if let Some(command) = Command::parse_noting(&words, &names, self.lab.zones(), assumed) {
             return self.command(command?, &verb, shown);
         }
         if let Some(rule) = Rule::parse(&words) {
@@ -318,14 +322,18 @@ impl Interpreter {
         let said = match command {
             Command::Status => {
                 let (report, client_faults) = (self.lab.report(), self.lab.client_faults().described());
-                let out = match (shown.json, client_faults.is_empty()) {
-                    (true, _) => reports_json(report, &client_faults),
-                    (false, true) => reports_table(&report),
-                    (false, false) => {
-                        format!("{}\n{}", reports_table(&report), client_faults_line(&client_faults))
-                    }
-                };
-                return Ok(Outcome { out, ok: true });
+                let zones = self.lab.zones();
+                if shown.json {
+                    return Ok(Outcome { out: reports_json(report, zones, &client_faults), ok: true });
+                }
+                let mut lines = vec![reports_table(&report)];
+                if !zones.is_empty() {
+                    lines.extend(zone_lines(zones));
+                }
+                if !client_faults.is_empty() {
+                    lines.push(client_faults_line(&client_faults));
+                }
+                lines
             }
             Command::Partition(groups) => {
                 let groups_text: Vec<_> = groups.iter().map(|group| group.join(",")).collect();
@@ -334,6 +342,10 @@ impl Interpreter {
             }
             Command::Fault(links, change) => {
                 self.lab.change_faults(|faults, nodes| faults.change(&links, change, nodes))?
+            }
+            Command::RoundTrip(pairs, millis) => {
+                let later = self.lab.set_round_trip(&pairs, millis)?;
+                prepend(round_trips_line(self.lab.zones()), later)
             }
             Command::Heal => {
                 let others = if self.lab.client_faults().is_empty() { "" } else { " and client faults" };
@@ -354,7 +366,7 @@ impl Interpreter {
                 }
                 said
             }
-            Command::Add(name) => self.lab.add(name.as_deref())?,
+            Command::Add(name, zone) => self.lab.add(name.as_deref(), zone)?,
             Command::Leave(names) => self.lab.leave(&names)?,
             Command::Remove(names) => self.lab.remove(&names)?,
             Command::GiveUp(names) => self.lab.give_up(&names)?,
@@ -527,16 +539,29 @@ fn reports_table(reports: &[NodeReport]) -> String {
     columns.text()
 }
 
+fn zone_lines(zones: &Zones) -> [String; 2] {
+    let all = zones.names().into_iter().map(|zone| format!("{zone} ({})", zones.nodes_in(zone).join(", ")));
+    [format!("zones: {}", Vec::from_iter(all).join(", ")), round_trips_line(zones)]
+}
+
+fn round_trips_line(zones: &Zones) -> String {
+    let all =
+        zones.round_trips().iter().map(|((one, other), millis)| format!("{one} <> {other} {millis} ms"));
+    let all = Vec::from_iter(all).join(", ");
+    format!("round trips: {}", if all.is_empty() { "no delays between zones" } else { &all })
+}
+
 fn client_faults_line(faults: &[String]) -> String {
     format!("client faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join("; ") })
 }
 
-fn reports_json(reports: Vec<NodeReport>, client_faults: &[String]) -> String {
+fn reports_json(reports: Vec<NodeReport>, zones: &Zones, client_faults: &[String]) -> String {
     let lines = reports.into_iter().map(|report| {
         let (process, pid) = process_of(&report.state);
         let note = note_of(&report);
         let status = report.status.ok();
         to_line(&NodeJson {
+            zone: zones.of(&report.name).map(ToString::to_string),
             node: report.name,
             address: report.address.to_string(),
             process,
@@ -598,7 +623,7 @@ mod tests {
         };
         assert!(reports_table(std::slice::from_ref(&report)).contains("killed"));
         assert_eq!(
-            reports_json(vec![report], &[]),
+            reports_json(vec![report], &Zones::default(), &[]),
             r#"{"node":"n2","address":"127.0.0.1:7000","process":"down","pid":null,"serving":false,"slots_owned":null,"keys":null,"faults":["cut > n1"],"note":"killed"}"#
         );
     }

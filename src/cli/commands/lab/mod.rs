@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 
 use signal_hook::SigId;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use starling_check::scenario::zones::ZoneList;
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{self, ControlReply, ControlRequest};
 use starling_lab::record::LabRecord;
@@ -59,6 +60,9 @@ Examples:
   # Three nodes, with their data kept in ./small
   starling lab --nodes 3 --dir ./small
 
+  # Six nodes at three sites. Then try `rtt 40ms` and `partition east`
+  starling lab --nodes 6 --zones east,west,north
+
   # Run in the background. Quote commands that contain pipes or arrows
   starling lab --dir ./lab --detach
   starling lab --dir ./lab 'partition n1,n2 | n3,n4,n5'
@@ -81,6 +85,9 @@ pub(crate) struct LabArgs {
     /// Replicas per key in a new lab [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: Option<u8>,
+    /// Zones of a new lab, such as east,west,north, or their number. Nodes are assigned to them in turn
+    #[arg(long, value_name = "NAMES", value_parser = ZoneList::parse)]
+    zones: Option<ZoneList>,
     /// Directory for the lab's data and logs [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -91,7 +98,7 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0", conflicts_with_all = ["command", "scenario"])]
     web: Option<u16>,
     /// Run the scenario in this file on a lab of the size that it specifies, then exit
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "detach", "command"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "zones", "detach", "command"])]
     scenario: Option<PathBuf>,
     /// Run this shell command against the lab, then stop the lab and exit with the command's exit code
     #[arg(long, value_name = "SHELL_COMMAND", conflicts_with_all = ["detach", "scenario", "command"])]
@@ -102,7 +109,7 @@ pub(crate) struct LabArgs {
     #[command(flatten)]
     shown: OutputOptions,
     /// Command to send to the lab that is running in --dir, or else in $STARLING_LAB
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas"])]
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, conflicts_with_all = ["nodes", "replicas", "zones"])]
     command: Vec<String>,
 }
 
@@ -136,6 +143,7 @@ impl LabArgs {
         if let Some(scenario) = &scenario {
             scenario.check_for_lab().map_err(Failure::Failed)?;
             self.nodes = Some(scenario.nodes);
+            self.zones = Some(scenario.zones.clone());
             self.replicas = u8::try_from(scenario.replicas.get()).ok();
         }
         let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
@@ -152,7 +160,8 @@ impl LabArgs {
         catch_signal(SIGTERM, &interrupted)?;
         catch_signal(SIGHUP, &interrupted)?;
         let mut lab =
-            Lab::open(&dir, self.nodes, self.replicas, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+            Lab::open(&dir, self.nodes, self.replicas, self.zones.as_ref(), Arc::clone(&interrupted))
+                .map_err(Failure::failed)?;
         let progress = output::spinner("starting");
         let started = lab.start(&mut |message| progress.set_message(message.to_owned()));
         progress.finish_and_clear();

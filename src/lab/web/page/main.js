@@ -22,6 +22,7 @@ import "./picture/flights.js";
 import "./picture/gestures.js";
 import "./picture/key-marks.js";
 import "./picture/ring.js";
+import "./picture/zones.js";
 import "./tooltip.js";
 import { isStatic } from "./api.js";
 import { byId, dialog, input, onSubmit, setText } from "./dom.js";

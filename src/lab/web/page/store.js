@@ -5,7 +5,7 @@ const fresh = () => ({
   /** @type {Source | null} */
   source: null,
   /** @type {Snapshot} */
-  snapshot: { nodes: [], faults: [], ring: null, keys: [] },
+  snapshot: { nodes: [], faults: [], zones: [], ring: null, keys: [] },
   /** The time of the snapshot, in microseconds. */
   nowUs: 0,
   /** The frames up to now. @type {Frame[]} */

@@ -3,6 +3,7 @@
 interface Snapshot {
   nodes: Member[];
   faults: FaultyLink[];
+  zones: Zone[];
   ring: Ring | null;
   keys: Key[];
 }
@@ -20,6 +21,7 @@ interface Member {
 }
 
 type FaultyLink = { from: string; to: string; cut: boolean; text: string };
+type Zone = { name: string; nodes: string[]; round_trips_ms: Record<string, number> };
 type Ring = { version: number; stage: string; placement: number; next: number | null };
 type Placement = { members: string[]; owners: string };
 type Key = { name: string; slot: number; held: Record<string, Held | undefined> };

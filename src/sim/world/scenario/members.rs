@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_check::scenario::command::Command;
 use starling_core::id::NodeId;
+use starling_core::ring::Zone;
 use starling_core::ring::edit::RingEdit;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::wire::client::{Health, Request};
@@ -64,7 +65,9 @@ impl SimTarget {
     /// Executes a membership command. Returns once the ring change has started.
     pub(super) fn change_members(&mut self, command: &Command) -> Result<(), String> {
         let edits = match command {
-            Command::Add(name) => vec![RingEdit::Add { node: self.start_new(name.as_deref(), true)? }],
+            Command::Add(name, zone) => {
+                vec![RingEdit::Add { node: self.start_new(name.as_deref(), zone.clone(), true)? }]
+            }
             Command::Leave(names) => {
                 let edit = |host| match self.id_if_running(host) {
                     Some(node) => Ok(RingEdit::Remove { node, is_lost: false }),
@@ -93,7 +96,8 @@ impl SimTarget {
                 let member = host.and_then(|host| self.world.cluster.hosts[host].id);
                 let member = member.ok_or_else(|| format!("{old} is not a member"))?;
                 let is_lost = host.and_then(|host| self.id_if_running(host)).is_none();
-                vec![RingEdit::Replace { old: member, new: self.start_new(new.as_deref(), false)?, is_lost }]
+                let new = self.start_new(new.as_deref(), self.zones.of(old).cloned(), false)?;
+                vec![RingEdit::Replace { old: member, new, is_lost }]
             }
             Command::Replicas(count) => {
                 self.wanted.edits.retain(|edit| !edit.sets_replicas());
@@ -179,13 +183,16 @@ impl SimTarget {
 
     /// Starts a node that is not in the cluster. If `joins` is false, the node waits to be added by a
     /// command.
-    fn start_new(&mut self, name: Option<&str>, joins: bool) -> Result<NodeId, String> {
+    fn start_new(&mut self, name: Option<&str>, zone: Option<Zone>, joins: bool) -> Result<NodeId, String> {
         let host = self.names.iter().position(|known| Some(known.as_str()) == name);
         let host = host.ok_or("a new node in a scenario needs a name")?;
         if self.is_member(host) {
             return Err(format!("{} is already in the cluster", host::name(host)));
         }
         self.world.cluster.hosts[host].config.joins = joins;
+        self.world.cluster.hosts[host].config.zone =
+            self.zones.add_node(&host::name(host), zone).unwrap_or_default();
+        self.apply_faults();
         self.world.cluster.queue.push_after(Duration::ZERO, Event::Start { host });
         self.await_service(&[host])?;
         self.id_if_running(host).ok_or_else(|| format!("{} is not running", host::name(host)))

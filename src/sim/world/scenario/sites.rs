@@ -2,7 +2,7 @@
 
 use starling_core::causality::Condition;
 use starling_core::ring::member::Zone;
-use starling_core::wire::client::{Answer, Fault, Outcome as WriteOutcome};
+use starling_core::wire::client::{Answer, Outcome as WriteOutcome};
 
 use super::*;
 
@@ -28,15 +28,12 @@ struct Sites {
 
 impl Sites {
     fn start(nodes: usize, round_trips: [[u32; 3]; 3]) -> Sites {
-        let scenario = Scenario::parse(&format!("nodes {nodes}\nat 1s get k")).unwrap();
+        let scenario =
+            Scenario::parse(&format!("nodes {nodes}\nzones site0,site1,site2\nat 1s get k")).unwrap();
         let mut target = SimTarget::new(&scenario, &options(&scenario, 1, Recording::Nothing));
-        let cluster = &mut target.world.cluster;
-        for from in 0..nodes {
-            cluster.hosts[from].config.zone = Zone::new(format!("site{}", from % 3)).unwrap();
-            for to in 0..nodes {
-                let delay_ms = (round_trips[from % 3][to % 3] + u32::from(from < to)) / 2;
-                cluster.network.set_fault((from, to), Fault { delay_ms, ..Fault::default() });
-            }
+        let site = |number: usize| Zone::new(format!("site{number}")).unwrap();
+        for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+            target.zones.set_round_trip(&[(site(one), site(other))], round_trips[one][other]);
         }
         target.bootstrap().unwrap();
         target.world.run_for(Duration::from_secs(2));

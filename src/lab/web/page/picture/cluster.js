@@ -7,7 +7,8 @@ import { arrowhead, between, path } from "./geometry.js";
 import { canvas, layout } from "./layout.js";
 
 function drawSides() {
-  const [{ at, radius, isCrowded }, groups] = [layout(), sides()];
+  const { names, at, radius, isCrowded } = layout();
+  const groups = sides().map((side) => names.filter((name) => side.includes(name)));
   const width = 2 * radius + (isCrowded ? 4 : 40);
   if (groups.length < 2) return [];
   return groups.map((group, index) =>
@@ -111,5 +112,5 @@ subscribe(() => {
   update("sides", [names, faults], drawSides);
   update("links", [names, faults, state.selected], drawLinks);
   const nodes = members().map((node) => [node.name, node.process, node.clock_offset_s, node.slots_refilling > 0]);
-  update("nodes", [nodes, state.selected], drawNodes);
+  update("nodes", [names, nodes, state.selected], drawNodes);
 });

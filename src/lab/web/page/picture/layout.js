@@ -1,7 +1,7 @@
 // Where things are in the picture. The nodes sit on a circle inside the ring, and the clients in the corners.
 
 import { shownClients } from "../clients.js";
-import { change, members } from "../store.js";
+import { change, members, state } from "../store.js";
 import { distance, polar } from "./geometry.js";
 
 export const [RING_INNER, RING_OUTER] = [252, 273];
@@ -24,7 +24,10 @@ function corners() {
 }
 
 export function layout() {
+  /** The nodes of a zone sit next to each other. @param {string} name */
+  const zoneOf = (name) => state.snapshot.zones.findIndex(({ nodes }) => nodes.includes(name));
   const names = members().map((node) => node.name);
+  names.sort((one, other) => zoneOf(one) - zoneOf(other));
   const isCrowded = names.length > DETAILED_MAX;
   const orbit = isCrowded ? 215 : 160;
   /** @param {string} name */

@@ -60,8 +60,8 @@ const live = {
 
 /** The parts of a snapshot whose history the page shows. @param {Frame} [frame] */
 function outline(frame) {
-  const { nodes, keys, ring, faults } = frame?.snapshot ?? {};
-  return JSON.stringify([nodes?.map(({ process }) => process), keys, ring, faults]);
+  const { nodes, keys, ring, faults, zones } = frame?.snapshot ?? {};
+  return JSON.stringify([nodes?.map(({ process }) => process), keys, ring, faults, zones]);
 }
 
 async function poll() {
