@@ -67,10 +67,15 @@ pub(crate) struct TestLab {
 impl TestLab {
     /// Starts a lab and waits until all its nodes are serving.
     pub(crate) fn start(nodes: u16) -> TestLab {
+        TestLab::start_with(nodes, &[])
+    }
+
+    pub(crate) fn start_with(nodes: u16, flags: &[&str]) -> TestLab {
         let place = Place::new();
         let said = std::fs::File::create(place.path("said")).unwrap();
         let child = place
             .command(&["lab", "--nodes", &nodes.to_string(), "--dir", &place.text("lab")])
+            .args(flags)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(said)

@@ -44,6 +44,7 @@ mod soak;
 mod testing;
 mod tutorial;
 mod web;
+mod zones;
 
 /// The same allocator as the binary, which makes the simulator faster.
 #[global_allocator]

@@ -8,6 +8,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::wire::client::{Status, Topology};
 
+use super::zones::ZoneReport;
 use crate::cluster::copying::CopyProgress;
 use crate::cluster::status::{Answers, counter, disk_full_note};
 use crate::output::{self, duration_text};
@@ -17,6 +18,7 @@ use crate::output::{self, duration_text};
 pub(crate) struct ClusterHealth {
     pub(super) slots: SlotCounts,
     pub(super) repair: RepairWork,
+    pub(super) zones: ZoneReport,
     /// The number of nodes that replied, and the total number of nodes.
     pub(super) answered: (usize, usize),
     /// The number of nodes that refuse writes because their disks are nearly full.
@@ -120,6 +122,11 @@ impl ClusterHealth {
         let reaches = |from: &NodeId, to: &NodeId| {
             from == to || serving.get(from).is_some_and(|out| !out.contains(to)) && may_serve(to)
         };
+        // A node that most of the others cannot reach does not help them to form a quorum.
+        let is_connected =
+            |node: &NodeId| 2 * serving.keys().filter(|from| reaches(from, node)).count() >= serving.len();
+        let connected: BTreeSet<NodeId> = serving.keys().copied().filter(is_connected).collect();
+        let is_up = |node| connected.contains(&node);
         let mut slots = SlotCounts { all: Slot::all().len(), ..SlotCounts::default() };
         for slot in Slot::all() {
             let owners = view.ring().owners(slot);
@@ -135,6 +142,7 @@ impl ClusterHealth {
         Some(ClusterHealth {
             slots,
             repair: RepairWork::of(&statuses),
+            zones: ZoneReport::of(view.ring(), is_up),
             answered: (statuses.len(), answers.len()),
             disk_full_nodes: statuses.iter().filter(|status| disk_full_note(status).is_some()).count(),
             ring_change: None,
@@ -231,6 +239,7 @@ impl ClusterHealth {
             ring_bytes_copied: self.copying.bytes_copied,
             ring_bytes_left: self.copying.left().map(|(bytes, _)| bytes),
             ring_left_ms: self.copying.left().map(|(_, millis)| millis),
+            zones: &self.zones,
         }
     }
 }
@@ -264,6 +273,8 @@ struct HealthJson<'a> {
     ring_bytes_copied: u64,
     ring_bytes_left: Option<u64>,
     ring_left_ms: Option<u64>,
+    #[serde(flatten)]
+    zones: &'a ZoneReport,
 }
 
 #[cfg(test)]

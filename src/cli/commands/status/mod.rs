@@ -3,6 +3,7 @@
 mod health;
 mod settings;
 mod verdict;
+mod zones;
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -32,7 +33,8 @@ use crate::requests::session::Session;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Queries every member, then summarises the cluster: how many of the 16384 slots have a quorum, how many are \
-fully replicated, and how much repair work is left. The last line is a verdict: healthy, degraded or \
+fully replicated, how much repair work is left, and which zone failures the cluster would survive. \
+The last line is a verdict: healthy, degraded or \
 unavailable. The exit code is 0 whatever the verdict; use --wait to fail if the cluster has not caught up. \
 With --via, only that node is queried and there is no summary.
 
@@ -119,6 +121,7 @@ impl StatusArgs {
         *most = if health.debt_keys() == 0 { 0 } else { health.debt_keys().max(*most) };
         let mut lines =
             vec![nodes, String::new(), health.lines(if self.watch.is_some() { *most } else { 0 })];
+        lines.extend(health.zones.line());
         lines.extend(staleness_line(&answers));
         lines.extend(certificates_line(&answers));
         lines.extend(settings.lines());
