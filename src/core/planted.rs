@@ -82,6 +82,7 @@ pub enum Planted {
     GivenUpWaitedFor,
     EarlierGainsForgotten,
     JointBeforeCopied,
+    LastReplicaNotRebuilt,
     CorruptReplicaVotes,
     CopiedFromOneReplica,
     DigestConfirmedBeforeDurable,

@@ -125,6 +125,7 @@ impl Node {
     /// Whether the change makes this node the only replica of a slot that it is still rebuilding. The change
     /// has to wait, because afterwards there would be no replica left to rebuild the slot from.
     fn rebuilds_last_replica(&self, view: &RingView) -> bool {
+        planted!(LastReplicaNotRebuilt => return false);
         let rebuilding = view.changed_slots() & &self.recovery.slots().incomplete();
         rebuilding.iter().any(|slot| view.next_owners(slot) == [self.id()])
     }

@@ -51,6 +51,7 @@ const SCENARIO_ONLY: &[(&str, Planted)] = &[
     ("majority_lost", Planted::GivenUpWaitedFor),
     ("overlapping_losses", Planted::UnreadableCounted),
     ("owner_misses_two_changes", Planted::EarlierGainsForgotten),
+    ("last_replica_is_rebuilding", Planted::LastReplicaNotRebuilt),
     ("newcomer_copies_first", Planted::JointBeforeCopied),
     ("corrupt_replica_does_not_vote", Planted::CorruptReplicaVotes),
     ("new_replica_needs_a_majority", Planted::CopiedFromOneReplica),
