@@ -56,8 +56,8 @@ pub(super) enum Step {
     /// The node on this host starts to leave, unless a ring change is in progress or the ring has no member
     /// to spare.
     Leave(usize),
-    /// The node on this host proposes a random replication factor, unless a ring change is in progress.
-    ChangeReplicas(usize),
+    /// The node on this host proposes this replication factor, unless a ring change is in progress.
+    SetReplicas(usize, u8),
 }
 
 /// The kinds of message that a schedule can drop.
@@ -150,7 +150,7 @@ pub(super) const RING_SCHEDULES_WITH_COPIES: [(&str, Schedule); 5] = [
     ("a voter restarts from a stale backup", ring_changes::voter_comes_back_from_a_copy),
 ];
 
-/// Schedules for runs in which the replication factor changes.
+/// Schedules for runs in which the replication factor changes. They get the replicas in preference order.
 pub(super) const REPLICA_SCHEDULES: [(&str, Schedule); 1] =
     [("some replicas miss a write while their number changes", ring_changes::write_while_the_count_changes)];
 

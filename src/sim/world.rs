@@ -343,9 +343,8 @@ impl World {
                         backups.restore(cluster, host);
                     }
                 }
-                Step::ChangeReplicas(host) => {
-                    let ring = self.nemesis.draw_replica_change(&self.cluster, host);
-                    self.propose(host, ring);
+                Step::SetReplicas(host, count) => {
+                    self.propose(host, nemesis::ring_with_replicas(&self.cluster, host, count));
                 }
                 Step::Leave(host) => self.propose(host, nemesis::ring_without(&self.cluster, host)),
             }

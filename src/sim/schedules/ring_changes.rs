@@ -122,16 +122,20 @@ pub(super) fn voter_comes_back_from_a_copy(roles: &Roles, rng: &mut Rng) -> Vec<
     ]
 }
 
-/// The replication factor changes, and some nodes miss a write at a random stage. After the change, those
-/// nodes are partitioned from the rest and serve a read.
+/// The replication factor goes up from three, or down to three. A majority of the new replicas misses a write
+/// at a random stage. After the change, those replicas are partitioned from the rest and serve a read.
 pub(super) fn write_while_the_count_changes(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let hosts = [roles.owners.as_slice(), &roles.others].concat();
-    let (reached, missed) = hosts.split_at(roles.owners.len() / 2 + 1);
+    let (first_two, rest) = hosts.split_at(2);
+    let (count, reached, missed) = match roles.owners.len() {
+        3 => (rng.between(5, 7) as u8, first_two, rest),
+        _ => (3, rest, first_two),
+    };
     let (writer, reader) = (reached[0], missed[0]);
-    let stage = if rng.chance(300) { Trigger::Prepares(writer) } else { Trigger::Joint(writer) };
+    let stage = if rng.chance(500) { Trigger::Prepares(writer) } else { Trigger::Joint(writer) };
     vec![
         Step::Await(Trigger::Changed(writer)),
-        Step::ChangeReplicas(writer),
+        Step::SetReplicas(writer, count),
         Step::Await(stage),
         Step::Wait(Duration::from_millis(rng.between(1, 900))),
         Step::Lose(Content::Write, missed.to_vec()),

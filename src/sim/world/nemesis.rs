@@ -96,12 +96,6 @@ impl Nemesis {
         Some(next)
     }
 
-    /// A ring version for a node to propose, in which only the replication factor changes.
-    pub(super) fn draw_replica_change(&mut self, cluster: &Cluster, index: usize) -> Option<VersionedRing> {
-        let ring = cluster.hosts[index].node()?.ring()?;
-        edit::apply(ring, cluster.replicas, &[self.draw_replicas(cluster)?], |_| None).ok().flatten()
-    }
-
     /// The new factor may exceed the number of members.
     fn draw_replicas(&mut self, cluster: &Cluster) -> Option<RingEdit> {
         let least = u64::from(cluster.swarm.replicas_min?);
@@ -141,6 +135,12 @@ pub(super) fn ring_without(cluster: &Cluster, index: usize) -> Option<VersionedR
     edit::apply(ring, cluster.replicas, &[RingEdit::Remove { node: node.id(), is_lost: false }], |_| None)
         .ok()
         .flatten()
+}
+
+/// The ring version that starts a change to this replication factor.
+pub(super) fn ring_with_replicas(cluster: &Cluster, index: usize, count: u8) -> Option<VersionedRing> {
+    let edit = RingEdit::Replicas(Replicas::new(count).ok()?);
+    edit::apply(cluster.hosts[index].node()?.ring()?, cluster.replicas, &[edit], |_| None).ok().flatten()
 }
 
 /// Drops these links. They heal within `span`, either all at once or piece by piece in random order.

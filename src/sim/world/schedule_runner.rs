@@ -86,7 +86,10 @@ impl ScheduleRunner {
             roles.others.sort_by_key(|host| preference.iter().position(|preferred| preferred == host));
         }
         let schedules = match (is_about_the_ring, swarm.kinds.contains(&FaultKind::Backup)) {
-            (true, _) if swarm.replicas_min.is_some() && rng.chance(700) => &REPLICA_SCHEDULES[..],
+            (true, _) if swarm.replicas_min.is_some() && rng.chance(700) => {
+                roles.owners = replica_hosts(hosts, &key);
+                &REPLICA_SCHEDULES[..]
+            }
             (true, true) => &RING_SCHEDULES_WITH_COPIES[..],
             (true, false) => &RING_SCHEDULES[..],
             (false, _) if roles.owners.len() == 5 && rng.chance(FIVE_OWNERS_PER_MILLE) => {
@@ -262,6 +265,11 @@ impl ScheduleRunner {
     }
 }
 
+/// The replicas of a key, in preference order.
+fn replica_hosts(hosts: &Hosts, key: &Bytes) -> Vec<usize> {
+    hosts.first_view().map_or_else(Vec::new, |view| hosts.indexes_of(view.slot(Slot::of_key(key)).read_set()))
+}
+
 /// The hosts that are not replicas of a key, in preference-list order.
 fn fallback_hosts(hosts: &Hosts, key: &Bytes) -> Vec<usize> {
     let nodes = hosts.first_view().into_iter().flat_map(|view| view.fallback_nodes(Slot::of_key(key)));
@@ -270,7 +278,7 @@ fn fallback_hosts(hosts: &Hosts, key: &Bytes) -> Vec<usize> {
 
 /// A key's replicas and the other hosts, each in random order. `None` if there are too few replicas.
 fn draw_roles(cluster: &mut Cluster, key: &Bytes) -> Option<Roles> {
-    let mut owners = cluster.hosts.indexes_of(cluster.hosts.first_view()?.slot(Slot::of_key(key)).read_set());
+    let mut owners = replica_hosts(&cluster.hosts, key);
     if owners.len() < OWNERS_MIN {
         return None;
     }
