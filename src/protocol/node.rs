@@ -434,6 +434,12 @@ impl Peers for Membership {
         Membership::entry(self, node).cloned()
     }
 
+    fn reachable_incarnation(&self, node: NodeId) -> Option<Incarnation> {
+        Membership::entry(self, node)
+            .filter(|_| Peers::is_reachable(self, node))
+            .map(|entry| entry.incarnation)
+    }
+
     fn clock_offset(&self) -> i64 {
         Membership::clock_offset(self)
     }

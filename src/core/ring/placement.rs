@@ -99,6 +99,10 @@ impl Ring {
     /// Whether this ring was built from these members.
     #[must_use]
     pub fn is_of(&self, members: &[RingMember]) -> bool {
+        if members.is_sorted_by(|a, b| a.node < b.node) {
+            return members.len() == self.members.len()
+                && self.by_node.iter().map(|(_, index)| &self.members[*index]).eq(members);
+        }
         self.members == in_order(members)
     }
 

@@ -10,6 +10,9 @@ use starling_core::time::{Moment, Now, WallTime};
 /// Samples older than this are dropped.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The maximum number of samples: about as many as an idle node collects in [`SAMPLE_LIFETIME`].
+const SAMPLES_MAX: usize = 64;
+
 /// Samples with a longer round trip are ignored: they say too little about the other clock.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
@@ -55,6 +58,11 @@ impl ClockOffsets {
             let lowest = i128::from(wall.0) - millis(now.monotonic);
             let highest = lowest + round_trip.as_millis() as i128;
             self.samples.insert(from, (lowest..=highest, now.monotonic));
+            if self.samples.len() > SAMPLES_MAX
+                && let Some((&oldest, _)) = self.samples.iter().min_by_key(|(_, (_, at))| *at)
+            {
+                self.samples.remove(&oldest);
+            }
             self.update_offset();
         }
     }

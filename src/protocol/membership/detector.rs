@@ -20,7 +20,6 @@ use starling_core::config::MembershipConfig;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::Health;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::member_table::MemberTable;
 use super::reachability::Links;
@@ -87,22 +86,16 @@ impl Detector {
         }
     }
 
-    /// The members that `own` watches. Members are arranged in a circle by hashed id, and each is watched by
+    /// The members that this node watches. Members are arranged in a circle by hashed id, and each is watched by
     /// its nearest live successors. Down members are watched too, since they may come back, but they do not
     /// count as any member's observers.
-    pub(super) fn watched(&self, own: NodeId, table: &MemberTable) -> BTreeSet<NodeId> {
-        let is_live =
-            |id| id == own || !matches!(table.health(id), None | Some(Health::Down | Health::Stopped));
-        let mut observer_ring: Vec<(u64, NodeId)> =
-            table.iter().map(|update| (observer_position(update.entry.id), update.entry.id)).collect();
-        observer_ring.sort_unstable();
-        let live = observer_ring.iter().filter(|&&(_, id)| is_live(id)).count();
+    pub(super) fn watched(&self, table: &MemberTable) -> BTreeSet<NodeId> {
+        let is_live = |id| !matches!(table.health(id), None | Some(Health::Down | Health::Stopped));
+        let live = table.index().live().len() + 1;
         let wanted = if live <= FULL_MESH_MAX { live } else { self.observers };
-        let Some(here) = observer_ring.iter().position(|&(_, id)| id == own) else { return BTreeSet::new() };
-        let backwards = observer_ring[..here].iter().rev().chain(observer_ring[here + 1..].iter().rev());
         let mut watched = BTreeSet::new();
         let (mut live_watched, mut down_watched) = (0, 0);
-        for &(_, id) in backwards {
+        for id in table.index().predecessors(table.own().id) {
             if live_watched == wanted {
                 break;
             }
@@ -232,12 +225,6 @@ impl Detector {
     }
 }
 
-/// A member's position in the circle of observers. Hashed, so that it is unrelated to the order of ids used
-/// elsewhere.
-fn observer_position(id: NodeId) -> u64 {
-    xxh3_64(&id.0.to_be_bytes())
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::testing::{entry, update};
@@ -257,6 +244,11 @@ mod tests {
         table
     }
 
+    /// The same table on another member.
+    fn seen_by(own: u64, table: &MemberTable) -> MemberTable {
+        MemberTable::new(entry(own), None, table.iter().cloned().collect(), 100)
+    }
+
     fn detector() -> Detector {
         Detector::new(&MembershipConfig::default())
     }
@@ -267,7 +259,7 @@ mod tests {
 
     #[test]
     fn every_member_watches_all_others_in_a_small_cluster() {
-        assert_eq!(detector().watched(NodeId(1), &table(8)).len(), 7);
+        assert_eq!(detector().watched(&table(8)).len(), 7);
     }
 
     #[test]
@@ -275,7 +267,7 @@ mod tests {
         let table = table(50);
         let mut watchers: BTreeMap<NodeId, usize> = BTreeMap::new();
         for own in 1..=50 {
-            let watched = detector().watched(NodeId(own), &table);
+            let watched = detector().watched(&seen_by(own, &table));
             assert_eq!(watched.len(), 5);
             watched.into_iter().for_each(|id| *watchers.entry(id).or_default() += 1);
         }
@@ -290,7 +282,7 @@ mod tests {
         });
         let mut watchers: BTreeMap<NodeId, usize> = BTreeMap::new();
         for own in (41..=50).chain([1]) {
-            for id in detector().watched(NodeId(own), &table) {
+            for id in detector().watched(&seen_by(own, &table)) {
                 *watchers.entry(id).or_default() += 1;
             }
         }

@@ -9,6 +9,11 @@ use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{ADDRESSES_MAX, BUCKETS, Founders, MemberUpdate};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::member_index::MemberIndex;
+
+/// With more members than this, a node cannot ping them all in one period.
+pub(super) const SMALL_CLUSTER_MAX: usize = 32;
+
 /// The table's capacity. Once it is full, new members are ignored unless they are in the ring.
 const MEMBERS_MAX: usize = 16_384;
 
@@ -49,6 +54,9 @@ pub(super) struct MergeResult {
 pub(super) struct MemberTable {
     own: NodeId,
     members: BTreeMap<NodeId, Row>,
+    index: MemberIndex,
+    /// Members added or evicted since the last [`take_added_or_evicted`](MemberTable::take_added_or_evicted).
+    added_or_evicted: Vec<NodeId>,
     /// Sums of the row hashes, bucketed by the leading bits of the member id.
     buckets: [u64; BUCKETS],
     founders: Option<Founders>,
@@ -92,6 +100,8 @@ impl MemberTable {
         let mut table = MemberTable {
             own: own.id,
             members: BTreeMap::new(),
+            index: MemberIndex::default(),
+            added_or_evicted: Vec::new(),
             buckets: [0; BUCKETS],
             founders,
             gone_max,
@@ -152,6 +162,11 @@ impl MemberTable {
             return;
         }
         *bucket = bucket.wrapping_sub(old).wrapping_add(hash);
+        if id != self.own {
+            let before = self.members.get(&id).map(|member| &member.update);
+            self.index.replace(before, Some(&update));
+            self.added_or_evicted.extend(before.is_none().then_some(id));
+        }
         self.members.insert(id, Row { update, hash });
         self.unsaved.insert(id);
         self.version += 1;
@@ -246,6 +261,8 @@ impl MemberTable {
             if let Some(member) = self.members.remove(id) {
                 let bucket = &mut self.buckets[bucket_of(*id)];
                 *bucket = bucket.wrapping_sub(member.hash);
+                self.index.replace(Some(&member.update), None);
+                self.added_or_evicted.push(*id);
                 self.unsaved.insert(*id);
                 self.version += 1;
             }
@@ -273,7 +290,7 @@ impl MemberTable {
     }
 
     /// All members, including this node, sorted by id.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &MemberUpdate> {
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &MemberUpdate> {
         self.members.values().map(|member| &member.update)
     }
 
@@ -287,6 +304,18 @@ impl MemberTable {
 
     pub(super) fn len(&self) -> usize {
         self.members.len()
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.len() > SMALL_CLUSTER_MAX
+    }
+
+    pub(super) fn index(&self) -> &MemberIndex {
+        &self.index
+    }
+
+    pub(super) fn take_added_or_evicted(&mut self) -> Vec<NodeId> {
+        std::mem::take(&mut self.added_or_evicted)
     }
 
     pub(super) fn buckets(&self) -> &[u64; BUCKETS] {

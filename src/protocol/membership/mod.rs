@@ -33,6 +33,7 @@ mod dissemination;
 mod founding;
 mod founding_diagnosis;
 mod founding_messages;
+mod member_index;
 mod member_table;
 mod name_check;
 mod packing;
@@ -71,7 +72,7 @@ use self::dissemination::Dissemination;
 use self::founding::{Founding, FoundingAction};
 pub use self::founding::{FoundingPromise, FoundingVote};
 use self::founding_messages as messages;
-use self::member_table::MemberTable;
+use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
 use self::persistence::{MetadataWriter, WritePurpose};
 use self::prober::Prober;
 pub use self::recovered::{RecoverError, Recovered};
@@ -86,6 +87,12 @@ const STOP_RECIPIENTS_MAX: usize = 64;
 
 /// How many members are asked to ping an unresponsive one.
 const INDIRECT_HELPERS: usize = 3;
+
+/// The size of the random sample from which a node picks gossip partners and helpers.
+const SAMPLE_MAX: usize = 16;
+
+/// How many members are sent a boot claim at a time. Each claim may need a TLS handshake.
+pub(crate) const CLAIMS_PER_BATCH: usize = 64;
 
 /// The chance, per mille, that a round also sends the member table's hash to a down or stopped member. This
 /// reunites two sides of a partition that have declared each other down.
@@ -167,6 +174,8 @@ pub struct Membership {
     table: MemberTable,
     ring_entries: RingEntries,
     boot_records: BootRecords,
+    /// The members that have not been sent this run's confirmed boot claim yet.
+    unannounced: Vec<NodeId>,
     writer: MetadataWriter,
     prober: Prober,
     dissemination: Dissemination,
@@ -238,6 +247,7 @@ impl Membership {
             ring_entries: RingEntries::new(table.iter().map(|update| &update.entry)),
             table,
             boot_records: BootRecords::new(own_boot_record, boot_records),
+            unannounced: Vec::new(),
             writer: MetadataWriter::new(&own, settings.period),
             prober: Prober::new(settings, rng.bits()),
             dissemination: Dissemination::default(),
@@ -258,6 +268,9 @@ impl Membership {
         self.next_round = now.monotonic;
         self.save_seeds(out);
         if self.cluster.is_some() {
+            for &id in self.table.index().live() {
+                self.prober.on_health_changed(now.monotonic, id, &self.table, &mut self.rng);
+            }
             self.spread(self.id);
             self.serve_if_ready(out);
         }
@@ -288,8 +301,7 @@ impl Membership {
     /// Records that a message other than gossip came directly from a member, which shows that it is alive.
     pub fn on_message(&mut self, now: Now, from: NodeId) {
         if self.advance_to(now) && from != self.id && self.table.get(from).is_some() {
-            self.prober.links.on_message(now.monotonic, from);
-            self.deadline = self.deadline.min(self.prober.links.next_ping(from));
+            self.deadline = self.deadline.min(self.prober.links.on_message(now.monotonic, from));
         }
     }
 
@@ -391,7 +403,7 @@ impl Membership {
         own.version = own.version.saturating_add(1);
         self.table.write_own(own);
         self.table.mark_own_stopped();
-        let mut to = self.live_members();
+        let mut to = self.table.index().live().to_vec();
         self.rng.shuffle(&mut to);
         to.truncate(STOP_RECIPIENTS_MAX);
         let update: Vec<_> = self.table.get(self.id).cloned().into_iter().collect();
@@ -526,14 +538,16 @@ impl Membership {
         }
     }
 
-    /// The other members whose gossiped health is alive or suspect.
-    fn live_members(&self) -> Vec<NodeId> {
-        let is_live = |health| matches!(health, Health::Alive | Health::Suspect);
-        self.table
-            .iter()
-            .filter(|update| update.entry.id != self.id && is_live(update.health))
-            .map(|update| update.entry.id)
-            .collect()
+    /// Up to [`SAMPLE_MAX`] random other members whose gossiped health is alive or suspect.
+    fn sample_live_members(&mut self) -> Vec<NodeId> {
+        let live = self.table.index().live();
+        if live.len() <= SAMPLE_MAX {
+            return live.to_vec();
+        }
+        let mut sample: Vec<NodeId> = (0..SAMPLE_MAX).filter_map(|_| self.rng.pick(live).copied()).collect();
+        sample.sort_unstable();
+        sample.dedup();
+        sample
     }
 }
 
@@ -546,8 +560,27 @@ impl Membership {
     }
 
     /// The entries of all members, including this node, sorted by id.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.table.iter().map(|update| &update.entry)
+    }
+
+    /// The other members, in the order in which to send them boot claims. If they do not fit in one batch, the
+    /// order starts after `last`, so that nodes that restart together contact different members first.
+    pub(crate) fn others_from(&self, last: NodeId) -> impl Iterator<Item = NodeId> {
+        let mut others = [self.table.index().live(), self.table.index().gone()].concat();
+        others.sort();
+        if others.len() > CLAIMS_PER_BATCH {
+            let first = others.partition_point(|id| *id <= last);
+            others.rotate_left(first);
+        }
+        others.into_iter()
+    }
+
+    /// The entries with this name, sorted by id.
+    pub(crate) fn named(&self, name: &Name) -> impl Iterator<Item = &Entry> {
+        let mut ids: Vec<NodeId> = self.table.index().possibly_named(name).chain([self.id]).collect();
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| self.entry(id)).filter(move |entry| entry.name == *name)
     }
 
     /// All members as shown to operators, sorted by id.
@@ -643,7 +676,7 @@ impl Membership {
         if id == self.id {
             return self.durable_amnesia();
         }
-        self.ring_entries.get(id).map_or(0, |entry| entry.amnesia)
+        self.ring_entries.amnesia_of(id)
     }
 
     /// Builds a message that tells a member's old process to exit, because the member has been recovered onto
@@ -717,7 +750,13 @@ impl Membership {
             self.prober.links.on_message(now, from);
         } else if !matches!(body, Body::Items { .. } | Body::Correction { .. } | Body::Digest { .. }) {
             // The sender is not in the table yet. Sending it the table's hash prompts it to send its entry.
-            self.send(from, dissemination::digest(&self.table), out);
+            // In a large cluster, that would make a new node download the table from many members at once.
+            let body = if self.table.is_large() {
+                Body::Request { members: vec![from] }
+            } else {
+                dissemination::digest(&self.table)
+            };
+            self.send(from, body, out);
         }
         let answers = match body {
             Body::Ping { number, incarnation, version, health } => {
@@ -874,7 +913,7 @@ impl Membership {
         if before != Some(health) {
             out.push(Effect::Notice(Notice::Health { member: id, health }));
         }
-        self.prober.on_health_changed(self.now.monotonic, id, health);
+        self.prober.on_health_changed(self.now.monotonic, id, &self.table, &mut self.rng);
     }
 
     fn warn_of_duplicate_name(&mut self, id: NodeId, out: &mut Vec<Effect>) {
@@ -882,7 +921,7 @@ impl Membership {
         let Some(name) = self.table.get(id).filter(is_there).map(|update| update.entry.name.clone()) else {
             return;
         };
-        let namesakes = self.table.iter().filter(|update| update.entry.name == name).filter(is_there);
+        let namesakes = self.named(&name).filter_map(|entry| self.table.get(entry.id)).filter(is_there);
         if let Some(trouble) = messages::duplicate_name(namesakes.map(|update| &update.entry)) {
             self.warn(trouble, out);
         }
@@ -964,10 +1003,10 @@ impl Membership {
         if self.run_state == RunState::Stopped {
             return;
         }
-        self.prober.update_watched(&self.table);
+        self.prober.update_watched(self.now.monotonic, &mut self.table);
         self.writer.save_ring_entries(&self.ring_entries.take_unsaved(), &mut self.table, out);
         self.run_timers(out);
-        self.prober.update_watched(&self.table);
+        self.prober.update_watched(self.now.monotonic, &mut self.table);
         self.deadline = self.compute_deadline();
     }
 
@@ -985,6 +1024,7 @@ impl Membership {
         if self.next_round <= now {
             self.next_round = self.next_period();
             self.gossip_round(out);
+            self.announce_run(out);
         }
         for id in self.prober.take_due(now, &self.table) {
             self.ping(id, out);
@@ -1002,7 +1042,7 @@ impl Membership {
             }
         }
         if self.dissemination.due().is_some_and(|due| due <= now) {
-            let live = self.live_members();
+            let live = self.sample_live_members();
             for (to, body) in self.dissemination.take_rumours(&self.table, &live, &mut self.rng) {
                 self.send(to, body, out);
             }
@@ -1025,26 +1065,22 @@ impl Membership {
         let now = self.now.monotonic;
         self.clocks.expire(now);
         self.prober.begin_period(now, &self.table);
-        let live = self.live_members();
+        let live = self.sample_live_members();
         let reachable: Vec<NodeId> =
             live.iter().copied().filter(|&id| self.prober.links.is_reachable(id)).collect();
         let digest = dissemination::digest(&self.table);
         if let Some(&partner) = self.rng.pick(if reachable.is_empty() { &live } else { &reachable }) {
             self.send(partner, digest.clone(), out);
         }
-        if self.rng.chance(GONE_DIGEST_PER_MILLE) {
-            let is_gone = |health| matches!(health, Health::Down | Health::Stopped);
-            let gone: Vec<NodeId> = self
-                .table
-                .iter()
-                .filter(|update| update.entry.id != self.id && is_gone(update.health))
-                .map(|update| update.entry.id)
-                .collect();
-            if let Some(&id) = self.rng.pick(&gone) {
-                self.send(id, digest.clone(), out);
-            }
+        if self.rng.chance(GONE_DIGEST_PER_MILLE)
+            && let Some(&id) = self.rng.pick(self.table.index().gone())
+        {
+            self.send(id, digest.clone(), out);
         }
-        if reachable.is_empty() || self.rng.chance(SEED_DIGEST_PER_MILLE) {
+        // The load on the seeds must not grow with the cluster.
+        let seed_per_mille =
+            SEED_DIGEST_PER_MILLE.div_ceil(self.table.len().div_ceil(SMALL_CLUSTER_MAX) as u32);
+        if reachable.is_empty() || self.rng.chance(seed_per_mille) {
             let others =
                 self.seeds.current().iter().filter(|seed| !self.table.own().addresses.contains(seed));
             let seeds: Vec<_> = others.copied().collect();
@@ -1059,6 +1095,14 @@ impl Membership {
         }
     }
 
+    /// Sends this run's confirmed boot claim to the next batch of members. A member that hears from this node
+    /// before its turn asks for the claim.
+    fn announce_run(&mut self, out: &mut Vec<Effect>) {
+        let batch: Vec<NodeId> =
+            self.unannounced.drain(..self.unannounced.len().min(CLAIMS_PER_BATCH)).collect();
+        self.send_boot_claim(batch, out);
+    }
+
     fn ping(&mut self, id: NodeId, out: &mut Vec<Effect>) {
         let ping = self.prober.ping(self.now.monotonic, id, &self.table);
         self.send(id, ping, out);
@@ -1066,7 +1110,7 @@ impl Membership {
 
     fn ping_indirectly(&mut self, target: NodeId, out: &mut Vec<Effect>) {
         let mut helpers: Vec<NodeId> = self
-            .live_members()
+            .sample_live_members()
             .into_iter()
             .filter(|&id| id != target && self.prober.links.is_reachable(id))
             .collect();
@@ -1137,10 +1181,8 @@ impl Membership {
             }
             Some(WritePurpose::ConfirmRun) => {
                 self.boot_records.confirm_run();
-                self.send_boot_claim(
-                    self.table.iter().map(|update| update.entry.id).filter(|id| *id != self.id),
-                    out,
-                );
+                self.unannounced = self.others_from(self.id).collect();
+                self.announce_run(out);
                 out.push(Effect::RunConfirmed);
             }
             Some(WritePurpose::MemberTable | WritePurpose::Seeds) | None => {}

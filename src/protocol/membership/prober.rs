@@ -5,16 +5,20 @@ use std::time::Duration;
 
 use starling_core::config::MembershipConfig;
 use starling_core::id::NodeId;
+use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::Body;
 
 use super::detector::{Detector, DetectorAction};
-use super::member_table::MemberTable;
+use super::member_table::{MemberTable, SMALL_CLUSTER_MAX};
 use super::reachability::Links;
 
 /// The maximum number of pings per period to unwatched members whose reachability is uncertain.
-const EXTRA_PINGS_PER_PERIOD: usize = 32;
+const EXTRA_PINGS_PER_PERIOD: usize = SMALL_CLUSTER_MAX;
+
+/// About how many nodes ping a new or returning member per period.
+const STAGGERED_PINGS_PER_PERIOD: u32 = 128;
 
 /// The maximum number of outstanding pings sent on behalf of other members.
 const INDIRECT_PINGS_MAX: usize = 256;
@@ -59,13 +63,18 @@ impl Prober {
     }
 
     /// Recomputes the watched members if the table has changed.
-    pub(super) fn update_watched(&mut self, table: &MemberTable) {
+    pub(super) fn update_watched(&mut self, now: Moment, table: &mut MemberTable) {
         if self.watched_at_version != table.version() {
-            let own = table.own().id;
             self.watched_at_version = table.version();
-            self.watched = self.detector.watched(own, table);
-            let others = table.iter().map(|update| update.entry.id).filter(|&id| id != own);
-            self.links.set_members(&others.collect());
+            self.watched = self.detector.watched(table);
+            for id in table.take_added_or_evicted() {
+                if table.get(id).is_some() { self.links.add(id) } else { self.links.remove(id) }
+            }
+            for &id in &self.watched {
+                if !self.links.was_pinged(id) {
+                    self.links.probe_soon(now, id);
+                }
+            }
         }
     }
 
@@ -124,8 +133,12 @@ impl Prober {
     }
 
     /// Pings a member soon if its new health suggests that its reachability has changed too.
-    pub(super) fn on_health_changed(&mut self, now: Moment, id: NodeId, health: Health) {
+    pub(super) fn on_health_changed(&mut self, now: Moment, id: NodeId, table: &MemberTable, rng: &mut Rng) {
+        let Some(health) = table.health(id) else { return };
         let should_probe = match health {
+            Health::Alive if table.is_large() && !self.is_watched(id) && !self.links.is_reachable(id) => {
+                return self.probe_staggered(now, id, table.len(), rng);
+            }
             Health::Alive => !self.links.is_reachable(id),
             // The members that watch a suspect ping it, so that it can refute the suspicion. Other nodes need
             // not add to its load.
@@ -138,14 +151,25 @@ impl Prober {
         }
     }
 
+    /// Pings a new or returning member of a large cluster after a random delay, because all other nodes are
+    /// about to ping it too. A node that has just started needs many periods to ping everyone, so it relies on
+    /// gossip for the members that it has not tried yet.
+    fn probe_staggered(&mut self, now: Moment, id: NodeId, members: usize, rng: &mut Rng) {
+        let at = now + self.period * rng.index(members) as u32 / STAGGERED_PINGS_PER_PERIOD;
+        if self.links.was_pinged(id) {
+            self.links.probe_soon(at, id);
+        } else {
+            self.links.presume_reachable(id, at);
+        }
+    }
+
     /// The members to ping now: the watched ones that are due, and as many unwatched ones as this period
     /// still allows.
     pub(super) fn take_due(&mut self, now: Moment, table: &MemberTable) -> Vec<NodeId> {
         let is_due = |id: &NodeId| self.links.next_ping(*id) <= now;
         let mut due: Vec<NodeId> = self.watched.iter().copied().filter(is_due).collect();
-        let mut extras: Vec<NodeId> = self.unwatched_unconfirmed(table).filter(is_due).collect();
-        extras.sort_unstable_by_key(|id| (self.links.next_ping(*id), *id));
-        extras.truncate(self.extra_pings_left);
+        let extras = self.unwatched_unconfirmed(table).take(self.extra_pings_left);
+        let extras: Vec<NodeId> = extras.take_while(|(at, _)| *at <= now).map(|(_, id)| id).collect();
         self.extra_pings_left -= extras.len();
         due.extend(extras);
         due
@@ -158,16 +182,15 @@ impl Prober {
 
     /// When the next ping, ping timeout or evaluation is due.
     pub(super) fn next_deadline(&self, now: Moment, table: &MemberTable) -> Moment {
-        let extras = self.unwatched_unconfirmed(table).filter(|_| self.extra_pings_left > 0);
-        let pings = self.watched.iter().copied().chain(extras).map(|id| self.links.next_ping(id));
-        let timeouts = self.links.unconfirmed().map(|id| self.links.unreachable_at(id));
+        let extra = self.unwatched_unconfirmed(table).take(self.extra_pings_left.min(1)).map(|(at, _)| at);
+        let pings = self.watched.iter().map(|id| self.links.next_ping(*id)).chain(extra);
         let evaluation = self.detector.has_open_probes().then(|| now + self.period / 10);
-        pings.chain(timeouts).chain(evaluation).min().unwrap_or(Moment::NEVER)
+        pings.chain(evaluation).fold(self.links.next_timeout(), Moment::min)
     }
 
     /// Unwatched members whose reachability is uncertain.
-    fn unwatched_unconfirmed(&self, table: &MemberTable) -> impl Iterator<Item = NodeId> {
-        self.links.unconfirmed().filter(|id| {
+    fn unwatched_unconfirmed(&self, table: &MemberTable) -> impl Iterator<Item = (Moment, NodeId)> {
+        self.links.unconfirmed().filter(|(_, id)| {
             !self.is_watched(*id) && table.health(*id).is_some_and(|health| health != Health::Stopped)
         })
     }

@@ -28,16 +28,28 @@ struct Link {
     last_ping: Option<Moment>,
     backoff_periods: u32,
     outstanding: VecDeque<(u64, Moment)>,
+    /// False while reachability is uncertain: never reached, due for a probe, or with a ping outstanding.
+    is_confirmed: bool,
+}
+
+impl Link {
+    /// The link's keys in [`Links::unconfirmed`] and [`Links::unanswered`].
+    fn timers(&self) -> [Option<Moment>; 2] {
+        [(!self.is_confirmed).then_some(self.next_ping), self.unanswered_since.filter(|_| self.reachable)]
+    }
 }
 
 /// This node's own view of the network. Requests are routed by this view, which is kept separate from
 /// gossiped health. A member becomes reachable when it acks a ping from *this* node, and unreachable once
-/// pings have gone unanswered for `ack_timeout`. Reports from other nodes only trigger a ping.
+/// pings have gone unanswered for `ack_timeout`. Reports from other nodes only trigger a ping. The one exception is
+/// [`presume_reachable`](Links::presume_reachable).
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     links: BTreeMap<NodeId, Link>,
-    /// Members whose reachability is uncertain: never reached, due for a probe, or with a ping outstanding.
-    unconfirmed: BTreeSet<NodeId>,
+    /// Members whose reachability is uncertain, by the time of their next ping.
+    unconfirmed: BTreeSet<(Moment, NodeId)>,
+    /// Reachable members with a ping outstanding, by the time of that ping.
+    unanswered: BTreeSet<(Moment, NodeId)>,
     next_number: u64,
     period: Duration,
     /// How long pings may be unanswered before a member counts as unreachable.
@@ -63,6 +75,7 @@ impl Links {
         Links {
             links: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
+            unanswered: BTreeSet::new(),
             next_number: first_number,
             period,
             ack_timeout,
@@ -75,20 +88,48 @@ impl Links {
         self.ack_timeout
     }
 
-    /// Keeps links to exactly the members in `ids`. New ones are pinged.
-    pub(super) fn set_members(&mut self, ids: &BTreeSet<NodeId>) {
-        self.links.retain(|id, _| ids.contains(id));
-        self.unconfirmed.retain(|id| ids.contains(id));
-        for &id in ids {
-            if let std::collections::btree_map::Entry::Vacant(vacant) = self.links.entry(id) {
-                vacant.insert(Link::default());
-                self.unconfirmed.insert(id);
+    /// Changes a link, creating it if necessary, and keeps the indexes and the version up to date.
+    fn update<R>(&mut self, id: NodeId, change: impl FnOnce(&mut Link) -> R) -> R {
+        let link = self.links.entry(id).or_insert_with(|| {
+            self.unconfirmed.insert((Moment::default(), id));
+            Link::default()
+        });
+        let (before, was_reachable) = (link.timers(), link.reachable);
+        let result = change(link);
+        self.version += u64::from(link.reachable != was_reachable);
+        let indexes = [&mut self.unconfirmed, &mut self.unanswered];
+        for ((index, before), after) in indexes.into_iter().zip(before).zip(link.timers()) {
+            if before != after {
+                if let Some(at) = before {
+                    index.remove(&(at, id));
+                }
+                index.extend(after.map(|at| (at, id)));
             }
         }
+        result
     }
 
-    /// Members whose reachability is uncertain.
-    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = NodeId> {
+    /// Starts tracking a member. Its first ping is due at once.
+    pub(super) fn add(&mut self, id: NodeId) {
+        self.update(id, |_| ());
+    }
+
+    pub(super) fn remove(&mut self, id: NodeId) {
+        self.update(id, |link| *link = Link { is_confirmed: true, ..Link::default() });
+        self.links.remove(&id);
+    }
+
+    /// Treats a member that has never been pinged as reachable, until its first ping goes unanswered.
+    pub(super) fn presume_reachable(&mut self, id: NodeId, first_ping: Moment) {
+        self.update(id, |link| (link.reachable, link.next_ping) = (true, first_ping));
+    }
+
+    pub(super) fn was_pinged(&self, id: NodeId) -> bool {
+        self.links.get(&id).is_some_and(|link| link.last_ping.is_some())
+    }
+
+    /// Members whose reachability is uncertain, ordered by the time of their next ping.
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = (Moment, NodeId)> {
         self.unconfirmed.iter().copied()
     }
 
@@ -97,90 +138,91 @@ impl Links {
     pub(super) fn record_ping(&mut self, now: Moment, id: NodeId, backs_off: bool) -> u64 {
         self.next_number = self.next_number.wrapping_add(1);
         let (number, period, ack_timeout) = (self.next_number, self.period, self.ack_timeout);
-        self.unconfirmed.insert(id);
-        let link = self.links.entry(id).or_default();
-        let waiting = now.since(*link.unanswered_since.get_or_insert(now));
-        // While an ack is overdue but the member still counts as reachable, ping twice as often, so that one
-        // lost message does not look like a failure.
-        let pause = if waiting < ack_timeout {
-            link.backoff_periods = 1;
-            period / 2
-        } else if backs_off {
-            link.backoff_periods = (link.backoff_periods * 2).clamp(1, BACKOFF_PERIODS_MAX);
-            period * link.backoff_periods
-        } else {
-            link.backoff_periods = 1;
-            period
-        };
-        link.next_ping = now + pause;
-        link.last_ping = Some(now);
-        link.outstanding.push_back((number, now));
-        if link.outstanding.len() > OUTSTANDING_PINGS_MAX {
-            link.outstanding.pop_front();
-        }
+        self.update(id, |link| {
+            link.is_confirmed = false;
+            let waiting = now.since(*link.unanswered_since.get_or_insert(now));
+            // While an ack is overdue but the member still counts as reachable, ping twice as often, so that one
+            // lost message does not look like a failure.
+            let pause = if waiting < ack_timeout {
+                link.backoff_periods = 1;
+                period / 2
+            } else if backs_off {
+                link.backoff_periods = (link.backoff_periods * 2).clamp(1, BACKOFF_PERIODS_MAX);
+                period * link.backoff_periods
+            } else {
+                link.backoff_periods = 1;
+                period
+            };
+            link.next_ping = now + pause;
+            link.last_ping = Some(now);
+            link.outstanding.push_back((number, now));
+            if link.outstanding.len() > OUTSTANDING_PINGS_MAX {
+                link.outstanding.pop_front();
+            }
+        });
         number
     }
 
     /// Records an ack. Returns `None` if the ping is unknown or too old.
     pub(super) fn on_ack(&mut self, now: Moment, id: NodeId, number: u64) -> Option<AckedPing> {
         let period = self.period;
-        let link = self.links.get_mut(&id)?;
+        let link = self.links.get(&id)?;
         let at = link.outstanding.iter().position(|&(sent, _)| sent == number)?;
         let (_, sent) = link.outstanding[at];
-        link.outstanding.drain(..=at);
-        self.unconfirmed.remove(&id);
-        link.unanswered_since = None;
-        link.last_ack = Some(now);
-        link.last_message = Some(now);
-        link.backoff_periods = 1;
-        // Jitter between 0.8 and 1.2 periods. If the nodes that watch a member ping it at different times,
-        // one of them notices a failure early.
-        let tenths = (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % 5;
-        link.next_ping = (sent + period * (8 + tenths as u32) / 10).max(now + period / 4);
-        if !link.reachable {
+        self.update(id, |link| {
+            link.outstanding.drain(..=at);
+            link.is_confirmed = true;
+            link.unanswered_since = None;
+            link.last_ack = Some(now);
+            link.last_message = Some(now);
+            link.backoff_periods = 1;
+            // Jitter between 0.8 and 1.2 periods. If the nodes that watch a member ping it at different times,
+            // one of them notices a failure early.
+            let tenths = (number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % 5;
+            link.next_ping = (sent + period * (8 + tenths as u32) / 10).max(now + period / 4);
             link.reachable = true;
-            self.version += 1;
-        }
+        });
         Some(AckedPing { sent })
     }
 
     /// Records a message that came directly from the member. That only proves that the member can reach this
-    /// node, so a member that is marked unreachable is pinged soon.
-    pub(super) fn on_message(&mut self, now: Moment, id: NodeId) {
+    /// node, so a member that is marked unreachable is pinged soon. Returns when that ping is due.
+    pub(super) fn on_message(&mut self, now: Moment, id: NodeId) -> Moment {
         let retry = self.period / 4;
-        let link = self.links.entry(id).or_default();
-        link.last_message = Some(now);
-        if !link.reachable {
+        self.update(id, |link| {
+            link.last_message = Some(now);
+            if link.reachable {
+                return Moment::NEVER;
+            }
             link.next_ping = link.next_ping.min(link.last_ping.map_or(now, |last| last + retry));
             link.backoff_periods = 1;
-        }
+            link.next_ping
+        })
     }
 
     /// Pings the member soon, since something suggests that its reachability has changed.
     pub(super) fn probe_soon(&mut self, now: Moment, id: NodeId) {
         let retry = self.period / 4;
-        self.unconfirmed.insert(id);
-        let link = self.links.entry(id).or_default();
-        link.next_ping = link.next_ping.min(link.last_ping.map_or(now, |last| (last + retry).max(now)));
-        link.backoff_periods = 1;
+        self.update(id, |link| {
+            link.is_confirmed = false;
+            link.next_ping = link.next_ping.min(link.last_ping.map_or(now, |last| (last + retry).max(now)));
+            link.backoff_periods = 1;
+        });
     }
 
     /// Marks members as unreachable if their pings have gone unanswered for too long.
     pub(super) fn mark_unreachable(&mut self, now: Moment) {
-        for id in &self.unconfirmed {
-            let Some(link) = self.links.get_mut(id) else { continue };
-            if link.reachable
-                && link.unanswered_since.is_some_and(|since| now.since(since) >= self.ack_timeout)
-            {
-                link.reachable = false;
-                self.version += 1;
-            }
+        while let Some(&(since, id)) = self.unanswered.first()
+            && now.since(since) >= self.ack_timeout
+        {
+            self.update(id, |link| link.reachable = false);
         }
     }
 
     /// Discounts a `pause` in which this process was not running, since silence during that time proves
     /// nothing.
     pub(super) fn exclude_pause(&mut self, pause: Duration) {
+        self.unanswered = self.unanswered.iter().map(|(since, id)| (*since + pause, *id)).collect();
         for link in self.links.values_mut() {
             link.unanswered_since = link.unanswered_since.map(|since| since + pause);
             link.last_message = link.last_message.map(|at| at + pause);
@@ -213,12 +255,9 @@ impl Links {
         self.links.get(&id).map_or(Moment::default(), |link| link.next_ping)
     }
 
-    /// When the member becomes unreachable if no ack arrives.
-    pub(super) fn unreachable_at(&self, id: NodeId) -> Moment {
-        match self.links.get(&id) {
-            Some(Link { reachable: true, unanswered_since: Some(since), .. }) => *since + self.ack_timeout,
-            _ => Moment::NEVER,
-        }
+    /// When the next member becomes unreachable if no ack arrives.
+    pub(super) fn next_timeout(&self) -> Moment {
+        self.unanswered.first().map_or(Moment::NEVER, |(since, _)| *since + self.ack_timeout)
     }
 
     /// Changes whenever a member becomes reachable or unreachable.
@@ -267,7 +306,7 @@ mod tests {
             links.mark_unreachable(at(ms));
             assert!(links.is_reachable(PEER));
         }
-        assert_eq!(links.unreachable_at(PEER), at(2_500));
+        assert_eq!(links.next_timeout(), at(2_500));
         links.mark_unreachable(at(2_500));
         assert!(!links.is_reachable(PEER));
     }

@@ -8,9 +8,11 @@ use starling_core::wire::gossip::Founders;
 
 /// The durable entries of all ring members, and of some other members. Rings are built from these rather than
 /// from the member table, which may include changes that a crash would undo.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RingEntries {
     durable: BTreeMap<NodeId, Entry>,
+    /// The members that have ever lost data, usually few.
+    amnesiacs: BTreeSet<NodeId>,
     /// Members whose ring-relevant fields changed and whose write has not been requested yet.
     unsaved: BTreeSet<NodeId>,
     is_complete: bool,
@@ -18,12 +20,17 @@ pub(super) struct RingEntries {
 
 impl RingEntries {
     pub(super) fn new<'a>(stored: impl Iterator<Item = &'a Entry>) -> RingEntries {
-        let durable = stored.map(|entry| (entry.id, entry.clone())).collect();
-        RingEntries { durable, unsaved: BTreeSet::new(), is_complete: false }
+        let mut entries = RingEntries::default();
+        stored.for_each(|entry| entries.insert(entry.clone()));
+        entries
     }
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Entry> {
         self.durable.get(&id)
+    }
+
+    pub(super) fn amnesia_of(&self, id: NodeId) -> u32 {
+        self.amnesiacs.get(&id).and_then(|id| self.get(*id)).map_or(0, |entry| entry.amnesia)
     }
 
     pub(super) fn mark_unsaved(&mut self, id: NodeId) {
@@ -36,6 +43,7 @@ impl RingEntries {
 
     /// Records an entry that has become durable.
     pub(super) fn insert(&mut self, entry: Entry) {
+        self.amnesiacs.extend((entry.amnesia > 0).then_some(entry.id));
         self.durable.insert(entry.id, entry);
     }
 
@@ -43,6 +51,7 @@ impl RingEntries {
     pub(super) fn raise_amnesia(&mut self, id: NodeId, generation: u32) {
         if let Some(entry) = self.durable.get_mut(&id) {
             entry.amnesia = entry.amnesia.max(generation);
+            self.amnesiacs.insert(id);
         }
     }
 

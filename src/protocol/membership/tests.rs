@@ -3,6 +3,7 @@
 mod addresses;
 mod detection;
 mod founding;
+mod large;
 mod network;
 mod partitions;
 mod single_node;

@@ -1,5 +1,6 @@
 //! Executes membership's effects, and propagates ring updates to the other components.
 
+use starling_core::ring::entry::Phase;
 use starling_core::time::Now;
 use starling_core::wire::client::Health;
 use starling_core::wire::peer::PeerMessage;
@@ -36,9 +37,14 @@ impl Node {
                 self.disk_tracker.ask(DiskPurpose::Membership(token.0), DiskRequest::Meta { entries }, out);
             }
             Effect::Notice(notice) => {
-                let is_loss = matches!(notice, Notice::Health { health: Health::Down | Health::Stopped, .. });
+                let is_newcomer_lost = match notice {
+                    Notice::Health { member, health: Health::Down | Health::Stopped } => {
+                        self.membership.entry(member).is_some_and(|entry| entry.phase < Phase::FOUNDED)
+                    }
+                    _ => false,
+                };
                 out.push(Output::Notice(notice));
-                if is_loss {
+                if is_newcomer_lost {
                     self.retire_namesakes(now, out);
                 }
             }

@@ -34,7 +34,7 @@ impl Node {
         ResourceUsage {
             requests: self.coordinator.len(),
             disk_waiters: self.disk_tracker.len(),
-            members: self.membership.entries().count(),
+            members: self.membership.entries().len(),
             hint_bytes: self.handoff.store.bytes(),
         }
     }

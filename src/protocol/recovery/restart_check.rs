@@ -17,6 +17,8 @@
 //!   that have confirmed form a majority together with this node. Waiting for more would block the slot while
 //!   replicas are down.
 //!
+//! In a large cluster the members are asked in batches, and these timeouts start with the last batch.
+//!
 //! Force-removed members (`--data-lost`) count as having confirmed, since they no longer remember anything.
 //!
 //! The rule for ring changes is stricter: the node takes part once all members have confirmed, or after
@@ -41,7 +43,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 
 use super::RecoveryEnv;
-use crate::membership::Membership;
+use crate::membership::{CLAIMS_PER_BATCH, Membership};
 use crate::slots::table::SlotTable;
 
 /// How long the node stays out of ring changes if some members do not reply.
@@ -52,7 +54,8 @@ const RING_SILENCE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct RestartCheck {
     /// The members that have confirmed the directory.
     confirmed_by: BTreeSet<NodeId>,
-    /// When the check started, which is as soon as this node had a ring.
+    /// When the check started, which is as soon as this node had a ring. With several batches of members,
+    /// when the last batch was first asked.
     started_at: Option<Moment>,
     /// True until `silence_max` has passed. Until then, a majority of a slot's replicas is not enough.
     waits_for_all: bool,
@@ -60,6 +63,10 @@ pub(super) struct RestartCheck {
     is_ring_confirmed: bool,
     /// When to ask the silent members again.
     ask_at: Moment,
+    /// The last member of the previous batch.
+    last_asked: Option<NodeId>,
+    /// The members that have been asked at least once; `None` once that includes all silent members.
+    asked: Option<BTreeSet<NodeId>>,
 }
 
 /// The actions that the confirmations received so far permit.
@@ -76,7 +83,15 @@ pub(super) enum Verdict {
 impl Default for RestartCheck {
     fn default() -> RestartCheck {
         let (confirmed_by, ask_at) = (BTreeSet::new(), Moment::default());
-        RestartCheck { confirmed_by, started_at: None, waits_for_all: true, is_ring_confirmed: false, ask_at }
+        RestartCheck {
+            confirmed_by,
+            started_at: None,
+            waits_for_all: true,
+            is_ring_confirmed: false,
+            ask_at,
+            last_asked: None,
+            asked: Some(BTreeSet::new()),
+        }
     }
 }
 
@@ -103,7 +118,7 @@ impl RestartCheck {
         if !self.is_in_progress(slots, env) {
             return Moment::NEVER;
         }
-        let started_at = self.started_at.filter(|_| self.waits_for_all);
+        let started_at = self.started_at.filter(|_| self.waits_for_all && !self.is_in_first_pass());
         started_at.map_or(self.ask_at, |start| self.ask_at.min(start + env.config.membership.silence_max))
     }
 
@@ -118,12 +133,28 @@ impl RestartCheck {
             return None;
         }
         self.ask_at = now + ask_again_after(env);
-        Some(self.silent_members(env))
+        let silent = self.silent_members(env);
+        let is_due = |node: &NodeId| self.asked.as_ref().is_none_or(|asked| !asked.contains(node));
+        let mut batch: Vec<NodeId> = silent.into_iter().filter(is_due).collect();
+        let is_last_batch = batch.len() <= CLAIMS_PER_BATCH;
+        batch.truncate(CLAIMS_PER_BATCH);
+        if let Some(asked) = &mut self.asked {
+            if !asked.is_empty() {
+                self.started_at = Some(now);
+            }
+            asked.extend(&batch);
+        }
+        self.asked.take_if(|_| is_last_batch);
+        self.last_asked = batch.last().copied();
+        Some(batch)
     }
 
     /// Decides what the confirmations received so far permit.
     pub(super) fn evaluate(&mut self, now: Moment, slots: &SlotTable, env: &RecoveryEnv<'_>) -> Verdict {
         let Some(view) = env.view.filter(|_| self.is_in_progress(slots, env)) else { return Verdict::Wait };
+        if self.is_in_first_pass() {
+            return Verdict::Wait;
+        }
         let waited = now.since(*self.started_at.get_or_insert(now));
         self.waits_for_all &= waited < env.config.membership.silence_max;
         let silent = self.silent_members(env);
@@ -164,6 +195,11 @@ impl RestartCheck {
         }
     }
 
+    /// Whether some members have been asked, and others are still waiting for their batch.
+    fn is_in_first_pass(&self) -> bool {
+        self.asked.as_ref().is_some_and(|asked| !asked.is_empty())
+    }
+
     /// Whether the check still needs replies: to open a slot, to confirm this run, or to let the node take
     /// part in ring changes.
     fn is_in_progress(&self, slots: &SlotTable, env: &RecoveryEnv<'_>) -> bool {
@@ -173,9 +209,9 @@ impl RestartCheck {
     /// The other members that have not confirmed the directory.
     fn silent_members(&self, env: &RecoveryEnv<'_>) -> Vec<NodeId> {
         let own = env.membership.own().id;
-        let members = env.membership.entries().map(|entry| entry.id);
+        let members = env.membership.others_from(self.last_asked.unwrap_or(own));
         let has_confirmed = |node: &NodeId| self.confirmed_by.contains(node) || env.given_up.contains(node);
-        members.filter(|node| *node != own && !has_confirmed(node)).collect()
+        members.filter(|node| !has_confirmed(node)).collect()
     }
 }
 

@@ -1,10 +1,13 @@
-use starling_core::id::{Incarnation, Place};
+use starling_core::id::{ClusterId, Incarnation, Lsn, Place};
 use starling_core::ring::entry::{Entry, Name, Phase};
 use starling_core::ring::member::{Weight, Zone};
 use starling_core::rng::Rng;
+use starling_core::wire::client::Health;
+use starling_core::wire::gossip::MemberUpdate;
 
 use super::*;
-use crate::membership::{OwnBootRecord, Recovered};
+use crate::membership::testing::entry;
+use crate::membership::{CLAIMS_PER_BATCH, OwnBootRecord, Recovered};
 use crate::slots::table::{RecoveryStage, SlotStatus};
 
 const DAMAGED: DamageKind = DamageKind::Damaged;
@@ -131,4 +134,33 @@ fn slots_corrupted_within_the_minimum_interval_share_the_next_generation() {
         harness.handle(Event::MembersChanged),
         [Effect::DropCorrupt(slot(2)), Effect::DropCorrupt(slot(3))]
     );
+}
+
+#[test]
+fn restart_check_asks_a_large_cluster_in_batches_before_its_timeouts_start() {
+    let mut harness = Harness::new();
+    let entries: Vec<Entry> = (1..=500).map(|id| Entry { phase: Phase::FOUNDED, ..entry(id) }).collect();
+    let view = RingView::build(ClusterId(1), harness.config.replicas, &entries[..3]);
+    let members = entries.into_iter().map(|entry| MemberUpdate { entry, health: Health::Alive }).collect();
+    let (restart, recovered) =
+        (OwnBootRecord::next(None, Incarnation(2), Lsn(1), 1), Recovered { members, ..Recovered::default() });
+    harness.membership = Membership::new(&harness.config, entry(1), restart, recovered, Rng::from_number(1));
+    let (env, recovery) = harness.env_and_recovery();
+    let env = RecoveryEnv { view: view.as_ref(), ..env };
+    let (mut asked, mut effects) = (Vec::new(), Vec::new());
+    while !effects.contains(&Effect::ConfirmRun) {
+        let now = recovery.next_deadline(&env);
+        recovery.tick(now, &env, &mut effects);
+        if let Some(Effect::AskMembers(batch)) =
+            effects.pop_if(|effect| matches!(effect, Effect::AskMembers(_)))
+        {
+            assert!(batch.len() <= CLAIMS_PER_BATCH);
+            for &member in batch.iter().filter(|member| **member != NodeId(500)) {
+                recovery.handle(now, Event::DirectoryConfirmed(member), &env, &mut effects);
+            }
+            asked.extend(batch);
+        }
+    }
+    assert!(asked[..499].iter().map(|member| member.0).eq(2..=500));
+    assert_eq!(asked[499..], [NodeId(500); 4], "the silent member is asked again for 2 s");
 }

@@ -106,9 +106,6 @@ impl Joiner {
 /// The ring member with this name. Retired entries are skipped, because `ring` may be an old version that
 /// still lists members that have since left.
 pub(super) fn namesake(membership: &Membership, ring: &VersionedRing, name: &Name) -> Option<NodeId> {
-    let has_name = |member: &NodeId| {
-        let entry = membership.entry(*member);
-        entry.is_some_and(|entry| entry.name == *name && entry.phase < Phase::RETIRED)
-    };
-    ring.members().ids().find(has_name)
+    let present = membership.named(name).filter(|entry| entry.phase < Phase::RETIRED);
+    present.map(|entry| entry.id).find(|node| ring.members().contains(*node))
 }

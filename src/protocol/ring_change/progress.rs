@@ -36,11 +36,25 @@ pub(super) fn blocking_replica(
     stored_on: Option<NodeId>,
     is_reachable: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
+    let blocking = |(old, new): (&[NodeId], &[NodeId]), is_up: &dyn Fn(NodeId) -> bool| {
+        let is_blocked = !has_majority(new, is_up) && has_majority(old, is_up);
+        new.iter().copied().find(|node| is_blocked && !is_up(*node))
+    };
+    let mut slots = view.changed_slots();
+    if let Some(node) = stored_on {
+        slots.intersect(&view.ring().slots_of(node));
+    }
+    let mut sets = slots.iter().map(|slot| (view.ring().owners(slot), view.next_owners(slot)));
+    // In a large cluster, a node has fewer slots than there are members to look up.
+    if slots.len() < view.ring().members().len() {
+        return sets.find_map(|sets| blocking(sets, &is_reachable));
+    }
     let away: Vec<NodeId> = view.members().filter(|node| !is_reachable(*node)).collect();
-    let is_up = |node| !away.contains(&node);
+    if away.is_empty() {
+        return None;
+    }
     let mut sets = changed_sets(view).filter(|(old, _)| stored_on.is_none_or(|node| old.contains(&node)));
-    let (_, new) = sets.find(|(old, new)| has_majority(old, is_up) && !has_majority(new, is_up))?;
-    new.iter().copied().find(|node| !is_up(*node))
+    sets.find_map(|sets| blocking(sets, &|node| away.binary_search(&node).is_err()))
 }
 
 /// The distinct pairs of old and new replicas among the slots that the change affects.
