@@ -1,6 +1,6 @@
 //! The hint-holder list: the nodes that may hold hints for this node's slots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::peer::PeerMessage;
 
+use super::suspects::Suspects;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::LocalNode;
 use crate::storage::op::{DiskRequest, MetaKey};
@@ -21,6 +22,10 @@ const ASK_EVERY: Duration = Duration::from_secs(10);
 
 /// The maximum number of slots per poll.
 const SLOTS_PER_POLL_MAX: usize = 1_024;
+
+/// A round of polls is sent in batches of this size, because after a ring change it covers every member.
+const POLLS_PER_BATCH: usize = 32;
+const BATCH_EVERY: Duration = Duration::from_secs(1);
 
 /// A replica's durable list of the nodes that it has sent hints to, for each slot.
 ///
@@ -39,13 +44,22 @@ const SLOTS_PER_POLL_MAX: usize = 1_024;
 pub struct HintHolders {
     by_slot: BTreeMap<Slot, BTreeMap<NodeId, Holder>>,
     /// The members suspected of holding hints since the list was lost, and for which slots.
-    suspects: BTreeMap<NodeId, SlotSet>,
+    suspects: Suspects,
+    /// Whether the stored suspects include some that have been cleared.
+    has_unsaved_suspects: bool,
+    next_save_at: Moment,
     /// The request id of the latest poll.
     last_poll: RequestId,
     /// Replies to polls up to this id are ignored. They were sent before the last restart, or before the
     /// current suspects were added.
     ignored_through: RequestId,
-    next_poll_at: Moment,
+    /// The nodes that are still to be polled in this round.
+    round: Vec<NodeId>,
+    next_round_at: Moment,
+    next_batch_at: Moment,
+    /// Suspects whose slots did not fit into one poll. They are polled again immediately.
+    follow_ups: BTreeSet<NodeId>,
+    follow_up_at: Moment,
 }
 
 /// A node that may hold hints for a slot.
@@ -72,10 +86,7 @@ impl HintHolders {
                         Holder { is_durable: true, used_at: Moment::default(), last_poll: RequestId(0) };
                     list.by_slot.insert(*slot, nodes.into_iter().map(|node| (node, holder)).collect());
                 }
-                MetaKey::HintSuspects => {
-                    let suspects: Vec<(NodeId, SlotSet)> = codec::decode(bytes)?;
-                    list.suspects = suspects.into_iter().collect();
-                }
+                MetaKey::HintSuspects => list.suspects = Suspects::decode(bytes)?,
                 _ => {}
             }
         }
@@ -93,15 +104,15 @@ impl HintHolders {
     /// The nodes that may hold hints for a slot, including suspects.
     pub fn holders(&self, slot: Slot) -> impl Iterator<Item = NodeId> + '_ {
         let listed = self.by_slot.get(&slot).into_iter().flat_map(|holders| holders.keys());
-        let suspected = self.suspects.iter().filter(move |(_, slots)| slots.contains(slot));
-        listed.chain(suspected.map(|(node, _)| node)).copied()
+        let suspected = self.suspects.iter().filter(move |(_, slots)| slots.binary_search(&slot).is_ok());
+        listed.copied().chain(suspected.map(|(node, _)| node))
     }
 
     /// The number of (slot, holder) pairs, including suspects.
     #[must_use]
     pub fn len(&self) -> usize {
         let listed: usize = self.by_slot.values().map(BTreeMap::len).sum();
-        listed + self.suspects.values().map(SlotSet::len).sum::<usize>()
+        listed + self.suspects.iter().map(|(_, slots)| slots.len()).sum::<usize>()
     }
 
     /// Whether the list has no holders or suspects.
@@ -120,9 +131,9 @@ impl HintHolders {
     pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> (MetaKey, Option<Bytes>) {
         for member in view.members() {
             let kept = view.ring().slots_of(member) & &view.next_slots(member);
-            self.suspects.entry(member).or_default().unite(&(slots.clone() - &kept));
+            self.suspects.add(member, slots.clone() - &kept);
         }
-        self.suspects.retain(|_, slots| !slots.is_empty());
+
         self.ignore_earlier_answers();
         self.suspects_entry()
     }
@@ -137,9 +148,7 @@ impl HintHolders {
             changed.extend((holders.len() < before).then_some(*slot));
             !holders.is_empty()
         });
-        let before = self.suspects.len();
-        self.suspects.retain(|node, _| !is_released(*node));
-        let suspects = (self.suspects.len() < before).then(|| self.suspects_entry());
+        let suspects = self.suspects.remove(is_released).then(|| self.suspects_entry());
         changed.into_iter().map(|slot| self.slot_entry(slot)).chain(suspects).collect()
     }
 
@@ -158,7 +167,15 @@ impl HintHolders {
     /// When to call [`tick`](HintHolders::tick).
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
-        if self.is_empty() { Moment::NEVER } else { self.next_poll_at }
+        if self.is_empty() {
+            Moment::NEVER
+        } else if !self.follow_ups.is_empty() {
+            self.follow_up_at
+        } else if self.round.is_empty() {
+            self.next_round_at
+        } else {
+            self.next_batch_at
+        }
     }
 
     /// Adds `holder` to the slot's list on behalf of the operation `request`. Returns whether the entry is
@@ -196,35 +213,58 @@ impl HintHolders {
     /// Every 10 s, asks reachable holders and suspects whether they still hold hints.
     pub fn tick(&mut self, node: &mut LocalNode<'_>) {
         let now = node.now.monotonic;
-        if now < self.next_poll_at || self.is_empty() {
+        if now < self.next_deadline() {
             return;
         }
-        self.next_poll_at = now + ASK_EVERY;
-        let mut polls: BTreeMap<NodeId, Vec<Slot>> = BTreeMap::new();
-        for (slot, holders) in &self.by_slot {
-            for (id, holder) in holders {
-                if holder.is_durable && !self.is_in_use(*slot, *id, now) && node.can_reach(*id) {
-                    let slots = polls.entry(*id).or_default();
-                    if slots.len() < SLOTS_PER_POLL_MAX {
-                        slots.push(*slot);
-                    }
-                }
-            }
+        if now >= self.next_round_at && self.round.is_empty() {
+            self.begin_round(node);
         }
+        let mut due = std::mem::take(&mut self.follow_ups);
+        if now >= self.next_batch_at && !self.round.is_empty() {
+            self.next_batch_at = now + BATCH_EVERY;
+            due.extend(self.round.drain(..self.round.len().min(POLLS_PER_BATCH)));
+        }
+        for holder in due {
+            self.poll(holder, node);
+        }
+    }
+
+    /// Queues all holders and suspects for polling.
+    fn begin_round(&mut self, node: &mut LocalNode<'_>) {
+        self.next_round_at = node.now.monotonic + ASK_EVERY;
+        // This node's own records never block its tombstone GC, which only covers slots that it replicates.
+        self.has_unsaved_suspects |= self.suspects.remove(|suspect| suspect == node.id);
+        if self.has_unsaved_suspects {
+            node.ask_disk(
+                DiskPurpose::RemoveHintHolders,
+                DiskRequest::Meta { entries: vec![self.suspects_entry()] },
+            );
+        }
+        let listed = self.by_slot.values().flat_map(BTreeMap::keys).copied();
+        let all: BTreeSet<NodeId> = listed.chain(self.suspects.iter().map(|(suspect, _)| suspect)).collect();
+        // After a ring change all nodes poll at the same time, so each starts at a different member.
+        self.round = all.range(node.id..).chain(all.range(..node.id)).copied().collect();
+    }
+
+    fn poll(&mut self, holder: NodeId, node: &mut LocalNode<'_>) {
+        if !node.can_reach(holder) {
+            return;
+        }
+        let listed = self
+            .by_slot
+            .iter()
+            .filter(|(_, holders)| holders.get(&holder).is_some_and(|holder| holder.is_durable));
         // Do not poll suspects during a ring change. Nodes are gaining and losing records then, so a reply
         // could be out of date by the time it arrives.
-        let suspects = self.suspects.iter().filter(|_| !node.slots.view.is_changing());
-        for (suspect, suspected) in suspects {
-            if node.can_reach(*suspect) {
-                let slots = polls.entry(*suspect).or_default();
-                let idle = suspected.iter().filter(|slot| !self.is_in_use(*slot, *suspect, now));
-                slots.extend(idle.take(SLOTS_PER_POLL_MAX - slots.len()));
-            }
-        }
-        for (holder, slots) in polls.into_iter().filter(|(_, slots)| !slots.is_empty()) {
-            let request = RequestId(self.last_poll.0 + 1);
-            self.last_poll = request;
-            node.send(holder, PeerMessage::AskHints { request, slots });
+        let suspected = if node.slots.view.is_changing() { &[] } else { self.suspects.slots_of(holder) };
+        let slots = listed.map(|(slot, _)| slot).chain(suspected).copied();
+        let slots: Vec<Slot> = slots
+            .filter(|slot| !self.is_in_use(*slot, holder, node.now.monotonic))
+            .take(SLOTS_PER_POLL_MAX)
+            .collect();
+        if !slots.is_empty() {
+            self.last_poll = RequestId(self.last_poll.0 + 1);
+            node.send(holder, PeerMessage::AskHints { request: self.last_poll, slots });
         }
     }
 
@@ -242,11 +282,17 @@ impl HintHolders {
         let removed: Vec<Slot> =
             slots.iter().copied().filter(|slot| self.remove(from, request, *slot)).collect();
         let mut entries: Vec<_> = removed.into_iter().map(|slot| self.slot_entry(slot)).collect();
-        if !node.slots.view.is_changing() && self.clear_suspicion(from, slots) {
-            entries.push(self.suspects_entry());
-            if self.suspects.contains_key(&from) {
-                // The suspected slots did not fit into one poll, so send the next one immediately.
-                self.next_poll_at = node.now.monotonic;
+        if !node.slots.view.is_changing() && self.suspects.clear(from, slots) {
+            // The entry lists all suspects, so it is too large to write after every reply. If a crash loses a
+            // removal, the node is just polled again.
+            self.has_unsaved_suspects = true;
+            if self.suspects.is_empty() || node.now.monotonic >= self.next_save_at {
+                self.next_save_at = node.now.monotonic + ASK_EVERY;
+                entries.push(self.suspects_entry());
+            }
+            if !self.suspects.slots_of(from).is_empty() {
+                self.follow_ups.insert(from);
+                self.follow_up_at = node.now.monotonic;
             }
         }
         if !entries.is_empty() {
@@ -278,20 +324,6 @@ impl HintHolders {
         true
     }
 
-    /// Clears the suspicion that a node holds hints for these slots. Returns whether anything changed.
-    fn clear_suspicion(&mut self, from: NodeId, slots: &[Slot]) -> bool {
-        let Some(suspected) = self.suspects.get_mut(&from) else { return false };
-        let before = suspected.len();
-        slots.iter().for_each(|slot| {
-            suspected.remove(*slot);
-        });
-        let has_changed = suspected.len() < before;
-        if suspected.is_empty() {
-            self.suspects.remove(&from);
-        }
-        has_changed
-    }
-
     /// Encodes a slot's holders as a metadata entry.
     fn slot_entry(&self, slot: Slot) -> (MetaKey, Option<Bytes>) {
         let holders: Vec<NodeId> =
@@ -300,8 +332,8 @@ impl HintHolders {
     }
 
     /// Encodes all suspects as a metadata entry.
-    fn suspects_entry(&self) -> (MetaKey, Option<Bytes>) {
-        let suspects: Vec<_> = self.suspects.iter().collect();
-        (MetaKey::HintSuspects, (!suspects.is_empty()).then(|| codec::encode(&suspects).into()))
+    fn suspects_entry(&mut self) -> (MetaKey, Option<Bytes>) {
+        self.has_unsaved_suspects = false;
+        (MetaKey::HintSuspects, self.suspects.encode())
     }
 }

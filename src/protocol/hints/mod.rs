@@ -26,6 +26,7 @@ pub mod holders;
 pub mod replay;
 pub mod scan;
 pub mod store;
+mod suspects;
 
 use std::collections::BTreeMap;
 

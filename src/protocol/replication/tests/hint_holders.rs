@@ -166,3 +166,26 @@ fn hint_on_a_removed_holder_does_not_count() {
     assert_eq!(hinted_by(&mut harness, first), [], "tombstone GC would not know about this hint");
     assert_eq!(harness.coordinator.len(), 1);
 }
+
+#[test]
+fn node_does_not_poll_itself() {
+    let mut harness = coordinator();
+    let foreign = Slot::all().filter(|slot| !harness.view.slot(*slot).is_owner(OWN)).take(1).collect();
+    let _ = harness.hint_holders.suspect_members(&foreign, &harness.view);
+    for poll in harness.wait_for_polls() {
+        assert_ne!(poll.0, OWN);
+        harness.receive(poll.0, no_hints(&poll));
+    }
+    assert!(harness.hint_holders.is_empty());
+}
+
+#[test]
+fn many_suspects_are_polled_in_batches() {
+    let mut harness = coordinator();
+    let slots: SlotSet = [Slot::of_key(&key())].into_iter().collect();
+    let suspects: Vec<_> = (100..170).map(|id| (starling_core::id::NodeId(id), &slots)).collect();
+    let stored = starling_core::codec::encode(&suspects).into();
+    harness.hint_holders = HintHolders::parse(&BTreeMap::from([(MetaKey::HintSuspects, stored)])).unwrap();
+    let per_second = [(); 4].map(|()| polls_in(&harness.tick_hints(Duration::from_secs(1))).len());
+    assert_eq!(per_second, [32, 32, 6, 0]);
+}
