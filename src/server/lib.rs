@@ -26,6 +26,7 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Name};
 use starling_core::rng::Rng;
 use starling_core::wire::boot::{BootClaim, BootRecord};
+use starling_core::wire::peer::KEEP_ALIVE_INTERVAL;
 use starling_protocol::membership::Recovered;
 use starling_protocol::node::{self, Node, StartError};
 use starling_protocol::storage::op::MetaKey;
@@ -306,8 +307,13 @@ pub async fn run(
     }
     let faults = faults.then(|| Arc::new(Faults::new(rng.fork())));
     let reset_secret = reset_secret::load_or_create(&data);
-    let options =
-        EndpointOptions { faults: faults.clone(), reset_secret, http3, ..EndpointOptions::default() };
+    let options = EndpointOptions {
+        faults: faults.clone(),
+        reset_secret,
+        http3,
+        peer_keep_alive_interval: Some(KEEP_ALIVE_INTERVAL),
+        ..EndpointOptions::default()
+    };
     let endpoint = Endpoint::bind(listen, &credentials, options)?;
     let address = endpoint.local_address();
     for advertised in node.addresses.iter_mut().filter(|advertised| advertised.port() == 0) {

@@ -39,6 +39,12 @@ const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 /// messages, so silence alone proves nothing.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
+/// A link is closed if nothing arrives within this time of sending. Its idle timeout is much longer.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
+
+/// Releases before 0.3.0 close a link after 10 s of silence, so they are sent a message at this interval.
+const OLD_RELEASE_KEEP_ALIVE: Duration = Duration::from_secs(3);
+
 /// When two nodes dial each other simultaneously, both attempts finish within this time. If a node dials
 /// again when the existing link is older than this, the node must have abandoned that link.
 const DIAL_RACE_MAX: Duration = Duration::from_secs(10);
@@ -123,10 +129,12 @@ struct PendingConnection {
     problem: String,
 }
 
-/// An encoded message without its envelope, and its destination. If `to` is `None`, the message is for
+/// An encoded message and its destination. If `to` is `None`, the message is for
 /// whichever node answers at the address.
 struct PendingMessage {
     to: Option<NodeId>,
+    /// The oldest protocol version that can carry the message, and the one that it is encoded in.
+    version: ProtocolVersion,
     message: Vec<u8>,
 }
 
@@ -239,14 +247,10 @@ impl Peers {
         addresses.retain(|address| to.is_none_or(|to| !table.is_used_by_another_node(*address, to)));
         let Some(&first) = addresses.first() else { return };
         let Some(driver) = self.driver.get() else { return };
-        if table.enqueue_or_dial(
-            first,
-            now,
-            // The new link's version is not known yet, so queue only version 1 messages. Newer kinds of
-            // message are dropped; the protocol retries them or falls back to another method.
-            (must_enqueue && message.since() == ProtocolVersion::V1)
-                .then(|| PendingMessage { to, message: message.to_bytes(ProtocolVersion::V1) }),
-        ) {
+        let version = message.since();
+        let pending =
+            must_enqueue.then(|| PendingMessage { to, version, message: message.to_bytes(version) });
+        if table.enqueue_or_dial(first, now, pending) {
             async_std::task::spawn(dial_and_serve(driver.clone(), addresses, to));
         }
     }
@@ -437,8 +441,8 @@ impl ConnectionTable {
 }
 
 impl PeerLink {
-    /// Starts or ends the probe, then returns [`is_stale`](PeerLink::is_stale). Call this after sending each
-    /// message.
+    /// Starts or ends the probe, closes the link if it is dead, and returns [`is_stale`](PeerLink::is_stale).
+    /// Call this after sending each message.
     fn check_stale(&mut self, now: Moment) -> bool {
         if now.since(Moment(self.last_received.load(Ordering::Relaxed))) < PROBE_AFTER_SILENCE {
             self.probe = None;
@@ -447,6 +451,8 @@ impl PeerLink {
         let received = self.sender.datagrams_received();
         if self.probe.is_none_or(|(_, before)| before != received) {
             self.probe = Some((now, received));
+        } else if self.probe.is_some_and(|(at, _)| now.since(at) >= DEAD_AFTER) {
+            self.sender.close(CloseCode::TOO_SLOW, "sent data was not acknowledged");
         }
         self.is_stale(now)
     }
@@ -509,16 +515,43 @@ async fn start_link(driver: Weak<Driver>, first: Option<SocketAddr>, dialled: Di
         first.map_or_else(Vec::new, |first| table.take_pending(first))
     };
     let peer_link = peers.register(&own, &hello, own.node, &sender);
-    for PendingMessage { message, .. } in
+    for PendingMessage { version, message, .. } in
         messages.into_iter().filter(|pending| pending.to.is_none_or(|to| to == hello.node))
     {
+        if version > sender.version() {
+            continue;
+        }
         let _ = sender.push(|out| {
-            envelope::begin_version_1(sender.version(), out);
+            if version == ProtocolVersion::V1 {
+                envelope::begin_version_1(sender.version(), out);
+            }
             out.extend_from_slice(&message);
         });
     }
     drop(strong);
-    serve(&driver, hello.node, peer_link, receiver, early_frames).await;
+    let keep_alive = keep_old_release_alive(&driver, hello.node, &sender, own);
+    future::or(serve(&driver, hello.node, peer_link, receiver, early_frames), keep_alive).await;
+}
+
+/// Keeps a dialled link open if the peer runs an older release, by repeating the hello, which the peer ignores.
+/// If the link were closed, the [feature level](Peers::feature_level) would overlook the peer. Never returns.
+async fn keep_old_release_alive(driver: &Weak<Driver>, peer: NodeId, sender: &LinkSender, own: Hello) {
+    let (version, hello) = (sender.version(), PeerMessage::Hello(own));
+    let is_old = |driver: Arc<Driver>| {
+        let table = driver.peers().lock();
+        // The peer's version may still be on its way.
+        table
+            .programs
+            .get(&peer)
+            .is_none_or(|program| Release::of_peer(version, Some(program)) < Release::V0_3)
+    };
+    loop {
+        async_io::Timer::after(OLD_RELEASE_KEEP_ALIVE).await;
+        if !driver.upgrade().is_some_and(is_old) {
+            return future::pending().await;
+        }
+        let _ = sender.push(|out| hello.encode(version, out));
+    }
 }
 
 /// Passes a peer's messages to the driver until the link ends.

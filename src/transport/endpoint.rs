@@ -16,6 +16,7 @@
 
 mod acceptor;
 mod greeting;
+mod quiet;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -102,6 +103,9 @@ pub struct EndpointOptions {
     /// A link is closed when nothing has been received for this long. The smaller of the two sides' values
     /// applies.
     pub idle_timeout: Duration,
+    /// If set, replaces `keep_alive_interval` on links between nodes, and is added to their idle timeout. If the
+    /// acceptor does not set it too, the dialler has to keep the link busy itself.
+    pub peer_keep_alive_interval: Option<Duration>,
     /// The maximum number of open incoming links. Further diallers are refused immediately.
     pub links_max: usize,
     /// The maximum number of incoming handshakes in progress. At the limit, the endpoint makes room for a new
@@ -130,6 +134,7 @@ impl Default for EndpointOptions {
             handshake_timeout: Duration::from_secs(5),
             keep_alive_interval: Some(Duration::from_secs(3)),
             idle_timeout: Duration::from_secs(10),
+            peer_keep_alive_interval: None,
             links_max: 4_096,
             handshakes_max: 512,
             handshakes_unproven_max: 64,
@@ -202,6 +207,7 @@ struct Inner {
     local_address: SocketAddr,
     options: EndpointOptions,
     dialling: Mutex<Dialling>,
+    quiet_config: QuietConfig,
     /// Established incoming links, for [`Endpoint::accept`].
     accepted: Receiver<Link>,
     refusal: Refusal,
@@ -223,6 +229,9 @@ impl Dialling {
         })
     }
 }
+
+/// The configuration for accepting [quiet] links, if they are enabled.
+type QuietConfig = Arc<Mutex<Option<Arc<ServerConfig>>>>;
 
 /// The reason for refusing new links; unset while they are accepted.
 type Refusal = Arc<OnceLock<String>>;
@@ -257,6 +266,8 @@ impl Endpoint {
         config.cid_generator(|| Box::new(RandomConnectionIds)).min_reset_interval(RESET_INTERVAL_MIN);
         config.max_udp_payload_size(MTU_MAX).map_err(|error| BindError::Tls(error.to_string()))?;
         let server = options.accepts.then(|| server_config(credentials, &options)).transpose()?;
+        let quiet_config =
+            Arc::new(Mutex::new(server.as_ref().and_then(|server| quiet_server_config(server, &options))));
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(AsyncStd))
             .map_err(io_error)?;
         let local_address = quinn.local_addr().map_err(io_error)?;
@@ -268,6 +279,7 @@ impl Endpoint {
                 own: own.clone(),
                 refusal: Arc::clone(&refusal),
                 options: options.clone(),
+                quiet_config: Arc::clone(&quiet_config),
                 links: Arc::default(),
                 handshakes: Admission::default(),
                 backlog,
@@ -279,6 +291,7 @@ impl Endpoint {
             own,
             local_address,
             dialling: Mutex::new(Dialling::new(credentials, &options)?),
+            quiet_config,
             options,
             accepted,
             refusal,
@@ -315,7 +328,10 @@ impl Endpoint {
         let Inner { quinn, options, .. } = &*self.inner;
         let dialling = Dialling::new(credentials, options)?;
         if options.accepts {
-            quinn.set_server_config(Some(server_config(credentials, options)?));
+            let server = server_config(credentials, options)?;
+            *self.inner.quiet_config.lock().unwrap_or_else(PoisonError::into_inner) =
+                quiet_server_config(&server, options);
+            quinn.set_server_config(Some(server));
         }
         *self.dialling() = dialling;
         Ok(())
@@ -437,12 +453,26 @@ fn server_config(credentials: &Credentials, options: &EndpointOptions) -> Result
     Ok(config)
 }
 
+fn quiet_server_config(usual: &ServerConfig, options: &EndpointOptions) -> Option<Arc<ServerConfig>> {
+    let transport = quiet::transport(options, LinkSide::Acceptor, options.peer_keep_alive_interval?);
+    let mut config = usual.clone();
+    config.transport_config(Arc::new(transport));
+    Some(Arc::new(config))
+}
+
 fn client_config(
     credentials: &Credentials,
     options: &EndpointOptions,
     protocol: Protocol,
 ) -> Result<ClientConfig, BindError> {
     let mut config = ClientConfig::new(tls::client(credentials, protocol, options.newest_version)?);
-    config.transport_config(Arc::new(options.transport(LinkSide::Dialler)));
+    let transport = match (protocol, options.peer_keep_alive_interval) {
+        (Protocol::Peer, Some(keep_alive)) => {
+            config.initial_dst_cid_provider(Arc::new(quiet::connection_id));
+            quiet::transport(options, LinkSide::Dialler, keep_alive)
+        }
+        _ => options.transport(LinkSide::Dialler),
+    };
+    config.transport_config(Arc::new(transport));
     Ok(config)
 }

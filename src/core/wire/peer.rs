@@ -27,6 +27,8 @@
 //! Every message that lets a coordinator report success, or lets a ring change advance, carries the sender's
 //! [`LogProgress`]. The members that rely on a node's disk can then detect when that node has lost data.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +51,10 @@ use crate::ring::entry::{Entry, Name};
 use crate::ring::slot::Slot;
 use crate::ring::view::SlotDigest;
 use crate::time::Timestamp;
+
+/// How often an otherwise silent connection between two nodes carries a keep-alive. A node has a connection to
+/// every member, so a short interval would dominate the idle traffic of a large cluster.
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A message between nodes. A reply echoes the `request` id of the message it responds to.
 #[derive(Clone, Debug, PartialEq, Eq)]

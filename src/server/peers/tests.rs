@@ -18,7 +18,7 @@ fn hello(node: u64, name: &str, incarnation: u64) -> Hello {
 }
 
 fn messages(to: u64, bytes: usize) -> Option<PendingMessage> {
-    Some(PendingMessage { to: Some(NodeId(to)), message: vec![0; bytes] })
+    Some(PendingMessage { to: Some(NodeId(to)), version: ProtocolVersion::V1, message: vec![0; bytes] })
 }
 
 /// Creates two endpoints with `links` links between them. Returns the dialling ends, then the accepting ends.
@@ -102,6 +102,22 @@ fn link_is_stale_only_when_sent_data_is_not_acknowledged() {
             peer_link.check_stale(now)
         });
         assert!(is_stale);
+    });
+}
+
+#[test]
+fn link_is_closed_when_sent_data_stays_unacknowledged() {
+    async_std::task::block_on(async {
+        let (here, _there, dialled, _accepted) = linked(1).await;
+        let peers = Peers::new(here, Clock::start());
+        let mut link = peers.register(&hello(1, "n1", 1), &hello(2, "n2", 1), NodeId(1), &dialled[0].sender);
+        let mut now = link.since;
+        // Time jumps ahead faster than datagrams arrive.
+        assert!((0..1_000).any(|_| {
+            now = now + DEAD_AFTER;
+            link.check_stale(now);
+            link.sender.close_reason().is_some()
+        }));
     });
 }
 

@@ -1,7 +1,7 @@
 //! The accepting side of an endpoint: connection limits, handshakes and protocol authorisation.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use async_io::Timer;
@@ -9,7 +9,7 @@ use async_std::channel::{Sender, TrySendError};
 use quinn::Incoming;
 
 use super::greeting::{GreetingError, acceptor_greeting, close};
-use super::{EndpointOptions, NO_PROTOCOL_REASON, Refusal};
+use super::{EndpointOptions, NO_PROTOCOL_REASON, QuietConfig, Refusal, quiet};
 use crate::admission::Admission;
 use crate::http3::{self, Http3Connection};
 use crate::identity::Identity;
@@ -23,6 +23,7 @@ pub(super) struct Acceptor {
     pub(super) own: Identity,
     pub(super) refusal: Refusal,
     pub(super) options: EndpointOptions,
+    pub(super) quiet_config: QuietConfig,
     /// Number of open links, plus handshakes that may become links.
     pub(super) links: Arc<AtomicUsize>,
     /// The handshakes in progress.
@@ -81,7 +82,12 @@ impl Acceptor {
     async fn accept_link(&self, incoming: Incoming, permit: Permit) {
         let deadline = Instant::now() + self.options.handshake_timeout;
         let address = incoming.remote_address();
-        let connection = match until(deadline, async { incoming.await }).await {
+        let quiet_config = self.quiet_config.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let connecting = match quiet_config.filter(|_| quiet::is_requested(&incoming)) {
+            Some(config) => incoming.accept_with(config),
+            None => incoming.accept(),
+        };
+        let connection = match until(deadline, async { connecting?.await }).await {
             Some(Ok(connection)) => connection,
             Some(Err(error)) => {
                 tracing::debug!(%address, %error, "handshake failed");
