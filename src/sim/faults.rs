@@ -57,6 +57,8 @@ pub struct Swarm {
     pub client_loss_per_mille: u32,
     /// The lowest replication factor that a ring change may set; `None` if the factor stays the same.
     pub replicas_min: Option<u8>,
+    /// Whether the cluster is too large to bootstrap at once, so that it grows by joins.
+    pub grows: bool,
 }
 
 /// One fault. Hosts are given by index.
@@ -155,7 +157,7 @@ impl Swarm {
     /// Whether the ring changes in the run.
     #[must_use]
     pub fn changes_ring(&self) -> bool {
-        self.kinds.contains(&FaultKind::Ring)
+        self.grows || self.kinds.contains(&FaultKind::Ring)
     }
 
     /// A configuration with no faults.
@@ -179,6 +181,7 @@ impl Swarm {
             sync_max: Duration::from_millis(2),
             client_loss_per_mille: 0,
             replicas_min: None,
+            grows: false,
         }
     }
 

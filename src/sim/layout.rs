@@ -10,7 +10,7 @@ use starling_core::rng::Rng;
 use super::options::Options;
 
 /// The maximum number of initial members.
-const FOUNDERS_MAX: usize = 30;
+pub(super) const FOUNDERS_MAX: usize = 30;
 
 /// Node counts to choose from; each entry is equally likely.
 const NODES_DRAWN: [usize; 20] = [1, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 5, 5, 6, 6, 6, 7, 7, 9];
@@ -45,13 +45,18 @@ impl Layout {
         let replicas = Replicas::new(REPLICAS_DRAWN[rng.index(REPLICAS_DRAWN.len())]).unwrap_or_default();
         let zones = ZONES_DRAWN[rng.index(ZONES_DRAWN.len())];
         let heaviest = if rng.chance(UNEVEN_PER_MILLE) { 4 } else { 1 };
+        let zones = options.zones.map_or(zones, usize::from).max(1);
         let nodes = options.nodes.map_or(nodes, usize::from).max(1);
         // A scenario names the replicas of its keys, so all nodes need the same zone and weight, as in a lab.
         let is_script = options.clients == Some(0);
         let mut place = |index: usize| {
             let weight = Weight::new(rng.between(1, heaviest) as u16).unwrap_or_default();
             let zone = Zone::new(format!("z{}", index % zones)).unwrap_or_default();
-            if is_script { Default::default() } else { (zone, weight) }
+            match (is_script, options.zones) {
+                (false, _) => (zone, weight),
+                (true, Some(_)) => (zone, Weight::default()),
+                (true, None) => Default::default(),
+            }
         };
         let places = (0..nodes).map(&mut place).collect();
         Layout { replicas: options.replicas.unwrap_or(replicas), places, newcomers: 0 }

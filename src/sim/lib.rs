@@ -42,6 +42,7 @@ pub mod options;
 mod planted;
 pub mod replay;
 pub mod report;
+pub mod scale;
 #[cfg(test)]
 mod scenario_tests;
 mod schedules;

@@ -161,6 +161,11 @@ impl Network {
         }
     }
 
+    /// Sets the probability of loss on all links that have not been healed.
+    pub(super) fn set_loss(&mut self, per_mille: u32) {
+        self.conditions.loss_per_mille = per_mille;
+    }
+
     /// Sets the fault of a link, for scenarios.
     pub(super) fn set_fault(&mut self, (from, to): (usize, usize), fault: Fault) {
         self.links[from * self.hosts + to].fault = fault;

@@ -16,6 +16,8 @@ pub struct Options {
     pub seed: u64,
     /// The number of nodes. Default: usually 5, otherwise 3 to 7, rarely 1 or 9.
     pub nodes: Option<u16>,
+    /// The number of zones; nodes are assigned to them in turn. Default: usually 1, otherwise 2 to 4.
+    pub zones: Option<u16>,
     /// The replication factor. Default: usually 3, otherwise 1 to 5.
     pub replicas: Option<Replicas>,
     /// The number of clients. Default: 1 to 40.
@@ -60,6 +62,7 @@ impl Options {
         Options {
             seed,
             nodes: None,
+            zones: None,
             replicas: None,
             clients: None,
             keys: None,
@@ -88,6 +91,9 @@ impl fmt::Display for Options {
         write!(f, "sim --seed {}", self.seed)?;
         if let Some(nodes) = self.nodes {
             write!(f, " --nodes {nodes}")?;
+        }
+        if let Some(zones) = self.zones {
+            write!(f, " --zones {zones}")?;
         }
         if let Some(clients) = self.clients {
             write!(f, " --clients {clients}")?;

@@ -23,10 +23,12 @@ mod event_queue;
 mod final_checks;
 mod liveness;
 mod messages;
+mod meter;
 mod nemesis;
 mod processes;
 pub(super) mod recorder;
 mod run;
+pub(super) mod scale;
 pub(super) mod scenario;
 mod schedule_runner;
 mod setup;
@@ -60,6 +62,7 @@ use disk_faults::DiskFaults;
 use duplicates::Duplicates;
 use event_queue::Event;
 use messages::Connections;
+use meter::Meter;
 use nemesis::Nemesis;
 use recorder::Recorder;
 pub(super) use run::{record, run};
@@ -94,6 +97,8 @@ struct World {
     duplicates: Duplicates,
     /// Takes snapshots, if the run is to be replayed.
     recorder: Option<Recorder>,
+    /// Counts traffic and verdicts, in a scale measurement.
+    meter: Option<Meter>,
     events: PerMillisecond,
     /// An empty buffer for a node's outputs, kept to avoid allocations.
     outputs: Vec<Output>,
@@ -113,6 +118,7 @@ impl World {
             backups: Backups::default(),
             duplicates: Duplicates::new(options.seed),
             recorder: None,
+            meter: None,
             events: PerMillisecond::default(),
             outputs: Vec::new(),
         }
@@ -135,8 +141,10 @@ impl World {
     /// Handles events until `deadline`, until `is_done` returns true, or until the first violation. Later
     /// violations might only be consequences of the first.
     fn run_to(&mut self, deadline: Moment, is_done: fn(&World) -> bool) {
+        // `is_done` usually looks at every host, which is too slow to do after each event of a large cluster.
+        let check_every = if self.cluster.swarm.grows { self.cluster.hosts.len() as u64 } else { 1 };
         while self.cluster.is_ok()
-            && !is_done(self)
+            && !(self.cluster.counts.events.is_multiple_of(check_every) && is_done(self))
             && let Some(event) = self.cluster.queue.pop(deadline)
         {
             if let Some(recorder) = &mut self.recorder {
@@ -509,6 +517,9 @@ impl World {
                     disk_io::submit(cluster, index, ticket, request);
                 }
                 Output::Notice(notice) => {
+                    if let Some(meter) = &mut self.meter {
+                        meter.notice(&notice);
+                    }
                     let trigger = processes::handle_notice(cluster, &mut self.backups, index, &notice);
                     self.schedule.fire(cluster, trigger);
                 }
@@ -538,6 +549,9 @@ impl World {
         cluster.checkers.sent(&cluster.hosts, from, to, cluster.queue.now(), &message);
         if let Some(duplicate) = self.duplicates.intercepting(cluster, from, destination) {
             return duplicate.deliver(cluster, &self.backups, sender, message);
+        }
+        if let Some(meter) = &mut self.meter {
+            meter.sent(cluster.now(), (from, to), &message);
         }
         let is_dropped = self.schedule.loses(to, &message);
         self.connections.send(cluster, sender, (from, to), message, is_dropped);

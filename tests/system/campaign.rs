@@ -131,3 +131,42 @@ fn invariants_hold_during_ring_changes() {
     let versions = totals.counts.ring_versions;
     assert!(versions > 2 * totals.seeds, "only {versions} ring versions in {} runs", totals.seeds);
 }
+
+#[test]
+fn cluster_of_200_nodes_grows_by_joins_and_survives_faults() {
+    let (totals, failed) = run_all(5..6, |seed| Options {
+        nodes: Some(200),
+        clients: Some(4),
+        duration: Duration::from_secs(10),
+        faults: Some([FaultKind::Crash, FaultKind::Partition].into()),
+        ..Options::new(seed)
+    });
+    assert!(failed.is_empty(), "{}", failed[0]);
+    assert!(totals.counts.ring_versions >= 3 && totals.counts.committed > 0, "{:?}", totals.counts);
+}
+
+#[test]
+fn scale_measurement_meets_its_targets_and_writes_a_plot() {
+    let directory = tempfile::tempdir().unwrap();
+    let plot = directory.path().join("scale.svg");
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_starling"));
+    let output = command
+        .args(["sim", "--scale", "10", "--minutes", "1", "--json", "--plot"])
+        .arg(&plot)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    for (field, allowed) in [
+        ("/idle/mean_bytes_per_second", 1..10_000),
+        ("/crash_known_ms", 1..10_000),
+        ("/convergence_ms", 1..30_000),
+        ("/false_verdicts", 0..1),
+        ("/join/requests", 1_000..10_000),
+        ("/join/failed_requests", 0..1),
+        ("/zone_restart/failed_requests", 0..1),
+    ] {
+        assert!(allowed.contains(&json.pointer(field).unwrap().as_u64().unwrap()), "{field} in {json}");
+    }
+    assert!(std::fs::read_to_string(plot).unwrap().contains("Idle traffic per node"));
+}

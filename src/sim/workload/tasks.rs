@@ -83,6 +83,12 @@ impl Workload {
         self.profile.awaits_reaps
     }
 
+    /// Disables sloppy writes and atomic reads, and sets the timeouts of an attempt and of an operation.
+    pub(in super::super) fn use_plain_requests(&mut self, attempt: Duration, deadline: Duration) {
+        (self.profile.attempt, self.profile.deadline) = (attempt, deadline);
+        (self.profile.sloppy_per_mille, self.profile.atomic_per_mille) = (0, 0);
+    }
+
     /// Every key that was used.
     pub(in super::super) fn keys(&self) -> BTreeSet<Bytes> {
         self.history.operations.iter().map(|operation| operation.key.clone()).collect()

@@ -229,7 +229,12 @@ impl Checkers {
     /// Checks that equal views give equal rings. Rings are large, so this runs only occasionally, and when a
     /// node starts serving.
     pub(super) fn compare_views(&mut self, hosts: &Hosts) {
-        self.report(views_agree::check(&views(hosts)));
+        // Copying all views is expensive, and unnecessary if the nodes with the same version have the same ring.
+        let mut digests = std::collections::BTreeMap::new();
+        let mut rings = hosts.nodes().filter_map(Node::ring_view);
+        if rings.any(|view| *digests.entry(view.version()).or_insert(view.digest()) != view.digest()) {
+            self.report(views_agree::check(&views(hosts)));
+        }
     }
 }
 

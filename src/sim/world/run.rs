@@ -47,6 +47,9 @@ fn safety_phase(world: &mut World, duration: Duration) {
     }
     if !world.cluster.swarm.from_the_start {
         liveness::await_service(world, BOOTSTRAP_MAX, "in a fault-free bootstrap");
+        if world.cluster.swarm.grows {
+            liveness::await_ring_changes(world);
+        }
     }
     world.start_clients();
     world.nemesis.begin(&mut world.cluster);

@@ -15,7 +15,7 @@ use crate::fault_filter::FaultFilter;
 use crate::faults::Swarm;
 use crate::host::{self, Host};
 use crate::hosts::Hosts;
-use crate::layout::Layout;
+use crate::layout::{FOUNDERS_MAX, Layout};
 use crate::network::Network;
 use crate::observer::Observer;
 use crate::options::Options;
@@ -32,6 +32,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     let swarm = Swarm::draw(&mut rng.fork(), options.faults.as_ref());
     #[cfg(test)]
     let swarm = planted.tune_faults(swarm);
+    let swarm = Swarm { grows: layout.nodes() > FOUNDERS_MAX, ..swarm };
     let layout = if swarm.changes_ring() { layout.with_newcomers(options.seed) } else { layout };
     let nemesis = Nemesis::new(rng.fork());
 

@@ -1,6 +1,8 @@
 //! `starling sim`: simulates whole clusters in virtual time and checks their invariants.
 
+mod plot;
 mod progress;
+mod scale;
 mod summary;
 mod workers;
 
@@ -41,6 +43,7 @@ Examples:
   starling sim --seed 7 --trace faults
   starling sim --seed 7 --trace key=k3
   starling sim --seed 7 --trace run7.txt
+  starling sim --scale 10,100 --plot scale.svg
   starling sim --scenario tests/scenarios/split_brain.scenario")]
 pub(crate) struct SimArgs {
     /// First seed to run
@@ -53,8 +56,11 @@ pub(crate) struct SimArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
     /// Number of nodes [default: chosen by the seed]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=200))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     nodes: Option<u16>,
+    /// Number of zones [default: chosen by the seed; 3 with --scale]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    zones: Option<u16>,
     /// Number of clients [default: chosen by the seed]
     #[arg(long)]
     clients: Option<u32>,
@@ -85,9 +91,20 @@ pub(crate) struct SimArgs {
     /// Run the scenario in this file; the seed still determines IDs, delays and other random choices
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "count", "jobs", "nodes", "clients", "keys", "rate", "replicas", "minutes", "seconds", "faults", "only_faults",
-        "twice", "no_shrink", "stop_after",
+        "twice", "no_shrink", "stop_after", "zones",
     ])]
     scenario: Option<PathBuf>,
+    /// Measure traffic, failure detection and convergence at these cluster sizes, such as 10,100,1000. The
+    /// phase with message loss lasts 10 virtual minutes, unless --minutes or --seconds is given
+    #[arg(long, value_name = "SIZES", value_delimiter = ',',
+        value_parser = clap::value_parser!(u16).range(4..=1_000), conflicts_with_all = [
+        "count", "jobs", "nodes", "clients", "keys", "rate", "replicas", "faults", "only_faults", "twice",
+        "scenario", "trace", "no_shrink", "stop_after",
+    ])]
+    scale: Vec<u16>,
+    /// Plot the results of --scale in this SVG file
+    #[arg(long, value_name = "FILE", requires = "scale")]
+    plot: Option<PathBuf>,
     /// Print a trace, where WHAT is faults, all or key=KEY. Pass FILE to write the full trace to a file, or
     /// WHAT:FILE to write a filtered one
     #[arg(long, value_name = "WHAT or FILE", value_parser = parse_trace)]
@@ -176,6 +193,9 @@ impl SimArgs {
             let trace = self.trace.map(|trace| (trace.recording, trace.file));
             return super::scenario::simulate(script, self.seed, trace, self.json);
         }
+        if !self.scale.is_empty() {
+            return scale::run(&self);
+        }
         if self.count > 1 && self.trace.as_ref().is_some_and(|trace| trace.file.is_some()) {
             return Err(Failure::Usage("a trace file holds only one seed; omit --count".to_owned()));
         }
@@ -233,12 +253,16 @@ impl SimArgs {
                 "only one seed is supported here: omit --count, and open scenarios as files".to_owned()
             );
         }
+        if !args.scale.is_empty() {
+            return Err("only one seed is supported here: omit --scale".to_owned());
+        }
         args.options(args.seed)
     }
 
     fn options(&self, seed: u64) -> Result<Options, String> {
         let mut options = Options::new(seed);
         options.nodes = self.nodes;
+        options.zones = self.zones;
         options.clients = self.clients;
         options.keys = self.keys;
         options.rate = self.rate;
