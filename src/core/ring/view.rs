@@ -233,6 +233,13 @@ impl RingView {
         RingView(view)
     }
 
+    /// Whether [`of_version`](RingView::of_version) would return this view again. Much cheaper than calling it.
+    #[must_use]
+    pub fn is_current(&self, version: RingVersion, amnesia: impl Fn(NodeId) -> u32) -> bool {
+        self.0.version == version
+            && self.0.owner_bytes.iter().all(|(node, bytes)| bytes.ends_with(&amnesia(*node).to_le_bytes()))
+    }
+
     /// The version of the ring.
     #[must_use]
     pub fn version(&self) -> RingVersion {

@@ -24,6 +24,7 @@ pub mod env;
 mod initiator;
 mod listing;
 mod rebuild;
+mod rebuild_index;
 mod rebuild_pulls;
 mod rebuild_request;
 mod rebuild_sender;

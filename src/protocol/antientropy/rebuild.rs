@@ -36,7 +36,7 @@
 //! replicas may have acknowledged. If this node is itself an old replica and its copy is readable, that copy
 //! counts as one of the sources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -51,6 +51,7 @@ use starling_core::time::Moment;
 use starling_core::wire::exchange::{Item, QuestionId, Salt};
 
 use super::env::{Effect, ExchangeEnv, Token};
+use super::rebuild_index::SourceIndex;
 use super::rebuild_pulls::PageSize;
 use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
 use super::tree::SlotSums;
@@ -68,7 +69,8 @@ pub(super) struct Rebuild {
     unsynchronised: SlotSet,
     /// All slots to copy: the union of `rebuildable` and `unsynchronised`.
     wanted: SlotSet,
-    sources: BTreeMap<NodeId, RebuildSource>,
+    sources: BTreeMap<NodeId, Box<RebuildSource>>,
+    index: SourceIndex,
     /// This node's id and the ring; `None` until there is a ring.
     ring: Option<(NodeId, RingView)>,
     /// Whether the ring has changed since the slots were last checked for completeness. A ring change can
@@ -103,7 +105,7 @@ impl Rebuild {
 
     /// Whether records are being pulled. A concurrent session might fetch the same records.
     pub(super) fn is_pulling(&self) -> bool {
-        self.sources.values().any(|source| !source.pulls.is_empty())
+        !self.index.pulling.is_empty()
     }
 
     /// Sets the slots that this node cannot serve reads for, and the subset to rebuild. A slot that loses
@@ -125,12 +127,16 @@ impl Rebuild {
         unsynchronised.retain(|slot| !self.is_synchronised(slot));
         self.unsynchronised = unsynchronised;
         let wanted = self.rebuildable.clone() | &self.unsynchronised;
+        if wanted == self.wanted {
+            return;
+        }
         let has_more = !(wanted.clone() - &self.wanted).is_empty();
-        for source in self.sources.values_mut() {
+        for (node, source) in &mut self.sources {
             source.copied.intersect(&wanted);
             source.copied_while_unreadable.intersect(&wanted);
             if matches!(source.step, Step::Idle { .. }) && has_more {
                 source.step = Step::Idle { until: now };
+                self.index.update(*node, source);
             }
         }
         self.wanted = wanted;
@@ -140,8 +146,15 @@ impl Rebuild {
     /// Stops pulling slots that are already complete. Lost messages are no longer retried once no slot is
     /// wanted, so a leftover pull could hang and block all anti-entropy sessions.
     fn stop_unwanted_pulls(&mut self, now: Moment) {
-        for source in self.sources.values_mut() {
-            source.retain_pulls(now, |slot| self.wanted.contains(slot));
+        self.retain_pulls(now, |_| true);
+    }
+
+    /// Keeps only the pulls of wanted slots from sources that can be asked.
+    fn retain_pulls(&mut self, now: Moment, can_ask: impl Fn(NodeId) -> bool) {
+        for node in self.index.busy.clone() {
+            let Some(source) = self.sources.get_mut(&node) else { continue };
+            source.retain_pulls(now, |slot| self.wanted.contains(slot) && can_ask(node));
+            self.index.update(node, source);
         }
     }
 
@@ -157,6 +170,7 @@ impl Rebuild {
         let is_same_version =
             self.ring.as_ref().is_some_and(|(_, before)| before.version() == view.version());
         self.has_ring_changed = true;
+        self.index = SourceIndex::default();
         let mut before = std::mem::take(&mut self.sources);
         for (node, shared) in peers {
             let source = match before.remove(&node) {
@@ -170,9 +184,10 @@ impl Rebuild {
                     if view.is_changing() {
                         present.intersect(&view.ring().slots_of(node));
                     }
-                    RebuildSource::new(Arc::clone(shared), present, copied.unwrap_or_default(), now)
+                    Box::new(RebuildSource::new(Arc::clone(shared), present, copied.unwrap_or_default(), now))
                 }
             };
+            self.index.update(node, &source);
             self.sources.insert(node, source);
         }
         self.ring = Some((own, view.clone()));
@@ -183,10 +198,7 @@ impl Rebuild {
         if self.wanted.is_empty() {
             return Moment::NEVER;
         }
-        let due = |(node, source): (&NodeId, &RebuildSource)| {
-            if can_ask(*node) { source.due() } else { Moment::NEVER }
-        };
-        self.sources.iter().map(due).min().unwrap_or(Moment::NEVER)
+        self.index.by_deadline.iter().find(|(_, node)| can_ask(*node)).map_or(Moment::NEVER, |(due, _)| *due)
     }
 
     /// Advances each source that is due.
@@ -195,15 +207,15 @@ impl Rebuild {
             return;
         }
         // Let other sources supply the slots that an unreachable one was asked for.
-        for (_, source) in self.sources.iter_mut().filter(|(node, _)| !can_ask(**node)) {
-            source.retain_pulls(env.now, |_| false);
+        if self.index.busy.iter().any(|node| !can_ask(*node)) {
+            self.retain_pulls(env.now, &can_ask);
         }
-        let nodes: Vec<NodeId> = self
-            .sources
-            .iter()
-            .filter(|(node, source)| can_ask(**node) && (source.due() <= env.now || self.has_ring_changed))
-            .map(|(node, _)| *node)
-            .collect();
+        let due = self.index.by_deadline.iter().take_while(|(due, _)| *due <= env.now);
+        let mut nodes: BTreeSet<NodeId> = due.map(|(_, node)| *node).filter(|node| can_ask(*node)).collect();
+        if self.has_ring_changed {
+            // A step of any source checks all slots again.
+            nodes.extend(self.sources.keys().find(|node| can_ask(**node)));
+        }
         for node in nodes {
             self.with(node, env, |source, context, env| {
                 if source.due() <= env.now {
@@ -237,6 +249,7 @@ impl Rebuild {
             // `newly_compared`. Add them here.
             fenced.extend(source.copied.iter());
         }
+        self.index.update(node, &source);
         self.sources.insert(node, source);
         fenced.retain(|slot| self.is_fenced(*slot));
         let to_check = if std::mem::take(&mut self.has_ring_changed) {
@@ -258,10 +271,12 @@ impl Rebuild {
                 && !self.unsynchronised.contains(slot)
             {
                 self.wanted.remove(slot);
-                self.sources.values_mut().for_each(|source| {
-                    source.copied.remove(slot);
-                    source.copied_while_unreadable.remove(slot);
-                });
+                for holder in self.ring.iter().flat_map(|(_, view)| view.holders(slot)) {
+                    if let Some(source) = self.sources.get_mut(holder) {
+                        source.copied.remove(slot);
+                        source.copied_while_unreadable.remove(slot);
+                    }
+                }
             }
         }
         if self.wanted.len() < wanted_before {
@@ -394,11 +409,12 @@ impl Rebuild {
     pub(super) fn on_refused(&mut self, from: NodeId, id: QuestionId, now: Moment) {
         if let Some(source) = self.sources.get_mut(&from) {
             source.on_refused(id, now);
+            self.index.update(from, source);
         }
     }
 
     fn source_where(&self, is_it: impl Fn(&RebuildSource) -> bool) -> Option<NodeId> {
-        self.sources.iter().find(|(_, source)| is_it(source)).map(|(node, _)| *node)
+        self.index.busy.iter().copied().find(|node| is_it(&self.sources[node]))
     }
 }
 

@@ -199,6 +199,11 @@ impl Pulls {
         self.merge_next(env);
     }
 
+    /// Whether a page is being merged. Its pull may have been stopped in the meantime.
+    pub(super) fn is_merging(&self) -> bool {
+        self.merging.is_some()
+    }
+
     pub(super) fn awaits_merge(&self, token: Token) -> bool {
         self.merging.as_ref().is_some_and(|(_, merges)| merges.contains(&token))
     }

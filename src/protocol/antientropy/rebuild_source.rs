@@ -94,7 +94,7 @@ pub(super) struct Context<'a> {
     /// change, and are copied only from their old replicas.
     pub(super) rebuildable: &'a SlotSet,
     /// The other sources.
-    pub(super) others: &'a BTreeMap<NodeId, RebuildSource>,
+    pub(super) others: &'a BTreeMap<NodeId, Box<RebuildSource>>,
     /// The average size of the pages that had records.
     pub(super) page_bytes: u64,
 }

@@ -36,6 +36,8 @@ pub(super) const NUDGED_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct ExchangeSchedule {
     peers: BTreeMap<NodeId, PeerState>,
+    /// The next session that this node initiates. Cached, because it is read after every input.
+    earliest: Option<(Moment, NodeId)>,
     cycle: Duration,
 }
 
@@ -66,7 +68,7 @@ struct PeerState {
 
 impl ExchangeSchedule {
     pub(super) fn new(cycle: Duration) -> ExchangeSchedule {
-        ExchangeSchedule { peers: BTreeMap::new(), cycle }
+        ExchangeSchedule { peers: BTreeMap::new(), earliest: None, cycle }
     }
 
     /// Updates the slots shared with each peer. Returns the peers for which they changed.
@@ -104,6 +106,7 @@ impl ExchangeSchedule {
             }
         }
         changed.extend(before.into_keys());
+        self.update_earliest();
         changed
     }
 
@@ -144,6 +147,7 @@ impl ExchangeSchedule {
             }
             peer.incarnation = incarnation;
         }
+        self.update_earliest();
     }
 
     /// Whether the peer was reachable at the last update.
@@ -168,6 +172,7 @@ impl ExchangeSchedule {
             peer.due = peer.due.min(now + AFTER_TRANSFER);
             peer.is_requested = true;
         }
+        self.update_earliest();
     }
 
     /// Removes and returns the slots with undelivered writes, for each reachable peer that has the lower id
@@ -189,17 +194,17 @@ impl ExchangeSchedule {
 
     /// The most overdue peer.
     pub(super) fn next(&self, now: Moment) -> Option<NodeId> {
-        let due = self.initiated().filter(|(_, peer)| peer.due <= now);
-        due.min_by_key(|(node, peer)| (peer.due, **node)).map(|(node, _)| *node)
+        self.earliest.filter(|(due, _)| *due <= now).map(|(_, node)| node)
     }
 
     /// When the next session is due.
     pub(super) fn due(&self) -> Moment {
-        self.initiated().map(|(_, peer)| peer.due).min().unwrap_or(Moment::NEVER)
+        self.earliest.map_or(Moment::NEVER, |(due, _)| due)
     }
 
-    fn initiated(&self) -> impl Iterator<Item = (&NodeId, &PeerState)> {
-        self.peers.iter().filter(|(_, peer)| peer.is_initiator && peer.incarnation.is_some())
+    fn update_earliest(&mut self) {
+        let initiated = self.peers.iter().filter(|(_, peer)| peer.is_initiator && peer.incarnation.is_some());
+        self.earliest = initiated.map(|(node, peer)| (peer.due, *node)).min();
     }
 
     /// Starts a session. Returns the slots shared with the peer, and the slots with undelivered writes.
@@ -246,6 +251,7 @@ impl ExchangeSchedule {
             }
         };
         peer.due = now + pause;
+        self.update_earliest();
     }
 
     /// The peers with which this node initiates sessions. Each comes with its incarnation if a session has

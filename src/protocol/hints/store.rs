@@ -312,7 +312,9 @@ impl HintStore {
     /// found. Always true for a slot that this node is acquiring in a ring change, because the scan skips
     /// such slots.
     fn may_hold_any_of(&self, slot: Slot, node: &LocalNode<'_>) -> bool {
-        let is_copied = node.is_holder(slot) && !node.slots.view.slot(slot).is_owner(node.id);
+        let is_copied = node.slots.view.is_changing()
+            && node.is_holder(slot)
+            && !node.slots.view.slot(slot).is_owner(node.id);
         is_copied
             || !self.is_scan_complete()
             || self.comparison.postponed().contains(&slot)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use starling_core::id::NodeId;
@@ -34,8 +35,8 @@ pub(super) struct ClockOffsets {
     samples: BTreeMap<NodeId, (RangeInclusive<i128>, Moment)>,
     /// The local wall clock minus the local monotonic clock, in milliseconds.
     own: i128,
-    /// See [`offset`](ClockOffsets::offset).
-    offset: i64,
+    /// The cached [`offset`](ClockOffsets::offset), which every operation reads.
+    offset: OnceLock<i64>,
 }
 
 fn millis(moment: Moment) -> i128 {
@@ -47,7 +48,7 @@ impl ClockOffsets {
     pub(super) fn observe(&mut self, now: Now) {
         let own = i128::from(now.wall.0) - millis(now.monotonic);
         if std::mem::replace(&mut self.own, own) != own {
-            self.update_offset();
+            self.offset.take();
         }
     }
 
@@ -63,14 +64,14 @@ impl ClockOffsets {
             {
                 self.samples.remove(&oldest);
             }
-            self.update_offset();
+            self.offset.take();
         }
     }
 
     /// Drops the clock of a node that has left.
     pub(super) fn forget(&mut self, node: NodeId) {
         if self.samples.remove(&node).is_some() {
-            self.update_offset();
+            self.offset.take();
         }
     }
 
@@ -79,17 +80,16 @@ impl ClockOffsets {
         let before = self.samples.len();
         self.samples.retain(|_, (_, at)| now.since(*at) <= SAMPLE_LIFETIME);
         if self.samples.len() < before {
-            self.update_offset();
+            self.offset.take();
         }
     }
 
     /// The local clock minus the median of all clocks, in milliseconds. Positive if the local clock is ahead.
     pub(super) fn offset(&self) -> i64 {
-        self.offset
+        *self.offset.get_or_init(|| self.compute_offset())
     }
 
-    /// Recomputes the cached offset, which every operation reads.
-    fn update_offset(&mut self) {
+    fn compute_offset(&self) -> i64 {
         let closest = |bounds: &RangeInclusive<i128>| self.own.clamp(*bounds.start(), *bounds.end());
         let mut all: Vec<i128> = self.samples.values().map(|(bounds, _)| closest(bounds)).collect();
         all.push(self.own);
@@ -97,7 +97,7 @@ impl ClockOffsets {
         let upper = all[all.len() / 2];
         let lower = all[(all.len() - 1) / 2];
         let ahead = self.own - (lower + upper) / 2;
-        self.offset = i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX });
+        i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX })
     }
 }
 

@@ -73,7 +73,7 @@ impl Node {
         self.ring.begin(&self.membership, self.actor());
         self.stop_if_released(out);
         // If no view can be built, keep the current one: operations in flight need it to finish.
-        let Some(view) = self.ring.build_view(&self.membership) else { return };
+        let Some(view) = self.ring.build_view(&self.membership, self.view.as_ref()) else { return };
         if self.view.as_ref() == Some(&view) {
             // Most changes to a member's gossip entry, such as new addresses, affect neither placement nor
             // the slot digests.

@@ -79,12 +79,15 @@ impl RingManager {
 
     /// Computes the placement under the version in effect; `None` until all initial members are known.
     #[must_use]
-    pub fn build_view(&self, membership: &Membership) -> Option<RingView> {
+    pub fn build_view(&self, membership: &Membership, before: Option<&RingView>) -> Option<RingView> {
         let cluster = membership.cluster()?;
         let Some(ring) = self.changed() else {
             return RingView::build(cluster.id, cluster.replicas, &membership.founders());
         };
         let amnesia = |node| membership.durable_amnesia_of(node);
+        if let Some(view) = before.filter(|view| view.is_current(ring.version(), amnesia)) {
+            return Some(view.clone());
+        }
         Some(RingView::of_version(cluster.id, cluster.replicas, ring, amnesia))
     }
 

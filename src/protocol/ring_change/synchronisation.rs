@@ -179,16 +179,11 @@ impl Synchronisation {
         if self.being_saved.is_some() || (self.gained.is_empty() && !may_be_done) {
             return None;
         }
-        let open = |slots: &SlotSet| {
-            let mut open = slots.clone();
-            open.intersect(unsynchronised);
-            open
-        };
-        let is_done = may_be_done && open(&self.needed).is_empty();
-        let left = open(&self.gained);
-        if !is_done && (self.gained.is_empty() || !left.is_empty()) {
+        let is_done = may_be_done && self.needed.is_disjoint(unsynchronised);
+        if !is_done && (self.gained.is_empty() || !self.gained.is_disjoint(unsynchronised)) {
             return None;
         }
+        let left = self.gained.clone() & unsynchronised;
         let entry = entry(&left);
         self.last_save += 1;
         let (number, done_at) = (self.last_save, is_done.then(|| view.version()));
