@@ -213,6 +213,13 @@ impl Peers {
             Destination::Node { id, .. } => (Some(id), Some(id)),
             Destination::Address(address) => (None, table.node_at_address.get(&address).copied()),
         };
+        let for_old_release = match message {
+            PeerMessage::Ring(message) if id.is_none_or(|id| table.may_be_old_release(id)) => {
+                message.without_deltas().map(PeerMessage::Ring)
+            }
+            _ => None,
+        };
+        let message = for_old_release.as_ref().unwrap_or(message);
         let mut must_enqueue = true;
         if let Some(peer_link) = id.and_then(|id| table.links.get_mut(&id)) {
             let version = peer_link.sender.version();
@@ -351,6 +358,13 @@ impl Peers {
 }
 
 impl ConnectionTable {
+    /// Whether the peer runs a release before 0.3.0, or has not reported its release yet.
+    fn may_be_old_release(&self, peer: NodeId) -> bool {
+        self.programs
+            .get(&peer)
+            .is_none_or(|program| Release::of_peer(ProtocolVersion::V2, Some(program)) < Release::V0_3)
+    }
+
     /// Chooses between a new link to `peer` and the existing one, and returns the redundant one. Both nodes
     /// decide independently and reach the same result.
     fn register(&mut self, own: NodeId, peer: NodeId, new: PeerLink, now: Moment) -> Option<PeerLink> {
@@ -537,14 +551,7 @@ async fn start_link(driver: Weak<Driver>, first: Option<SocketAddr>, dialled: Di
 /// If the link were closed, the [feature level](Peers::feature_level) would overlook the peer. Never returns.
 async fn keep_old_release_alive(driver: &Weak<Driver>, peer: NodeId, sender: &LinkSender, own: Hello) {
     let (version, hello) = (sender.version(), PeerMessage::Hello(own));
-    let is_old = |driver: Arc<Driver>| {
-        let table = driver.peers().lock();
-        // The peer's version may still be on its way.
-        table
-            .programs
-            .get(&peer)
-            .is_none_or(|program| Release::of_peer(version, Some(program)) < Release::V0_3)
-    };
+    let is_old = |driver: Arc<Driver>| driver.peers().lock().may_be_old_release(peer);
     loop {
         async_io::Timer::after(OLD_RELEASE_KEEP_ALIVE).await;
         if !driver.upgrade().is_some_and(is_old) {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::id::{Incarnation, NodeId, Place};
 /// A node's name, unique in a cluster: 1 to 64 letters, digits, `-`, `_` or `.`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Name(String);
+pub struct Name(Arc<str>);
 
 impl Name {
     /// Validates a name.
@@ -19,7 +20,7 @@ impl Name {
         let name = name.into();
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if (1..=64).contains(&name.len()) && name.chars().all(fits) {
-            Ok(Name(name))
+            Ok(Name(name.into()))
         } else {
             Err(format!("{name:?} is not a valid node name: use 1 to 64 letters, digits, '-', '_' or '.'"))
         }
@@ -42,7 +43,7 @@ impl TryFrom<String> for Name {
 
 impl From<Name> for String {
     fn from(name: Name) -> String {
-        name.0
+        name.as_str().to_owned()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::num::NonZeroU16;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -35,7 +36,7 @@ impl RingMember {
 /// `default`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Zone(String);
+pub struct Zone(Arc<str>);
 
 impl Zone {
     /// The maximum length of a name in bytes. Membership entries must fit in a gossip packet.
@@ -53,7 +54,7 @@ impl Zone {
         if name.trim() != name || !name.chars().all(is_visible) {
             return Err(BadZone::Unprintable);
         }
-        Ok(Zone(name))
+        Ok(Zone(name.into()))
     }
 
     /// The zone's name.
@@ -65,7 +66,7 @@ impl Zone {
 
 impl Default for Zone {
     fn default() -> Zone {
-        Zone("default".to_owned())
+        Zone("default".into())
     }
 }
 
@@ -77,7 +78,7 @@ impl fmt::Display for Zone {
 
 impl From<Zone> for String {
     fn from(zone: Zone) -> String {
-        zone.0
+        zone.as_str().to_owned()
     }
 }
 

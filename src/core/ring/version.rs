@@ -14,11 +14,14 @@
 //! Each step creates a version with the next number. These steps are the only way to derive a
 //! [`VersionedRing`], so any node can verify that a version follows from its predecessor.
 
-use std::collections::BTreeSet;
+mod delta;
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub use self::delta::RingDelta;
 use super::member::RingMember;
 use super::replicas::{ReplicaChange, Replicas};
 use crate::id::NodeId;
@@ -41,7 +44,7 @@ impl RingVersion {
 /// The members of a ring: at least one, sorted by id, with distinct ids and places.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<RingMember>", into = "Vec<RingMember>")]
-pub struct RingMembers(Vec<RingMember>);
+pub struct RingMembers(Arc<[RingMember]>);
 
 impl RingMembers {
     /// Validates and sorts a member list.
@@ -56,7 +59,7 @@ impl RingMembers {
         {
             Err(BadRingChange::Twice)
         } else {
-            Ok(RingMembers(members))
+            Ok(RingMembers(members.into()))
         }
     }
 
@@ -94,7 +97,7 @@ impl TryFrom<Vec<RingMember>> for RingMembers {
 
 impl From<RingMembers> for Vec<RingMember> {
     fn from(members: RingMembers) -> Vec<RingMember> {
-        members.0
+        members.0.to_vec()
     }
 }
 
@@ -254,8 +257,10 @@ impl VersionedRing {
 
     /// The union of the members before and after the current change, sorted by id.
     pub fn all_members(&self) -> impl Iterator<Item = NodeId> + use<> {
-        let all: BTreeSet<NodeId> =
+        let mut all: Vec<NodeId> =
             self.members.ids().chain(self.next_members().into_iter().flat_map(RingMembers::ids)).collect();
+        all.sort();
+        all.dedup();
         all.into_iter()
     }
 
@@ -448,26 +453,7 @@ impl VersionedRing {
     /// Whether `next` results from this version by one step.
     #[must_use]
     pub fn can_precede(&self, next: &VersionedRing) -> bool {
-        let but = |all: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
-            all.iter().copied().filter(|node| others.binary_search(node).is_err()).collect()
-        };
-        match &next.stage {
-            RingStage::Stable => {
-                let released = but(&self.handing_over, &next.handing_over);
-                let release = |are_lost| self.release(&released, are_lost);
-                let steps = [self.finish(), self.cancel(), self.call_off(), release(false), release(true)];
-                steps.iter().flatten().any(|step| step == next)
-            }
-            RingStage::Preparing { next: members } => self
-                .prepare_with_replicas(
-                    members.clone(),
-                    &but(&next.lost, &self.lost),
-                    &next.given_up,
-                    next.replicas,
-                )
-                .is_ok_and(|step| step == *next),
-            RingStage::Joint { .. } => self.enter_joint().is_some_and(|step| step == *next),
-        }
+        delta::Step::between(self, next).is_some()
     }
 
     fn followed_by(&self, members: RingMembers, stage: RingStage) -> VersionedRing {

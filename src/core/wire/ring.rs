@@ -4,7 +4,7 @@
 //! proposer ──Consensus::Request──▶ member     Paxos, to choose the next ring version
 //! proposer ◀─Consensus::Response── member     once the response is durable
 //! node     ──Newest──────────────▶ node       my newest version; reply if you have newer ones
-//! node     ◀─Versions───────────── node       the versions after it, in order
+//! node     ◀─Deltas or Versions─── node       the versions after it, in order
 //! node     ◀─Snapshot───────────── node       only the newest, if the ones in between were discarded
 //!
 //! leader   ──AskProgress─────────▶ member     have you finished your part of the change?
@@ -21,9 +21,9 @@ use serde::{Deserialize, Serialize};
 
 use super::boot::LogProgress;
 use crate::causality::RecordHash;
-use crate::consensus::{Request, Response};
+use crate::consensus::{Ballot, Proposal, Request, Response};
 use crate::id::{NodeId, RequestId};
-use crate::ring::version::{RingVersion, VersionedRing};
+use crate::ring::version::{RingDelta, RingVersion, VersionedRing};
 use crate::ring::view::SlotDigest;
 
 /// A message about ring versions.
@@ -96,9 +96,30 @@ pub enum RingMessage {
         /// The sender's log position.
         progress: LogProgress,
     },
+    /// A Paxos accept request, with the proposed version as a delta. Since release 0.3.0.
+    AcceptDelta { ballot: Ballot, delta: RingDelta },
+    /// `Versions` as deltas. Since release 0.3.0.
+    Deltas { deltas: Vec<RingDelta> },
+    /// Asks for the `Versions` after this one, because a delta did not fit the sender's ring.
+    AskVersions { after: RingVersion },
 }
 
 impl RingMessage {
+    /// The equivalent of an outgoing message for releases before 0.3.0; `None` if it has no deltas.
+    #[must_use]
+    pub fn without_deltas(&self) -> Option<RingMessage> {
+        match self {
+            RingMessage::AcceptDelta { ballot, delta } => {
+                let request = Request::Accept(Proposal { ballot: *ballot, value: delta.whole()? });
+                Some(RingMessage::Request { version: delta.version(), request, generations: None })
+            }
+            RingMessage::Deltas { deltas } => Some(RingMessage::Versions {
+                rings: deltas.iter().map(RingDelta::whole).collect::<Option<_>>()?,
+            }),
+            _ => None,
+        }
+    }
+
     /// The ring versions that the message carries.
     #[must_use]
     pub fn rings(&self) -> &[VersionedRing] {

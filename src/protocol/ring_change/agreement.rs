@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use starling_core::codec::{self, DecodeError};
-use starling_core::consensus::{Ballot, BallotIssuer, Proposer, Request, Response, VoteRecovery, Voter};
+use starling_core::consensus::{
+    Ballot, BallotIssuer, Proposal, Proposer, Request, Response, VoteRecovery, Voter,
+};
 use starling_core::id::{Actor, NodeId};
 use starling_core::ring::member::RingMember;
-use starling_core::ring::version::{RingVersion, VersionedRing};
+use starling_core::ring::version::{RingDelta, RingVersion, VersionedRing};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
@@ -248,6 +250,12 @@ impl Agreement {
                 out.push(Effect::Send { to: from, message: RingMessage::Newest { version } });
             }
             RingMessage::Newest { version } => self.send_versions_after(from, version, out),
+            RingMessage::AcceptDelta { ballot, delta } => self.on_accept_delta(from, ballot, &delta, out),
+            RingMessage::Deltas { deltas } => self.on_deltas(from, &deltas, out),
+            RingMessage::AskVersions { after } => out.push(Effect::Send {
+                to: from,
+                message: RingMessage::Versions { rings: self.versions_after(after) },
+            }),
             RingMessage::Versions { rings } => self.on_versions(rings, out),
             // A non-member has promised nothing and stores no slots, so it may skip versions. A member may
             // also skip versions if it has been removed in the meantime, or if it has lost its disk, since it
@@ -339,15 +347,37 @@ impl Agreement {
 
     fn send_requests(&mut self, requests: Vec<(NodeId, Request<VersionedRing>)>, out: &mut Vec<Effect>) {
         let (version, generations) = (self.newest().version().next(), Some(self.generations));
+        // All accept requests of one call are for the same proposal.
+        let delta = requests.iter().find_map(|(_, request)| match request {
+            Request::Accept(proposal) => RingDelta::between(self.newest(), &proposal.value),
+            Request::Prepare { .. } => None,
+        });
         for (to, request) in requests {
             if to == self.own {
                 self.on_request(to, version, request, generations, out);
-            } else {
-                out.push(Effect::Send {
-                    to,
-                    message: RingMessage::Request { version, request, generations },
-                });
+                continue;
             }
+            let message = match (request, delta.clone()) {
+                (Request::Accept(Proposal { ballot, .. }), Some(delta)) => {
+                    RingMessage::AcceptDelta { ballot, delta }
+                }
+                (request, _) => RingMessage::Request { version, request, generations },
+            };
+            out.push(Effect::Send { to, message });
+        }
+    }
+
+    fn on_accept_delta(&mut self, from: NodeId, ballot: Ballot, delta: &RingDelta, out: &mut Vec<Effect>) {
+        let predecessor = self.adopted.get(&RingVersion(delta.version().0.saturating_sub(1)));
+        match predecessor.and_then(|ring| delta.apply(ring)) {
+            Some(value) => {
+                self.on_request(from, delta.version(), Request::Accept(Proposal { ballot, value }), None, out)
+            }
+            // Let whichever node is behind catch up.
+            None => out.push(Effect::Send {
+                to: from,
+                message: RingMessage::Newest { version: self.newest().version() },
+            }),
         }
     }
 
@@ -395,7 +425,8 @@ impl Agreement {
         if version != self.newest().version().next() {
             return;
         }
-        let others = self.other_voters().len();
+        let others = self.newest().members().as_slice().len()
+            - usize::from(self.newest().members().contains(self.own));
         let recovery = self.forgotten.as_mut().filter(|_| self.adopting.is_empty());
         if let Some(voter) = recovery.and_then(|recovery| recovery.handle(from, &response, others)) {
             self.restore_vote(now, voter, out);
@@ -407,10 +438,9 @@ impl Agreement {
             None => self.send_requests(requests, out),
             Some(chosen) => {
                 self.proposer = None;
-                for to in self.concerned().filter(|node| *node != self.own) {
-                    let rings = vec![chosen.clone()];
-                    out.push(Effect::Send { to, message: RingMessage::Versions { rings } });
-                }
+                let message = versions_message(Some(self.newest()), vec![chosen.clone()]);
+                let others = self.concerned().filter(|node| *node != self.own);
+                out.extend(others.map(|to| Effect::Send { to, message: message.clone() }));
                 self.on_versions(vec![chosen], out);
             }
         }
@@ -431,19 +461,39 @@ impl Agreement {
     }
 
     fn send_versions_after(&self, to: NodeId, version: RingVersion, out: &mut Vec<Effect>) {
-        let rings: Vec<VersionedRing> = self
-            .adopted
-            .range(version.next()..)
-            .take(VERSIONS_PER_MESSAGE)
-            .map(|(_, ring)| ring.clone())
-            .collect();
+        let rings = self.versions_after(version);
         let Some(first) = rings.first() else { return };
         let message = if first.version() == version.next() {
-            RingMessage::Versions { rings }
+            versions_message(self.adopted.get(&version), rings)
         } else {
             RingMessage::Snapshot { ring: self.newest().clone() }
         };
         out.push(Effect::Send { to, message });
+    }
+
+    fn versions_after(&self, version: RingVersion) -> Vec<VersionedRing> {
+        self.adopted
+            .range(version.next()..)
+            .take(VERSIONS_PER_MESSAGE)
+            .map(|(_, ring)| ring.clone())
+            .collect()
+    }
+
+    fn on_deltas(&mut self, from: NodeId, deltas: &[RingDelta], out: &mut Vec<Effect>) {
+        for delta in deltas {
+            let last = self.adopting.back().unwrap_or_else(|| self.newest());
+            planted!(VersionsSkipped if delta.version() > last.version().next() => return out.push(super::planted::skip_to(from, delta.version())));
+            if delta.version() != last.version().next() {
+                continue;
+            }
+            let Some(ring) = delta.apply(last) else {
+                return out.push(Effect::Send {
+                    to: from,
+                    message: RingMessage::AskVersions { after: last.version() },
+                });
+            };
+            self.on_versions(vec![ring], out);
+        }
     }
 
     /// Queues chosen versions for adoption, as long as they follow the latest one without a gap.
@@ -480,10 +530,17 @@ impl Agreement {
         self.forgotten = self.forgotten.take().map(|_| VoteRecovery::default());
         // Any proposal from this node was for the version that has just been chosen.
         self.proposer = None;
+        // A new node stores the versions from before its admission, for members that are behind. It does not
+        // put each into effect, because computing a placement is expensive.
+        let is_outside = |ring: &VersionedRing| !ring.concerns(self.own);
+        let is_skipped =
+            is_outside(self.newest()) && is_outside(&ring) && self.adopting.front().is_some_and(is_outside);
         self.adopted.insert(ring.version(), ring.clone());
         let oldest_kept = RingVersion((ring.version().0 + 1).saturating_sub(VERSIONS_KEPT));
         self.adopted = self.adopted.split_off(&oldest_kept);
-        out.push(Effect::Adopted(ring));
+        if !is_skipped {
+            out.push(Effect::Adopted(ring));
+        }
         self.write_first(out);
     }
 
@@ -498,6 +555,18 @@ impl Agreement {
         self.writes.insert(token, then);
         out.push(Effect::Persist { token, entries });
     }
+}
+
+/// The message that carries `rings`: deltas if their predecessor is known, and otherwise whole versions.
+fn versions_message(predecessor: Option<&VersionedRing>, rings: Vec<VersionedRing>) -> RingMessage {
+    let deltas = predecessor.and_then(|first| {
+        std::iter::once(first)
+            .chain(&rings)
+            .zip(&rings)
+            .map(|(ring, next)| RingDelta::between(ring, next))
+            .collect()
+    });
+    deltas.map_or(RingMessage::Versions { rings }, |deltas| RingMessage::Deltas { deltas })
 }
 
 fn encode<T: Serialize>(value: &T) -> Bytes {

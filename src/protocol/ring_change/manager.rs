@@ -186,10 +186,14 @@ impl RingManager {
     pub fn handle(&mut self, from: NodeId, message: RingMessage, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
         match &message {
             RingMessage::Wait { reason } => return self.joiner.on_wait(env.now, reason, env.membership, out),
-            RingMessage::Request { .. } if !env.is_confirmed => return,
+            RingMessage::Request { .. } | RingMessage::AcceptDelta { .. } if !env.is_confirmed => return,
             RingMessage::Join { .. } => self.on_join(env.now, from, out),
             &RingMessage::Progress { version, is_done, blocked_by, .. } => {
-                self.leader.on_progress(env.now, from, ProgressReport { version, is_done, blocked_by });
+                return self.leader.on_progress(
+                    env.now,
+                    from,
+                    ProgressReport { version, is_done, blocked_by },
+                );
             }
             _ => {}
         }

@@ -29,3 +29,8 @@ pub(super) fn finish(env: &LeaderEnv<'_>, is_done: impl Fn(NodeId) -> bool) -> O
 pub(super) fn is_shrinking(view: &RingView) -> bool {
     view.representative_slots().any(|slot| view.next_owners(slot).len() < view.ring().owners(slot).len())
 }
+
+/// Asks for a version without asking for the ones before it.
+pub(super) fn skip_to(from: NodeId, version: RingVersion) -> Effect {
+    Effect::Send { to: from, message: RingMessage::AskVersions { after: RingVersion(version.0 - 1) } }
+}

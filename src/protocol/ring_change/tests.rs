@@ -94,7 +94,14 @@ impl Cluster {
                 Effect::Send { to, message } => self.network.push((id, to, message)),
                 Effect::Persist { token, entries } => host.writes.push((token, entries)),
                 Effect::Adopted(ring) => {
-                    if ring.version() != host.newest.next() && !may_skip {
+                    let mut passed = self
+                        .chosen
+                        .range(host.newest..)
+                        .take_while(|(version, _)| **version < ring.version());
+                    let was_outside = ring.version() > host.newest
+                        && !ring.concerns(id)
+                        && passed.all(|(_, ring)| !ring.concerns(id));
+                    if ring.version() != host.newest.next() && !may_skip && !was_outside {
                         self.violation = Some(format!("{id} goes from {:?} to {ring:?}", host.newest));
                     }
                     host.newest = host.newest.max(ring.version());
@@ -309,7 +316,7 @@ fn lose_a_vote() -> Cluster {
     };
     cluster.with(NodeId(1), propose(4));
     cluster.settle(|from, to, message| {
-        from != 3 && to != 3 && !matches!(message, RingMessage::Versions { .. } | RingMessage::Newest { .. })
+        from != 3 && to != 3 && !matches!(message, RingMessage::Deltas { .. } | RingMessage::Newest { .. })
     });
     assert_eq!(cluster.hosts[&NodeId(1)].newest, RingVersion(2));
     cluster.lose_disk(NodeId(2));
@@ -335,4 +342,46 @@ fn member_that_lost_its_disk_votes_again_only_after_asking_the_others() {
 
     let _planted = planted::plant(Some(Planted::VotesWithoutADisk));
     assert!(lose_a_vote().violation.unwrap().starts_with("two rings of one version"));
+}
+
+/// Nodes 1 to 3 admit node 4, in versions 2 to 4.
+fn admit_a_node() -> Cluster {
+    let mut cluster = Cluster::new(1);
+    for _ in 0..3 {
+        cluster.with(NodeId(1), |agreement, now, out| {
+            let ring = agreement.newest();
+            let next = ring.enter_joint().or(ring.finish()).or(ring.prepare(members(1..=4)).ok());
+            assert!(agreement.propose(now, next.unwrap(), &[], out));
+        });
+        cluster.settle(|_, _, message| message.rings().is_empty());
+    }
+    cluster
+}
+
+#[test]
+fn members_change_the_ring_without_sending_whole_member_lists() {
+    assert_eq!(admit_a_node().hosts[&NodeId(3)].newest, RingVersion(4));
+}
+
+#[test]
+fn new_node_stores_all_versions_but_applies_only_the_latest() {
+    let mut cluster = admit_a_node();
+    cluster.chosen.retain(|version, _| *version == RingVersion::FIRST);
+    cluster.network.push((NodeId(5), NodeId(1), RingMessage::Join { version: RingVersion::FIRST }));
+    cluster.settle(|_, _, _| true);
+    assert_eq!(cluster.hosts[&NodeId(5)].disk.len(), 3);
+    assert!(cluster.chosen.keys().map(|version| version.0).eq([1, 4]));
+}
+
+#[test]
+fn node_with_a_different_predecessor_asks_for_whole_versions() {
+    let mut cluster = admit_a_node();
+    // A majority that was later removed by force had chosen another version 2.
+    let rival = cluster.chosen[&RingVersion::FIRST].prepare(members(1..=5)).unwrap();
+    cluster.network.push((NodeId(6), NodeId(4), RingMessage::Versions { rings: vec![rival] }));
+    cluster.settle(|_, _, _| true);
+    assert!(cluster.violation.take().is_some());
+    cluster.network.push((NodeId(4), NodeId(1), RingMessage::Newest { version: RingVersion(2) }));
+    cluster.settle(|_, _, _| true);
+    assert_eq!((cluster.hosts[&NodeId(4)].newest, cluster.violation), (RingVersion(4), None));
 }

@@ -204,7 +204,9 @@ impl ScheduleRunner {
     /// Whether the schedule drops this message.
     pub(super) fn loses(&self, to: usize, message: &PeerMessage) -> bool {
         let content = match message {
-            PeerMessage::Ring(RingMessage::Versions { .. } | RingMessage::Snapshot { .. }) => Content::Ring,
+            PeerMessage::Ring(
+                RingMessage::Versions { .. } | RingMessage::Deltas { .. } | RingMessage::Snapshot { .. },
+            ) => Content::Ring,
             PeerMessage::Replicate { .. } => Content::Write,
             _ => return false,
         };

@@ -1,0 +1,174 @@
+//! A ring version, encoded as the step from its predecessor. The leader of a ring change sends each version to
+//! every member, so with whole member lists its traffic would grow with the square of the cluster size.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{RingMembers, RingStage, RingVersion, VersionedRing};
+use crate::codec;
+use crate::id::NodeId;
+use crate::ring::member::RingMember;
+use crate::ring::replicas::ReplicaChange;
+
+/// What a node needs to compute a ring version from the one before it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RingDelta {
+    version: RingVersion,
+    step: Step,
+    /// A hash of the result. After a forced removal, two nodes may disagree on the predecessor.
+    hash: u64,
+    /// The result, which the sender keeps for peers that do not understand deltas.
+    #[serde(skip)]
+    whole: Option<Arc<VersionedRing>>,
+}
+
+/// The ways in which one version can follow another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Step {
+    Prepare {
+        added_or_changed: Vec<RingMember>,
+        leaving: Vec<NodeId>,
+        lost: Vec<NodeId>,
+        given_up: Vec<NodeId>,
+        replicas: Option<ReplicaChange>,
+    },
+    EnterJoint,
+    Finish,
+    Cancel,
+    CallOff,
+    Release {
+        nodes: Vec<NodeId>,
+        are_lost: bool,
+    },
+}
+
+impl RingDelta {
+    /// Returns `None` if `next` is not a valid successor of `ring`.
+    #[must_use]
+    pub fn between(ring: &VersionedRing, next: &VersionedRing) -> Option<RingDelta> {
+        Some(RingDelta {
+            version: next.version,
+            step: Step::between(ring, next)?,
+            hash: hash(next),
+            whole: Some(Arc::new(next.clone())),
+        })
+    }
+
+    /// The version that the delta leads to.
+    #[must_use]
+    pub fn version(&self) -> RingVersion {
+        self.version
+    }
+
+    /// Computes the next version. Returns `None` if the delta was made from a different ring.
+    #[must_use]
+    pub fn apply(&self, ring: &VersionedRing) -> Option<VersionedRing> {
+        self.step.apply(ring).filter(|next| hash(next) == self.hash)
+    }
+
+    pub(crate) fn whole(&self) -> Option<VersionedRing> {
+        self.whole.as_deref().cloned()
+    }
+}
+
+impl PartialEq for RingDelta {
+    fn eq(&self, other: &RingDelta) -> bool {
+        (self.version, &self.step, self.hash) == (other.version, &other.step, other.hash)
+    }
+}
+
+impl Eq for RingDelta {}
+
+impl Step {
+    pub(super) fn between(ring: &VersionedRing, next: &VersionedRing) -> Option<Step> {
+        let but = |all: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
+            all.iter().copied().filter(|node| others.binary_search(node).is_err()).collect()
+        };
+        let release =
+            |are_lost| Step::Release { nodes: but(&ring.handing_over, &next.handing_over), are_lost };
+        let is_new = |member: &&RingMember| ring.members.get(member.node) != Some(member);
+        let candidates = match &next.stage {
+            RingStage::Stable => {
+                vec![Step::Finish, Step::Cancel, Step::CallOff, release(false), release(true)]
+            }
+            RingStage::Preparing { next: members } => vec![Step::Prepare {
+                added_or_changed: members.as_slice().iter().filter(is_new).cloned().collect(),
+                leaving: next.leaving().collect(),
+                lost: but(&next.lost, &ring.lost),
+                given_up: next.given_up.clone(),
+                replicas: next.replicas,
+            }],
+            RingStage::Joint { .. } => vec![Step::EnterJoint],
+        };
+        candidates.into_iter().find(|step| step.apply(ring).as_ref() == Some(next))
+    }
+
+    fn apply(&self, ring: &VersionedRing) -> Option<VersionedRing> {
+        match self {
+            Step::Prepare { added_or_changed, leaving, lost, given_up, replicas } => {
+                let staying = ring.members.as_slice().iter().filter(|member| !leaving.contains(&member.node));
+                let mut members: Vec<RingMember> = added_or_changed.iter().chain(staying).cloned().collect();
+                // The sort is stable, so a changed member replaces its old self.
+                members.sort_by_key(|member| member.node);
+                members.dedup_by_key(|member| member.node);
+                ring.prepare_with_replicas(RingMembers::new(members).ok()?, lost, given_up, *replicas).ok()
+            }
+            Step::EnterJoint => ring.enter_joint(),
+            Step::Finish => ring.finish(),
+            Step::Cancel => ring.cancel(),
+            Step::CallOff => ring.call_off(),
+            Step::Release { nodes, are_lost } => ring.release(nodes, *are_lost),
+        }
+    }
+}
+
+fn hash(ring: &VersionedRing) -> u64 {
+    xxh3_64(&codec::encode(ring))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::{BallotIssuer, Proposal, Request};
+    use crate::id::Actor;
+    use crate::wire::ring::RingMessage;
+
+    fn members(ids: std::ops::Range<u64>) -> RingMembers {
+        RingMembers::new(ids.map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
+    }
+
+    #[test]
+    fn deltas_stay_small_in_a_large_ring() {
+        let stable = VersionedRing::founded(members(0..1_000));
+        let preparing = stable.prepare(members(1..1_001)).unwrap();
+        let joint = preparing.enter_joint().unwrap();
+        let finished = joint.finish().unwrap();
+        let released = finished.release(&[NodeId(0)], false).unwrap();
+        for pair in [stable, preparing, joint, finished, released].windows(2) {
+            let mut bytes = Vec::new();
+            codec::encode_named_into(&RingDelta::between(&pair[0], &pair[1]).unwrap(), &mut bytes);
+            assert!(bytes.len() < 200, "{} bytes", bytes.len());
+            assert_eq!(
+                codec::decode_named::<RingDelta>(&bytes).unwrap().apply(&pair[0]).as_ref(),
+                Some(&pair[1])
+            );
+        }
+    }
+
+    #[test]
+    fn older_releases_get_whole_rings() {
+        let ring = VersionedRing::founded(members(0..3));
+        let next = ring.prepare(members(0..4)).unwrap();
+        let delta = RingDelta::between(&ring, &next).unwrap();
+        let chosen = RingMessage::Deltas { deltas: vec![delta.clone()] };
+        assert_eq!(chosen.without_deltas(), Some(RingMessage::Versions { rings: vec![next.clone()] }));
+        let (version, ballot) = (next.version(), BallotIssuer::new(Actor(1)).issue_above(None));
+        let request = Request::Accept(Proposal { ballot, value: next });
+        assert_eq!(
+            RingMessage::AcceptDelta { ballot, delta }.without_deltas(),
+            Some(RingMessage::Request { version, request, generations: None })
+        );
+    }
+}
