@@ -93,7 +93,7 @@ pub(super) fn await_ring_changes(world: &mut World) {
 }
 
 /// Whether no ring change is in progress or proposed, and every node is a member.
-fn is_ring_settled(hosts: &Hosts) -> bool {
+pub(super) fn is_ring_settled(hosts: &Hosts) -> bool {
     // A node that is restoring its lost Paxos vote can still change the ring: it may find a proposal that
     // other nodes accepted, and complete it.
     let is_quiet = |node: &&Node| !node.is_proposing_ring() && !node.has_forgotten_votes();

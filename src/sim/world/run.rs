@@ -48,7 +48,8 @@ fn safety_phase(world: &mut World, duration: Duration) {
     if !world.cluster.swarm.from_the_start {
         liveness::await_service(world, BOOTSTRAP_MAX, "in a fault-free bootstrap");
         if world.cluster.swarm.grows {
-            liveness::await_ring_changes(world);
+            // The network may already be lossy, so the joins only have to finish after healing.
+            world.run_until(BOOTSTRAP_MAX, |world| liveness::is_ring_settled(&world.cluster.hosts));
         }
     }
     world.start_clients();
