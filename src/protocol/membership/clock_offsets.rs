@@ -68,6 +68,10 @@ impl ClockOffsets {
         }
     }
 
+    pub(super) fn sampled(&self) -> impl Iterator<Item = NodeId> {
+        self.samples.keys().copied()
+    }
+
     /// Drops the clock of a node that has left.
     pub(super) fn forget(&mut self, node: NodeId) {
         if self.samples.remove(&node).is_some() {

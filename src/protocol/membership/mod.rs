@@ -700,6 +700,11 @@ impl Membership {
         self.clocks.offset()
     }
 
+    /// The other members whose clocks count towards [`clock_offset`](Membership::clock_offset).
+    pub fn sampled_clocks(&self) -> impl Iterator<Item = NodeId> {
+        self.clocks.sampled()
+    }
+
     /// Changes whenever [`members`](Membership::members) does.
     #[must_use]
     pub fn version(&self) -> u64 {

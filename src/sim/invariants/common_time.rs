@@ -3,7 +3,8 @@
 //! Operations are timestamped with node time, which is the local clock corrected to the median of all clocks.
 //! Node time decides whether a retry is too old and whether a tombstone can be garbage-collected. One clock
 //! that is off by an hour would shift a mean, but must not shift node time. At the end of a run every node
-//! has a clock reading from every other node, so each must report the median.
+//! has a clock reading from every other node, so each must report the median. In a larger cluster, a node
+//! only pings some of the members, and must report the median of their clocks.
 
 use std::time::Duration;
 
@@ -12,6 +13,12 @@ use starling_core::time::WallTime;
 
 /// Allows for drift, and for clock readings that are a few seconds old.
 const TOLERANCE: Duration = Duration::from_secs(5);
+
+/// Up to this cluster size, a node pings every member within the lifetime of a clock reading.
+const ALL_SAMPLED_MAX: usize = 12;
+
+/// A node always has readings from the members that it watches.
+const SAMPLED_MIN: usize = 5;
 
 /// A node's wall clock and node time.
 #[derive(Clone, Debug)]
@@ -22,19 +29,28 @@ pub struct NodeTimes {
     pub wall: WallTime,
     /// The node time that it reports to clients.
     pub client_time: WallTime,
+    /// The indexes of the nodes whose clocks it has read.
+    pub sampled: Vec<usize>,
 }
 
 /// Checks the times of all nodes, taken at the same moment.
 #[must_use]
 pub fn check(nodes: &[NodeTimes]) -> Option<Violation> {
-    let mut walls: Vec<u64> = nodes.iter().map(|node| node.wall.0).collect();
-    walls.sort_unstable();
-    let (lower, upper) = (*walls.get(walls.len().checked_sub(1)? / 2)?, *walls.get(walls.len() / 2)?);
-    let median = lower + (upper - lower) / 2;
-    let is_off = |node: &&NodeTimes| u128::from(node.client_time.0.abs_diff(median)) > TOLERANCE.as_millis();
-    let NodeTimes { node, client_time, .. } = nodes.iter().find(is_off)?;
-    let off = Duration::from_millis(client_time.0.abs_diff(median));
-    let evidence = format!("the node time of {node} is {off:?} away from the median of all clocks");
+    let evidence = nodes.iter().find_map(|NodeTimes { node, wall, client_time, sampled }| {
+        let mut walls: Vec<u64> = if nodes.len() <= ALL_SAMPLED_MAX {
+            nodes.iter().map(|node| node.wall.0).collect()
+        } else if sampled.len() < SAMPLED_MIN {
+            return Some(format!("{node} has sampled only {} other clocks", sampled.len()));
+        } else {
+            sampled.iter().map(|index| nodes[*index].wall.0).chain([wall.0]).collect()
+        };
+        walls.sort_unstable();
+        let median = walls[(walls.len() - 1) / 2].midpoint(walls[walls.len() / 2]);
+        let off = Duration::from_millis(client_time.0.abs_diff(median));
+        (off > TOLERANCE).then(|| {
+            format!("the node time of {node} is {off:?} away from the median of {} clocks", walls.len())
+        })
+    })?;
     Some(Violation::general(Invariant::CommonTime, evidence))
 }
 
@@ -47,6 +63,7 @@ mod tests {
             node: "n1".to_owned(),
             wall: WallTime(*wall),
             client_time: WallTime(client_time),
+            sampled: (0..5).collect(),
         };
         walls.iter().map(node).collect()
     }
@@ -59,5 +76,15 @@ mod tests {
         assert!(check(&client_time(&walls, mean)).is_some_and(|found| found.evidence.contains("n1")));
         assert_eq!(check(&client_time(&[1_000_000, 3_000_000], 2_000_000)), None);
         assert_eq!(check(&[]), None);
+    }
+
+    #[test]
+    fn node_of_a_large_cluster_follows_the_clocks_that_it_sampled() {
+        let walls = [&[1_000_000; 5][..], &[9_000_000; 20]].concat();
+        assert!(check(&client_time(&walls, 9_000_000)).is_some());
+        let mut nodes = client_time(&walls, 1_000_000);
+        assert_eq!(check(&nodes), None);
+        nodes[0].sampled.pop();
+        assert!(check(&nodes).is_some());
     }
 }

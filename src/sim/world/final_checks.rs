@@ -92,6 +92,12 @@ fn node_times(hosts: &Hosts, now: Moment) -> Vec<NodeTimes> {
         node: host::name(index),
         wall: host.clock.now(now).wall,
         client_time: host.client_time(now),
+        sampled: host
+            .node()
+            .into_iter()
+            .flat_map(|node| node.membership().sampled_clocks())
+            .filter_map(|id| hosts.index_of(id))
+            .collect(),
     });
     times.collect()
 }
