@@ -131,7 +131,7 @@ fn hash(ring: &VersionedRing) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::{BallotIssuer, Proposal, Request};
+    use crate::consensus::{Ballot, Proposal, Request};
     use crate::id::Actor;
     use crate::wire::ring::RingMessage;
 
@@ -164,7 +164,7 @@ mod tests {
         let delta = RingDelta::between(&ring, &next).unwrap();
         let chosen = RingMessage::Deltas { deltas: vec![delta.clone()] };
         assert_eq!(chosen.without_deltas(), Some(RingMessage::Versions { rings: vec![next.clone()] }));
-        let (version, ballot) = (next.version(), BallotIssuer::new(Actor(1)).issue_above(None));
+        let (version, ballot) = (next.version(), Ballot { round: 1, actor: Actor(1) });
         let request = Request::Accept(Proposal { ballot, value: next });
         assert_eq!(
             RingMessage::AcceptDelta { ballot, delta }.without_deltas(),
