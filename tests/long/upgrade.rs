@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_std::task::{JoinHandle, block_on, spawn};
-use program::{Node, Place, eventually, free_address, signal};
+use program::{Node, Place, Ran, eventually, free_address, signal};
 use starling::client::{Authority, Client, ConnectOptions, Role};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -63,6 +63,17 @@ impl Cluster {
             std::fs::remove_dir_all(self.place.path(name)).unwrap();
         }
         self.start(name, program, if is_new { &["--found", "3"] } else { &["--recover"] });
+    }
+
+    fn set_replicas(&self, count: &str) -> Ran {
+        self.place.run(&["members", "set", "--replicas", count, "--connect", &self.addresses[0]])
+    }
+
+    /// Checks that this binary works as a client.
+    fn serves_client(&self, program: &Path) {
+        let mut get = self.place.command_of(program, &["get", "0-0", "--connect", &self.addresses[0]]);
+        let got = get.stdin(Stdio::null()).output().unwrap();
+        assert!(String::from_utf8_lossy(&got.stdout).contains("0-0"), "{got:?}");
     }
 
     fn client(&self) -> Client {
@@ -116,11 +127,15 @@ fn nodes_of_two_versions_serve_together() {
         cluster.restart(name, program);
         let members = cluster.place.run(&["members", "--json", "--connect", &cluster.addresses[0]]).ok();
         println!("{name} restarted with {}:\n{}", program.display(), members.out);
-        // The old binary must also work as a client of the new nodes.
-        let mut get = cluster.place.command_of(&old, &["get", "0-0", "--connect", &cluster.addresses[0]]);
-        let got = get.stdin(Stdio::null()).output().unwrap();
-        assert!(String::from_utf8_lossy(&got.stdout).contains("0-0"), "{got:?}");
+        cluster.serves_client(&old);
+        if round == 1 {
+            let refused = cluster.set_replicas("2");
+            println!("changing the number of replicas next to an old node: {}", refused.err);
+            assert_eq!(refused.code, Some(1));
+        }
     }
+    cluster.set_replicas("2").ok();
+    cluster.serves_client(&old);
     wait_for_writes(restarts.len());
     is_over.store(true, Ordering::Relaxed);
     let written: Vec<usize> = writers.into_iter().map(block_on).collect();
