@@ -15,7 +15,7 @@ use starling_core::config::{HintConfig, Limits};
 pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS};
 pub(super) use self::features::*;
 pub(super) use self::ring_changes::{
-    DEPARTURES, FIVE_REPLICAS, RING_CHANGES, RING_COPIES, RING_REAPS, RING_SCHEDULES,
+    DEPARTURES, FIVE_REPLICAS, REPLICA_CHANGES, RING_CHANGES, RING_COPIES, RING_REAPS, RING_SCHEDULES,
 };
 use super::super::faults::{FaultKind, Swarm};
 use super::super::network::NetworkConditions;

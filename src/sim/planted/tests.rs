@@ -133,6 +133,7 @@ fn hunt(bug: Planted) {
     let mut checkers: Vec<u8> = finds.iter().map(|find| find.invariant.number()).collect();
     checkers.sort_unstable();
     checkers.dedup();
+    println!("{bug:?}: found by {checkers:?}, median {median}, worst {worst}");
     let mut measured = MEASURED.lock().unwrap();
     measured.insert(bug, Measured { median, worst, checkers });
     if measured.len() == all().count() {
@@ -245,6 +246,9 @@ hunts! {
     request_with_wrong_slot_digest_served: AnyDigestServed,
     acknowledgement_with_old_slot_digest_counted: AcksOfAnyDigest,
     slot_copied_despite_different_ring_digest: AnyDigestCopied,
+    joint_write_uses_one_majority_of_both_sets: JointQuorumOfUnion,
+    joint_write_uses_old_quorum_size: JointQuorumOfOldSize,
+    remaining_replicas_skip_synchronisation: RemainingUnsynchronised,
     listing_uses_one_replica: ListingOfOneOwner,
     listing_continues_past_replica_page: ListingBehindAPage,
     log_replay_skips_key_index: IndexNotReplayed,

@@ -46,6 +46,16 @@ pub(in super::super) const RING_SCHEDULES: Profile = Profile {
     ..RING_CHANGES
 };
 
+/// Like `RING_SCHEDULES`, but the replication factor changes too.
+pub(in super::super) const REPLICA_CHANGES: Profile = Profile {
+    description: "7 nodes, 20 keys, few clients; scripted faults, mostly while the replica count changes",
+    faults: |swarm| {
+        (RING_SCHEDULES.faults)(swarm);
+        swarm.replicas_min = Some(3);
+    },
+    ..RING_SCHEDULES
+};
+
 /// Like `RING_SCHEDULES`, but machines also restart from stale backups.
 pub(in super::super) const RING_COPIES: Profile = Profile {
     description: "7 nodes, 20 keys, few clients; scripted faults, mostly with members leaving; stale backups",
