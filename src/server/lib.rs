@@ -307,14 +307,10 @@ pub async fn run(
     }
     let faults = faults.then(|| Arc::new(Faults::new(rng.fork())));
     let reset_secret = reset_secret::load_or_create(&data);
-    let options = EndpointOptions {
-        faults: faults.clone(),
-        reset_secret,
-        http3,
-        peer_keep_alive_interval: Some(KEEP_ALIVE_INTERVAL),
-        ..EndpointOptions::default()
-    };
-    let endpoint = Endpoint::bind(listen, &credentials, options)?;
+    let options =
+        EndpointOptions { faults: faults.clone(), reset_secret, http3, ..EndpointOptions::default() };
+    let endpoint =
+        Endpoint::bind_with_peer_keep_alive(listen, &credentials, options, Some(KEEP_ALIVE_INTERVAL))?;
     let address = endpoint.local_address();
     for advertised in node.addresses.iter_mut().filter(|advertised| advertised.port() == 0) {
         advertised.set_port(address.port());

@@ -103,9 +103,6 @@ pub struct EndpointOptions {
     /// A link is closed when nothing has been received for this long. The smaller of the two sides' values
     /// applies.
     pub idle_timeout: Duration,
-    /// If set, replaces `keep_alive_interval` on links between nodes, and is added to their idle timeout. If the
-    /// acceptor does not set it too, the dialler has to keep the link busy itself.
-    pub peer_keep_alive_interval: Option<Duration>,
     /// The maximum number of open incoming links. Further diallers are refused immediately.
     pub links_max: usize,
     /// The maximum number of incoming handshakes in progress. At the limit, the endpoint makes room for a new
@@ -134,7 +131,6 @@ impl Default for EndpointOptions {
             handshake_timeout: Duration::from_secs(5),
             keep_alive_interval: Some(Duration::from_secs(3)),
             idle_timeout: Duration::from_secs(10),
-            peer_keep_alive_interval: None,
             links_max: 4_096,
             handshakes_max: 512,
             handshakes_unproven_max: 64,
@@ -207,6 +203,7 @@ struct Inner {
     local_address: SocketAddr,
     options: EndpointOptions,
     dialling: Mutex<Dialling>,
+    peer_keep_alive: Option<Duration>,
     quiet_config: QuietConfig,
     /// Established incoming links, for [`Endpoint::accept`].
     accepted: Receiver<Link>,
@@ -221,11 +218,15 @@ struct Dialling {
 }
 
 impl Dialling {
-    fn new(credentials: &Credentials, options: &EndpointOptions) -> Result<Dialling, BindError> {
+    fn new(
+        credentials: &Credentials,
+        options: &EndpointOptions,
+        peer_keep_alive: Option<Duration>,
+    ) -> Result<Dialling, BindError> {
         Ok(Dialling {
             credentials: credentials.clone(),
-            peer: client_config(credentials, options, Protocol::Peer)?,
-            client: client_config(credentials, options, Protocol::Client)?,
+            peer: client_config(credentials, options, Protocol::Peer, peer_keep_alive)?,
+            client: client_config(credentials, options, Protocol::Client, None)?,
         })
     }
 }
@@ -251,6 +252,18 @@ impl Endpoint {
         credentials: &Credentials,
         options: EndpointOptions,
     ) -> Result<Endpoint, BindError> {
+        Endpoint::bind_with_peer_keep_alive(listen, credentials, options, None)
+    }
+
+    /// Like [`bind`](Endpoint::bind). On links between nodes, `peer_keep_alive` replaces the keep-alive interval
+    /// and is added to the idle timeout. If the acceptor does not set it too, the dialler has to keep the link
+    /// busy itself.
+    pub fn bind_with_peer_keep_alive(
+        listen: SocketAddr,
+        credentials: &Credentials,
+        options: EndpointOptions,
+        peer_keep_alive: Option<Duration>,
+    ) -> Result<Endpoint, BindError> {
         if options.accepts && !credentials.identity().is_node() {
             return Err(BindError::NotANode { identity: credentials.identity().clone() });
         }
@@ -266,8 +279,9 @@ impl Endpoint {
         config.cid_generator(|| Box::new(RandomConnectionIds)).min_reset_interval(RESET_INTERVAL_MIN);
         config.max_udp_payload_size(MTU_MAX).map_err(|error| BindError::Tls(error.to_string()))?;
         let server = options.accepts.then(|| server_config(credentials, &options)).transpose()?;
-        let quiet_config =
-            Arc::new(Mutex::new(server.as_ref().and_then(|server| quiet_server_config(server, &options))));
+        let quiet_config = Arc::new(Mutex::new(
+            server.as_ref().and_then(|server| quiet_server_config(server, &options, peer_keep_alive)),
+        ));
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(AsyncStd))
             .map_err(io_error)?;
         let local_address = quinn.local_addr().map_err(io_error)?;
@@ -290,7 +304,8 @@ impl Endpoint {
             quinn,
             own,
             local_address,
-            dialling: Mutex::new(Dialling::new(credentials, &options)?),
+            dialling: Mutex::new(Dialling::new(credentials, &options, peer_keep_alive)?),
+            peer_keep_alive,
             quiet_config,
             options,
             accepted,
@@ -325,12 +340,12 @@ impl Endpoint {
 
     /// Uses these credentials for all future handshakes. Open links are unaffected.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
-        let Inner { quinn, options, .. } = &*self.inner;
-        let dialling = Dialling::new(credentials, options)?;
+        let Inner { quinn, options, peer_keep_alive, .. } = &*self.inner;
+        let dialling = Dialling::new(credentials, options, *peer_keep_alive)?;
         if options.accepts {
             let server = server_config(credentials, options)?;
             *self.inner.quiet_config.lock().unwrap_or_else(PoisonError::into_inner) =
-                quiet_server_config(&server, options);
+                quiet_server_config(&server, options, *peer_keep_alive);
             quinn.set_server_config(Some(server));
         }
         *self.dialling() = dialling;
@@ -453,8 +468,12 @@ fn server_config(credentials: &Credentials, options: &EndpointOptions) -> Result
     Ok(config)
 }
 
-fn quiet_server_config(usual: &ServerConfig, options: &EndpointOptions) -> Option<Arc<ServerConfig>> {
-    let transport = quiet::transport(options, LinkSide::Acceptor, options.peer_keep_alive_interval?);
+fn quiet_server_config(
+    usual: &ServerConfig,
+    options: &EndpointOptions,
+    keep_alive: Option<Duration>,
+) -> Option<Arc<ServerConfig>> {
+    let transport = quiet::transport(options, LinkSide::Acceptor, keep_alive?);
     let mut config = usual.clone();
     config.transport_config(Arc::new(transport));
     Some(Arc::new(config))
@@ -464,14 +483,15 @@ fn client_config(
     credentials: &Credentials,
     options: &EndpointOptions,
     protocol: Protocol,
+    quiet_keep_alive: Option<Duration>,
 ) -> Result<ClientConfig, BindError> {
     let mut config = ClientConfig::new(tls::client(credentials, protocol, options.newest_version)?);
-    let transport = match (protocol, options.peer_keep_alive_interval) {
-        (Protocol::Peer, Some(keep_alive)) => {
+    let transport = match quiet_keep_alive {
+        Some(keep_alive) => {
             config.initial_dst_cid_provider(Arc::new(quiet::connection_id));
             quiet::transport(options, LinkSide::Dialler, keep_alive)
         }
-        _ => options.transport(LinkSide::Dialler),
+        None => options.transport(LinkSide::Dialler),
     };
     config.transport_config(Arc::new(transport));
     Ok(config)

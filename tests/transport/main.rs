@@ -528,15 +528,22 @@ fn close_notifies_all_links_and_frees_the_port() {
 #[test]
 fn link_between_nodes_outlasts_the_idle_timeout_if_both_ask_for_rare_keep_alives() {
     run(async {
-        let with = |peer_keep_alive_interval| EndpointOptions {
+        let options = EndpointOptions {
             idle_timeout: Duration::from_millis(1_500),
             keep_alive_interval: None,
-            peer_keep_alive_interval,
             ..EndpointOptions::default()
         };
+        let with = |name, keep_alive| {
+            Endpoint::bind_with_peer_keep_alive(
+                ANY_PORT,
+                &node_credentials(name),
+                options.clone(),
+                keep_alive,
+            )
+            .unwrap()
+        };
         let rarely = Some(Duration::from_secs(600));
-        let (n1, n2, old) =
-            (node_with("n1", with(rarely)), node_with("n2", with(rarely)), node_with("n3", with(None)));
+        let (n1, n2, old) = (with("n1", rarely), with("n2", rarely), with("n3", None));
         let (quiet, _accepted) = connect_pair(&n1, &n2, Protocol::Peer).await;
         for (acceptor, protocol) in [(&old, Protocol::Peer), (&n2, Protocol::Client)] {
             let (link, _accepted) = connect_pair(&n1, acceptor, protocol).await;
