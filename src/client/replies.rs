@@ -25,7 +25,6 @@ use super::shared_timer;
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "nearly every reply is the large `Answer` variant")]
 pub(super) enum Reply {
     /// The node responded.
     Answer(Answer),
