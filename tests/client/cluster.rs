@@ -8,7 +8,12 @@ fn requests_are_spread_over_the_replicas_of_the_key() {
     let client = cluster.client();
     for key in ["a", "b", "c"] {
         let mut asked = BTreeSet::new();
-        for _ in 0..40 {
+        // After one slow response, the client avoids a replica for up to 10 s.
+        let began = std::time::Instant::now();
+        for reads in 0.. {
+            if reads >= 40 && (asked.len() >= 3 || began.elapsed() > Duration::from_secs(60)) {
+                break;
+            }
             let reading = block_on(client.get(key).into_future()).unwrap();
             assert_eq!(reading.values(), ["v"]);
             asked.insert(reading.coordinator().0 as usize - 1);

@@ -47,7 +47,11 @@ fn read_is_retried_while_the_key_is_unavailable() {
 fn slow_read_is_hedged_and_the_first_response_wins() {
     let slow: Arc<AtomicUsize> = Arc::new(AtomicUsize::new(usize::MAX));
     let slow_node = Arc::clone(&slow);
-    let cluster = Cluster::start(3, move |node, _| {
+    let cluster = Cluster::start(3, move |node, frame| {
+        // The client picks a node by latency, so stall whichever one it asks first for this key.
+        if matches!(&frame.request, Request::Read(read) if read.key == "stall") {
+            let _ = slow_node.compare_exchange(usize::MAX, node, Ordering::SeqCst, Ordering::SeqCst);
+        }
         if node == slow_node.load(Ordering::SeqCst) {
             Reaction::Silence
         } else {
@@ -60,12 +64,12 @@ fn slow_read_is_hedged_and_the_first_response_wins() {
     for _ in 0..64 {
         block_on(client.get("k").coordinated().into_future()).unwrap();
     }
-    slow.store(cluster.owners("k")[0], Ordering::SeqCst);
     let before = cluster.seen().len();
     for _ in 0..20 {
         // The deadline is shorter than the 1.5 s `patience`, so only hedged reads can succeed.
         let reading =
-            block_on(client.get("k").coordinated().deadline(Duration::from_secs(1)).into_future()).unwrap();
+            block_on(client.get("stall").coordinated().deadline(Duration::from_secs(1)).into_future())
+                .unwrap();
         assert_ne!(reading.coordinator().0 as usize - 1, slow.load(Ordering::SeqCst));
     }
     assert!(cluster.seen()[before..].iter().any(|(node, _)| *node == slow.load(Ordering::SeqCst)));
