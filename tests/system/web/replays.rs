@@ -110,6 +110,6 @@ fn zones_are_drawn_and_can_be_selected() {
     browser.sees("#zone-labels", "40 ms");
     assert_eq!((browser.count(".zone"), browser.count(".link.impaired")), (3, 0));
     browser.click(".zone-name");
-    browser.sees("#selection", "n4");
+    eventually("both nodes of the zone are selected", || browser.count(".node[aria-pressed=true]") == 2);
     assert_eq!(browser.errors(), [""; 0]);
 }
