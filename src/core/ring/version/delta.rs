@@ -12,7 +12,7 @@ use crate::id::NodeId;
 use crate::ring::member::RingMember;
 use crate::ring::replicas::ReplicaChange;
 
-/// What a node needs to compute a ring version from the one before it.
+/// The difference between a ring version and its predecessor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RingDelta {
     version: RingVersion,
