@@ -36,7 +36,7 @@ pub struct Measurement {
     pub zone_restart: Disruption,
 }
 
-/// What the nodes sent during one phase. Bytes include an estimate of the transport's overhead.
+/// The traffic of one phase. Bytes include an estimate of the transport's overhead.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Traffic {
     /// The mean over all nodes and the whole phase.
