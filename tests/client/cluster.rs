@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "waiting for real I/O needs a real clock")]
 fn requests_are_spread_over_the_replicas_of_the_key() {
     let cluster = Cluster::start(5, |_, _| Reaction::Answer(value("v")));
     let client = cluster.client();
