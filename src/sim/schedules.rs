@@ -67,6 +67,8 @@ pub(super) enum Content {
     Ring,
     /// A write to replicate.
     Write,
+    /// Records that anti-entropy sends. Rebuilds and ring changes are not affected.
+    Repair,
 }
 
 /// An event that a schedule waits for.

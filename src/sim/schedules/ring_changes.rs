@@ -123,7 +123,8 @@ pub(super) fn voter_comes_back_from_a_copy(roles: &Roles, rng: &mut Rng) -> Vec<
 }
 
 /// The replication factor goes up from three, or down to three. A majority of the new replicas misses a write
-/// at a random stage. After the change, those replicas are partitioned from the rest and serve a read.
+/// before or during the change, and anti-entropy does not repair it. After the change, those replicas are
+/// partitioned from the rest and serve a read.
 pub(super) fn write_while_the_count_changes(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let hosts = [roles.owners.as_slice(), &roles.others].concat();
     let (first_two, rest) = hosts.split_at(2);
@@ -133,17 +134,24 @@ pub(super) fn write_while_the_count_changes(roles: &Roles, rng: &mut Rng) -> Vec
     };
     let (writer, reader) = (reached[0], missed[0]);
     let stage = if rng.chance(500) { Trigger::Prepares(writer) } else { Trigger::Joint(writer) };
-    vec![
-        Step::Await(Trigger::Changed(writer)),
+    let change = vec![
         Step::SetReplicas(writer, count),
         Step::Await(stage),
         Step::Wait(Duration::from_millis(rng.between(1, 900))),
+    ];
+    let write = vec![
         Step::Lose(Content::Write, missed.to_vec()),
+        Step::Lose(Content::Repair, missed.to_vec()),
         Step::Request(0, Task::PutBlind(MAJORITY), vec![writer]),
+    ];
+    let mut steps = vec![Step::Await(Trigger::Changed(writer))];
+    steps.extend(if count == 3 && rng.chance(500) { [write, change] } else { [change, write] }.concat());
+    steps.extend([
         Step::Await(Trigger::Changed(reader)),
         Step::Wait(Duration::from_millis(10)),
         Step::Cut(both_ways(reached, missed)),
         Step::Request(1, Task::Read(MAJORITY), vec![reader]),
         Step::Await(Trigger::Answered(1)),
-    ]
+    ]);
+    steps
 }

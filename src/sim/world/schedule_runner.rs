@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;
+use starling_core::wire::exchange::Exchange;
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
 use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
@@ -208,6 +209,7 @@ impl ScheduleRunner {
                 RingMessage::Versions { .. } | RingMessage::Deltas { .. } | RingMessage::Snapshot { .. },
             ) => Content::Ring,
             PeerMessage::Replicate { .. } => Content::Write,
+            PeerMessage::Exchange(Exchange::Records { .. }) => Content::Repair,
             _ => return false,
         };
         self.losses.iter().any(|(lost, hosts)| *lost == content && hosts.contains(&to))
