@@ -177,7 +177,7 @@ impl AntiEntropy {
         }
         let initiator = match (&self.initiator, &self.responder) {
             (Some(initiator), _) => initiator.due(),
-            (None, None) if !self.rebuild.is_pulling() => self.schedule.due(),
+            (None, None) => self.schedule.due().max(self.rebuild.blocks_sessions_until()),
             (None, _) => Moment::NEVER,
         };
         let responder = self.responder.as_ref().map_or(Moment::NEVER, Responder::due);
@@ -217,7 +217,8 @@ impl AntiEntropy {
     /// Starts a session with the peer that is due, unless the node is busy.
     fn begin(&mut self, now: Moment, out: &mut Vec<Effect>) {
         // Rebuilding lost slots takes priority.
-        if self.initiator.is_some() || self.responder.is_some() || self.rebuild.is_pulling() {
+        if self.initiator.is_some() || self.responder.is_some() || now < self.rebuild.blocks_sessions_until()
+        {
             return;
         }
         let Some(peer) = self.schedule.next(now) else { return };
@@ -431,7 +432,7 @@ impl AntiEntropy {
             .as_ref()
             .is_some_and(|other| other.initiator_node() != initiator_node && !other.is_expired(now));
         answers
-            || self.rebuild.is_pulling()
+            || now < self.rebuild.blocks_sessions_until()
             || self.initiator.as_ref().is_some_and(Initiator::is_transferring)
     }
 

@@ -38,6 +38,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::Applied;
@@ -57,6 +58,9 @@ use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
 use super::tree::SlotSums;
 use crate::slots::table::SlotStatus;
 use crate::storage::op::Page;
+
+/// Pulls stop briefly while the next slots are compared. A longer gap means that the rebuild is stuck.
+const PULL_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// The slots that are being copied from other replicas, and their progress.
 #[derive(Debug, Default)]
@@ -79,6 +83,8 @@ pub(super) struct Rebuild {
     /// The average size of the recent pages that had records. It is shared, because a source that has sent
     /// only empty pages sends full ones as soon as it gets ahead of the others.
     page_bytes: Option<u64>,
+    /// When a source last sent records.
+    last_records_at: Option<Moment>,
     /// Records received since startup.
     pub(super) records: u64,
 }
@@ -103,9 +109,13 @@ impl Rebuild {
         &self.unsynchronised
     }
 
-    /// Whether records are being pulled. A concurrent session might fetch the same records.
-    pub(super) fn is_pulling(&self) -> bool {
-        !self.index.pulling.is_empty()
+    /// Until when anti-entropy sessions must wait, because they would fetch the records that are being pulled.
+    pub(super) fn blocks_sessions_until(&self) -> Moment {
+        match self.last_records_at {
+            _ if !self.index.pulling.is_empty() => Moment::NEVER,
+            Some(at) if !self.wanted.is_empty() => at + PULL_GAP_MAX,
+            _ => Moment::default(),
+        }
     }
 
     /// Sets the slots that this node cannot serve reads for, and the subset to rebuild. A slot that loses
@@ -387,6 +397,7 @@ impl Rebuild {
             let bytes = PageSize::of(&items).bytes;
             self.page_bytes = Some((7 * self.page_bytes.unwrap_or(bytes) + bytes) / 8);
             self.records += items.len() as u64;
+            self.last_records_at = Some(env.now);
         }
         self.with(from, env, |source, context, env| {
             source.pulls.on_page(id, items, next, is_whole, env);

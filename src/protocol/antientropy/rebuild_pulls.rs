@@ -53,8 +53,11 @@ pub(super) struct Pulls {
     merging: Option<(Slot, BTreeSet<Token>)>,
     /// The shortest time that the source has taken to send a page.
     round_trip: Option<Duration>,
-    /// The size of the last page. Keys are hashed to slots, so the next page is probably similar.
-    last_page: PageSize,
+    /// The size of the last page of a slot that was empty on this node. Keys are hashed to slots, so the next
+    /// such page is probably similar.
+    last_first_copy: PageSize,
+    /// The same for the other slots. Most were just copied from another source, so their pages are empty.
+    last_top_up: PageSize,
     /// Slots whose pulls have ended, each with whether all its records were merged.
     pub(super) ended: Vec<(Slot, bool)>,
 }
@@ -130,8 +133,9 @@ impl Pulls {
 
     /// Requests a slot's next page.
     pub(super) fn ask(&mut self, slot: Slot, source: NodeId, digest: PairDigest, env: &mut ExchangeEnv<'_>) {
-        let (round_trip, reserved) = (self.round_trip(), self.last_page);
+        let round_trip = self.round_trip();
         let Some(pull) = self.pulls.get_mut(&slot) else { return };
+        let reserved = if pull.held.is_empty() { self.last_first_copy } else { self.last_top_up };
         let (after, salt) = (pull.next.take(), pull.salt);
         let is_ahead = |(key, _): &&(Bytes, ContentHash)| after.as_ref().is_none_or(|after| key > after);
         let held = pull.held.iter().filter(is_ahead).take(HELD_HASHES_MAX).map(|(_, hash)| *hash).collect();
@@ -179,6 +183,12 @@ impl Pulls {
             return;
         };
         (pull.next, pull.has_failed) = (next, !is_whole);
+        let size = PageSize::of(&items);
+        if pull.held.is_empty() {
+            self.last_first_copy = size;
+        } else {
+            self.last_top_up = size;
+        }
         let took = env.now.since(answered.sent);
         self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
         // The source replies in order, so later requests are queued rather than lost. Resending them would
@@ -190,9 +200,8 @@ impl Pulls {
                 request.postpone(env.now);
             }
         }
-        self.last_page = PageSize::of(&items);
-        env.counts.keys_received += self.last_page.records;
-        env.budget.charge(env.now, self.last_page.records, self.last_page.bytes);
+        env.counts.keys_received += size.records;
+        env.budget.charge(env.now, size.records, size.bytes);
         env.budget.release(reserved.records, reserved.bytes);
         items.retain(|item| Slot::of_key(&item.key) == slot);
         self.arrived.push_back((slot, items));

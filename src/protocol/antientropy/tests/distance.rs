@@ -1,5 +1,7 @@
 //! Repair and rebuilds over long links.
 
+use starling_core::ring::member::RingMember;
+use starling_core::ring::version::{RingMembers, VersionedRing};
 use starling_core::wire::exchange::EXCHANGE_BYTES_MAX;
 
 use super::*;
@@ -44,4 +46,40 @@ fn rebuild_fills_a_narrow_link_without_resending() {
     world.run_until_rebuilt(0, world.time_per_byte * bytes as u32 * 5 / 4);
     // The second reply to a resent request would not count as received.
     assert_eq!(world.moved(), world.hosts[0].exchanges.counts().keys_received);
+}
+
+/// Lets a fourth node join for 20 s. Returns how many records it has received after each tenth of a second,
+/// and how many it needs.
+fn join(keys_per_second: u64) -> (Vec<u64>, u64) {
+    let members =
+        |first| RingMembers::new((first..=4).map(|id| RingMember::new(NodeId(id))).collect()).unwrap();
+    // The new node has the lowest id, so it initiates the anti-entropy sessions.
+    let ring = VersionedRing::founded(members(2)).prepare(members(1)).unwrap();
+    let view = RingView::of_version(ClusterId(7), Replicas::THREE, &ring, |_| 0);
+    let (mut world, gained) = (distant(4, &[1, 2, 3], 20), view.changed_slots());
+    let now = world.now;
+    world.hosts.iter_mut().for_each(|host| host.exchanges.on_ring_change(now, &view));
+    let config = ExchangeConfig { keys_per_second, ..ExchangeConfig::default() };
+    world.hosts.iter_mut().for_each(|host| host.exchanges.budget.set_rates(now, &config));
+    world.hosts[0].exchanges.synchronise(now, gained.clone());
+    let received = (0..200).map(|_| {
+        world.run(Duration::from_millis(100));
+        world.hosts[0].exchanges.counts().keys_received
+    });
+    let needed = (0..KEYS).filter(|number| gained.contains(Slot::of_key(&key(*number))));
+    (received.collect(), needed.count() as u64)
+}
+
+/// A burst would delay a real node's timers, and the repair budget would then back off for seconds.
+#[test]
+fn join_copies_without_bursts() {
+    let (received, needed) = join(2_000);
+    assert_eq!(received.last(), Some(&needed));
+    assert!(received.windows(2).all(|pair| pair[1] - pair[0] <= 2 * 200), "{received:?}");
+}
+
+#[test]
+fn join_copies_each_record_once() {
+    let (received, needed) = join(20_000);
+    assert_eq!(received.last(), Some(&needed));
 }
