@@ -31,6 +31,9 @@ pub(super) const FORMAT: u32 = 10;
 /// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long a failing node waits for its failure marker to be written.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Interval between attempts to get the lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -234,11 +237,15 @@ impl Directory {
     /// hang. If the write fails there is no marker, but then the next start cannot write to the disk either.
     pub(super) fn record_failure(&self, failure: Failure) {
         let note = self.failure_file();
+        let (done, is_done) = std::sync::mpsc::channel();
         thread::spawn(move || {
             if let Err(error) = fs::write(note, failure.as_str()) {
                 tracing::warn!(%error, "cannot record the disk failure for the next start");
             }
+            let _ = done.send(());
         });
+        // The process is about to exit, which would kill the thread.
+        let _ = is_done.recv_timeout(MARKER_TIMEOUT);
     }
 
     /// The failure recorded by the last run. The marker warns that the page cache may hold data that never
