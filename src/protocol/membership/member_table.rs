@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::member_index::MemberIndex;
 
-/// With more members than this, a node cannot ping them all in one period.
+/// With more members than this, a node avoids contacting all of them at once.
 pub(super) const SMALL_CLUSTER_MAX: usize = 32;
 
 /// The table's capacity. Once it is full, new members are ignored unless they are in the ring.

@@ -11,11 +11,12 @@ use starling_core::wire::client::Health;
 use starling_core::wire::gossip::Body;
 
 use super::detector::{Detector, DetectorAction};
-use super::member_table::{MemberTable, SMALL_CLUSTER_MAX};
+use super::member_table::MemberTable;
 use super::reachability::Links;
 
-/// The maximum number of pings per period to unwatched members whose reachability is uncertain.
-const EXTRA_PINGS_PER_PERIOD: usize = SMALL_CLUSTER_MAX;
+/// The maximum number of pings per period to unwatched members whose reachability is uncertain. This
+/// bounds how fast a node of a large cluster finds its peers again after a partition.
+const EXTRA_PINGS_PER_PERIOD: usize = 64;
 
 /// About how many nodes ping a new or returning member per period.
 const STAGGERED_PINGS_PER_PERIOD: u32 = 128;
@@ -193,5 +194,32 @@ impl Prober {
         self.links.unconfirmed().filter(|(_, id)| {
             !self.is_watched(*id) && table.health(*id).is_some_and(|health| health != Health::Stopped)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{entry, update};
+    use super::*;
+
+    /// This leaves time for gossip in the 30 s that a cluster of this size may take to converge.
+    #[test]
+    fn a_thousand_members_are_checked_within_20_seconds_without_bursts() {
+        let others = (2..=1_000).map(|id| update(id, Health::Alive)).collect();
+        let mut table = MemberTable::new(entry(1), None, others, 100);
+        let mut prober = Prober::new(&MembershipConfig::default(), 0);
+        prober.update_watched(Moment(0), &mut table);
+        (2..=1_000).for_each(|id| prober.links.probe_soon(Moment(0), NodeId(id)));
+        for second in 0..20 {
+            let now = Moment(0) + Duration::from_secs(second);
+            prober.begin_period(now, &table);
+            let due = prober.take_due(now, &table);
+            assert!(due.len() < 100, "{} pings at once", due.len());
+            for id in due {
+                let number = prober.links.record_ping(now, id, false);
+                prober.links.on_ack(now, id, number);
+            }
+        }
+        assert!((2..=1_000).all(|id| prober.links.is_reachable(NodeId(id))));
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of clusters with more members than a node can ping in one period.
+//! Tests of clusters with more members than a node contacts at once.
 
 use std::time::Duration;
 
