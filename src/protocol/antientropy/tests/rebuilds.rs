@@ -95,6 +95,19 @@ fn rebuild_needs_both_other_replicas_and_ignores_an_unfenced_one() {
 }
 
 #[test]
+fn stuck_rebuild_does_not_block_anti_entropy() {
+    let mut world = World::new(3);
+    world.put(&[0, 1, 2], &key(0), &record(1, 1, 20));
+    world.lose_disk(0, &[1]);
+    world.run(Duration::from_secs(30));
+    assert_eq!(world.hosts[0].exchanges.rebuilding(), (usize::from(SLOTS), 1));
+    // A rebuild only pulls, so this record can leave the node only in a session.
+    world.put(&[0], &key(1), &record(2, 2, 20));
+    world.run(Duration::from_secs(120));
+    assert_eq!(world.hosts[1].holds(&key(1)), Stored::Present(record(2, 2, 20)));
+}
+
+#[test]
 fn all_slots_are_compared_and_fenced_before_any_is_pulled() {
     let mut world = World::new(3);
     for number in 0..50 {
