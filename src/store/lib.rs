@@ -509,14 +509,15 @@ impl Disk {
     }
 
     fn poison(&mut self, reason: String) -> Poisoned {
+        // Stop using the store first, because writing the marker may block.
+        self.engine.store().database.abandon(&reason);
+        self.writer.abandon();
+        self.store_thread.abandon();
         if self.poisoned.is_none() {
             tracing::error!(reason, "the disk has failed");
             let is_damaged = self.engine.store().database.is_damaged();
             self.directory.record_failure(if is_damaged { Failure::Store } else { Failure::Disk });
         }
-        self.engine.store().database.abandon(&reason);
-        self.writer.abandon();
-        self.store_thread.abandon();
         self.poisoned.get_or_insert(Poisoned(reason)).clone()
     }
 }

@@ -601,9 +601,9 @@ fn store_files_are_rewritten_at_the_first_start_after_a_disk_failure() {
         file.metadata().unwrap().modified().unwrap() > long_ago
     };
     assert!(!start_rewrites_files());
-    let mut disk = open(folder.path());
+    let disk = open(folder.path());
     disk.directory.record_failure(Failure::Disk);
-    wait_until(&mut disk, |disk| disk.directory.last_failure() == Some(Failure::Disk));
+    assert_eq!(disk.directory.last_failure(), Some(Failure::Disk), "the process may exit now");
     disk.close().unwrap();
     assert!(start_rewrites_files());
     assert!(!start_rewrites_files(), "the files are rewritten only once");
