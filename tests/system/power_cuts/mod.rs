@@ -47,7 +47,21 @@ struct Recording {
 }
 
 impl Recording {
+    /// Records a workload that contains every call that the profile focuses on. Compaction runs in the
+    /// background, so on a busy machine it takes more writes until one has finished.
     fn new(profile: &Profile, seed: u64) -> Recording {
+        let mut missing = Vec::new();
+        for factor in [1, 2, 4, 8] {
+            let recording = Recording::once(&Profile { writes: factor * profile.writes, ..*profile }, seed);
+            missing = profile.focus.iter().filter(|kind| !recording.by_kind.contains_key(**kind)).collect();
+            if missing.is_empty() {
+                return recording;
+            }
+        }
+        panic!("the profile `{}` never made the calls {missing:?}", profile.name)
+    }
+
+    fn once(profile: &Profile, seed: u64) -> Recording {
         let place = Place::new();
         let mut calls = Vec::new();
         if profile.migrates {
@@ -81,7 +95,7 @@ impl Recording {
         rng.shuffle(&mut kinds);
         let mut cuts = BTreeSet::new();
         for kind in kinds.iter().cycle() {
-            let calls = self.by_kind.get(*kind).unwrap_or_else(|| panic!("the profile has no call `{kind}`"));
+            let calls = &self.by_kind[*kind];
             let (call, _) =
                 calls[pick_weighted(calls.iter().map(|(_, unsynced)| 4_096 + *unsynced as u64), rng)];
             let loss = *rng.pick(&[Loss::All, Loss::Torn, Loss::Metadata, Loss::Reordered]).unwrap();
