@@ -237,15 +237,15 @@ impl Directory {
     /// hang. If the write fails there is no marker, but then the next start cannot write to the disk either.
     pub(super) fn record_failure(&self, failure: Failure) {
         let note = self.failure_file();
-        let (done, is_done) = std::sync::mpsc::channel();
+        let (sender, finished) = std::sync::mpsc::channel();
         thread::spawn(move || {
             if let Err(error) = fs::write(note, failure.as_str()) {
                 tracing::warn!(%error, "cannot record the disk failure for the next start");
             }
-            let _ = done.send(());
+            let _ = sender.send(());
         });
-        // The process is about to exit, which would kill the thread.
-        let _ = is_done.recv_timeout(MARKER_TIMEOUT);
+        // Wait for the write, because the process is about to exit.
+        let _ = finished.recv_timeout(MARKER_TIMEOUT);
     }
 
     /// The failure recorded by the last run. The marker warns that the page cache may hold data that never
@@ -384,6 +384,22 @@ mod tests {
         let log = directory.log;
         drop(directory);
         assert_eq!(Directory::open(&path).unwrap().log, log);
+    }
+
+    #[test]
+    fn hung_marker_write_does_not_block_the_exit() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = Directory::open(folder.path()).unwrap();
+        // Writing to a FIFO blocks until it has a reader.
+        let marker = directory.failure_file();
+        nix::unistd::mkfifo(&marker, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let (sender, returned) = std::sync::mpsc::channel();
+        thread::spawn(move || {
+            directory.record_failure(Failure::Disk);
+            sender.send(()).unwrap();
+        });
+        returned.recv_timeout(Duration::from_secs(60)).expect("still waiting for the write");
+        assert_eq!(fs::read_to_string(marker).unwrap(), "disk");
     }
 
     #[test]
