@@ -18,7 +18,7 @@ use starling_core::wire::client::{Code, Problem};
 use self::call::{Access, Call, CallResult, Function, lock};
 pub use self::entry::AtomicEntry;
 pub(crate) use self::queue::Queues;
-use crate::{Client, ReadError, WriteError, bytes_of, clock};
+use crate::{Client, ReadError, WriteError, bytes_of};
 
 /// Linearizable operations on one key. Created by [`Client::atomic`].
 ///
@@ -75,7 +75,7 @@ impl Client {
     /// Returns the client's estimate of node time, the clock by which values expire. Sends no request.
     #[must_use]
     pub fn node_time(&self) -> WallTime {
-        self.cluster.view().time_at(clock::now())
+        self.cluster.view().time_at(self.cluster.now())
     }
 }
 
@@ -184,9 +184,10 @@ impl AtomicKey {
     }
 
     async fn call(&self, access: Access, function: Function) -> CallResult {
-        let (call, caller) = Call::new(function, access, clock::now() + self.deadline, self.wait_for_owners);
+        let (call, caller) =
+            Call::new(function, access, self.client.cluster.now() + self.deadline, self.wait_for_owners);
         queue::push(&self.client.cluster, &self.key, call);
-        caller.result().await
+        caller.result(&*self.client.cluster.platform).await
     }
 }
 

@@ -8,27 +8,27 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use event_listener::{Event, EventListener};
 use starling_core::causality::{OperationId, Session};
 use starling_core::id::NodeId;
 use starling_core::ring::member::Zone;
 use starling_core::rng::Rng;
+use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
+use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
-use starling_transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
-use starling_transport::{BindError, Endpoint, EndpointOptions, Identity, Link, Protocol};
 
 use super::atomic::Queues;
 use super::bootstrap::{self, ContactedNode};
-use super::clock;
 use super::cluster_view::ClusterView;
 use super::connection::{Attempt, Connection, ConnectionLoad};
 use super::latency::RequestKind;
-use super::options::ConnectOptions;
+use super::options::Settings;
+use super::platform::{Link, Platform};
 use super::routing::{Candidate, Candidates, Reachability, Refusals};
 use super::throttle::Throttle;
 
@@ -46,7 +46,8 @@ const UNUSED_MAX: Duration = Duration::from_secs(120);
 
 /// The state that all clones of a client share.
 pub(super) struct Cluster {
-    pub(super) options: ConnectOptions,
+    pub(super) platform: Arc<dyn Platform>,
+    pub(super) options: Settings,
     /// The node that `options.via` resolved to at connect time. Used whenever the current topology has no
     /// node with that name.
     pub(super) initial_via: Option<NodeId>,
@@ -56,7 +57,6 @@ pub(super) struct Cluster {
     pub(super) atomic_queues: Queues,
     /// Issues the operation ids of atomic updates.
     session: Mutex<Session>,
-    endpoint: Endpoint,
     /// `HOST:PORT` names to resolve when no known node responds.
     host_names: Mutex<Vec<String>>,
     state: Mutex<State>,
@@ -89,7 +89,7 @@ struct Node {
     /// The distance that was measured before the connection was closed as unused.
     last_distance: Option<Duration>,
     /// The refresh task dials the node again at this time.
-    redial_at: Option<Instant>,
+    redial_at: Option<Moment>,
     /// The address that last worked. Tried before the node's advertised addresses.
     last_address: Option<SocketAddr>,
     /// Numbers the connections to this node, so that a late close callback from an old connection is not
@@ -104,7 +104,7 @@ enum NodeConnection {
     #[default]
     None,
     Dialling {
-        since: Instant,
+        since: Moment,
         /// The queued attempts, which are sent once the dial succeeds.
         waiting: Vec<Attempt>,
         /// The stale connection that this dial replaces. It stays open until the dial finishes, because its
@@ -115,16 +115,12 @@ enum NodeConnection {
 }
 
 impl Cluster {
-    /// Opens the UDP socket that all connections share.
-    pub(super) fn bind(options: &ConnectOptions) -> Result<Endpoint, BindError> {
-        let limits =
-            EndpointOptions { handshake_timeout: options.deadlines.dial, ..EndpointOptions::dialling_only() };
-        let bind = |ip| Endpoint::bind(SocketAddr::new(ip, 0), &options.credentials, limits.clone());
-        // The IPv6 wildcard serves both address families, but some machines have no IPv6.
-        bind(IpAddr::V6(Ipv6Addr::UNSPECIFIED)).or_else(|_| bind(IpAddr::V4(Ipv4Addr::UNSPECIFIED)))
-    }
-
-    pub(super) fn new(options: ConnectOptions, endpoint: Endpoint, view: ClusterView, rng: Rng) -> Cluster {
+    pub(super) fn new(
+        platform: Arc<dyn Platform>,
+        options: Settings,
+        view: ClusterView,
+        rng: Rng,
+    ) -> Cluster {
         Cluster {
             initial_via: options.via.as_ref().and_then(|name| view.node_named(name)),
             options,
@@ -132,7 +128,7 @@ impl Cluster {
             write_throttle: Throttle::new(),
             atomic_queues: Queues::default(),
             session: Mutex::default(),
-            endpoint,
+            platform,
             host_names: Mutex::default(),
             state: Mutex::new(State {
                 view: Arc::new(view),
@@ -145,6 +141,10 @@ impl Cluster {
             refresh_requested: AtomicBool::new(false),
             refresh_event: Event::new(),
         }
+    }
+
+    pub(super) fn now(&self) -> Moment {
+        self.platform.now()
     }
 
     pub(super) fn view(&self) -> Arc<ClusterView> {
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     /// The id of a write that starts at `now`.
-    pub(super) fn next_operation(&self, in_session: bool, now: Instant) -> OperationId {
+    pub(super) fn next_operation(&self, in_session: bool, now: Moment) -> OperationId {
         let started = self.view().time_at(now);
         self.with_rng(|rng| match in_session {
             true => self.session.lock().unwrap_or_else(PoisonError::into_inner).next_operation(started, rng),
@@ -201,7 +201,7 @@ impl Cluster {
         key: Option<&[u8]>,
         kind: RequestKind,
         attempted: &[NodeId],
-        now: Instant,
+        now: Moment,
     ) -> Candidates {
         let state = self.state();
         let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     /// Dials a node in the background, unless it is connected or has failed.
-    pub(super) fn measure_distance(self: &Arc<Cluster>, node: NodeId, now: Instant) {
+    pub(super) fn measure_distance(self: &Arc<Cluster>, node: NodeId, now: Moment) {
         let mut state = self.state();
         if state.closed {
             return;
@@ -254,19 +254,19 @@ impl Cluster {
         if entry.is_disconnected() && entry.failures == 0 {
             entry.connection = NodeConnection::Dialling { since: now, waiting: Vec::new(), replaces: None };
             drop(state);
-            async_std::task::spawn(Arc::clone(self).dial(node));
+            self.start_dial(node);
         }
     }
 
     /// Records that `node` rejected a request that another node may be able to serve.
     pub(super) fn record_refusal(&self, node: NodeId) {
         if let Some(entry) = self.state().nodes.get_mut(&node) {
-            entry.refusals.add(clock::now());
+            entry.refusals.add(self.now());
         }
     }
 
     /// Sends an attempt to a node, dialling it first if necessary. The reply goes to `attempt.replies`.
-    pub(super) fn send(self: &Arc<Cluster>, node: NodeId, attempt: Attempt, now: Instant) {
+    pub(super) fn send(self: &Arc<Cluster>, node: NodeId, attempt: Attempt, now: Moment) {
         let mut state = self.state();
         if state.closed {
             drop(state);
@@ -291,7 +291,7 @@ impl Cluster {
                 };
                 *current = NodeConnection::Dialling { since: now, waiting: vec![attempt], replaces };
                 drop(state);
-                async_std::task::spawn(Arc::clone(self).dial(node));
+                self.start_dial(node);
             }
         }
     }
@@ -301,7 +301,7 @@ impl Cluster {
         node: NodeId,
         connection: &Arc<Connection>,
         attempt: Attempt,
-        now: Instant,
+        now: Moment,
     ) {
         if let Some(unsent) = connection.send(attempt, now) {
             self.send(node, unsent, now);
@@ -310,8 +310,8 @@ impl Cluster {
 
     /// Redials disconnected nodes whose backoff has elapsed, and closes idle connections. Returns the time of
     /// the next redial.
-    pub(super) fn redial_and_close_unused(self: &Arc<Cluster>) -> Option<Instant> {
-        let now = clock::now();
+    pub(super) fn redial_and_close_unused(self: &Arc<Cluster>) -> Option<Moment> {
+        let now = self.now();
         let mut due = Vec::new();
         let mut state = self.state();
         let State { nodes, view, .. } = &mut *state;
@@ -328,24 +328,25 @@ impl Cluster {
         let next = next.min();
         drop(state);
         for node in due {
-            async_std::task::spawn(Arc::clone(self).dial(node));
+            self.start_dial(node);
         }
         next
     }
 
     /// Redials every connected node with the current credentials. Requests use the old connection until the
     /// new one is up, or indefinitely if the dial fails.
+    #[cfg(feature = "system")]
     pub(super) fn renew_connections(self: &Arc<Cluster>) {
         let mut state = self.state();
         state.credentials_version += 1;
         let version = state.credentials_version;
         for (&node, _) in state.nodes.iter().filter(|(_, entry)| !entry.is_disconnected()) {
             let cluster = Arc::clone(self);
-            async_std::task::spawn(async move {
+            self.platform.spawn(Box::pin(async move {
                 if let Ok(link) = cluster.connect(node).await {
                     cluster.use_link(node, link, version);
                 }
-            });
+            }));
         }
     }
 
@@ -362,20 +363,20 @@ impl Cluster {
         let searches = [None, Some(host_names)].map(|host_names| async move {
             let addresses = match host_names {
                 None => self.options.seeds.clone(),
-                Some(names) => bootstrap::look_up(names).await,
+                Some(names) if names.is_empty() => Vec::new(),
+                Some(names) => self.platform.resolve(names).await,
             };
-            let found = bootstrap::find(&self.endpoint, &addresses, self.options.deadlines.connect).await;
+            let found = bootstrap::find(&*self.platform, &addresses, self.options.deadlines.connect).await;
             // The address may now belong to a node of another cluster.
             let is_same_cluster =
                 |found: &ContactedNode| cluster.is_none() || found.topology.cluster == cluster;
             found.ok().filter(is_same_cluster).ok_or(())
         });
-        first_success(searches, NEXT_ADDRESS_AFTER).await.ok()
+        first_success(searches, || self.platform.sleep(NEXT_ADDRESS_AFTER)).await.ok()
     }
 
-    /// The socket that all connections share.
-    pub(super) fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
+    fn start_dial(self: &Arc<Cluster>, node: NodeId) {
+        self.platform.spawn(Box::pin(Arc::clone(self).dial(node)));
     }
 
     /// Dials a node, then sends or fails the attempts that were queued for it.
@@ -403,15 +404,16 @@ impl Cluster {
             }
         }
         let name = view.name_of(node);
-        let (endpoint, wanted) = (&self.endpoint, &name);
+        let wanted = &name;
         let attempts = addresses.into_iter().map(|address| async move {
-            match endpoint.connect(address, Protocol::Client).await {
-                Ok(link) if is_node_named(&link, wanted) => Ok(link),
-                Ok(link) => Err(format!("{address} now belongs to {}", link.identity())),
-                Err(error) => Err(error.to_string()),
+            let link = self.platform.dial(address).await?;
+            match &link.peer {
+                Ok(name) if name == wanted => Ok(link),
+                Ok(name) => Err(format!("{address} now belongs to node {name}")),
+                Err(other) => Err(format!("{address} now belongs to {other}")),
             }
         });
-        first_success(attempts, NEXT_ADDRESS_AFTER).await.map_err(|errors| {
+        first_success(attempts, || self.platform.sleep(NEXT_ADDRESS_AFTER)).await.map_err(|errors| {
             let errors = if errors.is_empty() { "no known address".to_owned() } else { errors.join("; ") };
             Problem::new(Code::Connection, format!("cannot reach {name}: {errors}"))
         })
@@ -435,12 +437,12 @@ impl Cluster {
         }
         entry.generation += 1;
         entry.credentials_version = credentials_version;
-        entry.last_address = Some(link.remote_address());
+        entry.last_address = Some(link.address);
         (entry.failures, entry.redial_at) = (0, None);
         let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
         // Start the connection under the lock, so that its close callback cannot run before it is stored in
         // `entry`.
-        let connection = Connection::start(link, is_probably_near, move || {
+        let connection = Connection::start(&self.platform, link, is_probably_near, move || {
             if let Some(cluster) = cluster.upgrade() {
                 cluster.connection_lost(node, generation);
             }
@@ -449,7 +451,7 @@ impl Cluster {
             .end_dial();
         drop(state);
         for attempt in waiting.into_iter().filter(|attempt| attempt.replies.is_open()) {
-            self.send_over(node, &connection, attempt, clock::now());
+            self.send_over(node, &connection, attempt, self.now());
         }
     }
 
@@ -461,7 +463,7 @@ impl Cluster {
             // Another dial won the race.
             return Vec::new();
         }
-        entry.record_failure();
+        entry.record_failure(self.now());
         let waiting = std::mem::take(&mut entry.connection).end_dial();
         drop(state);
         self.request_refresh();
@@ -479,7 +481,7 @@ impl Cluster {
         if entry.generation != generation {
             return;
         }
-        entry.record_failure();
+        entry.record_failure(self.now());
         if matches!(entry.connection, NodeConnection::Open(_)) {
             entry.connection = NodeConnection::None;
         }
@@ -550,7 +552,7 @@ impl State {
 
     /// How well this client can reach `node`. The caller checks separately whether an open connection has
     /// stopped responding.
-    fn reachability(&self, node: NodeId, now: Instant) -> Reachability {
+    fn reachability(&self, node: NodeId, now: Moment) -> Reachability {
         let reported_reachability =
             if self.view.is_reachable(node) { Reachability::Good } else { Reachability::Doubtful };
         let Some(entry) = self.nodes.get(&node) else { return reported_reachability };
@@ -558,7 +560,7 @@ impl State {
             // An open connection is better evidence than another node's report.
             NodeConnection::Open(_) => Reachability::Good,
             _ if entry.failures > 0 => Reachability::Down,
-            NodeConnection::Dialling { since, .. } if now - *since > DIAL_DOUBTFUL_AFTER => {
+            NodeConnection::Dialling { since, .. } if now.since(*since) > DIAL_DOUBTFUL_AFTER => {
                 Reachability::Doubtful
             }
             NodeConnection::Dialling { .. } | NodeConnection::None => reported_reachability,
@@ -567,7 +569,7 @@ impl State {
 }
 
 impl NodeConnection {
-    fn load(&self, kind: RequestKind, now: Instant) -> ConnectionLoad {
+    fn load(&self, kind: RequestKind, now: Moment) -> ConnectionLoad {
         match self {
             NodeConnection::Open(connection) => connection.load(kind, now),
             NodeConnection::Dialling { waiting, .. } => {
@@ -601,9 +603,9 @@ impl Node {
         matches!(self.connection, NodeConnection::None)
     }
 
-    fn close_if_unused(&mut self, now: Instant) {
+    fn close_if_unused(&mut self, now: Moment) {
         let NodeConnection::Open(connection) = &self.connection else { return };
-        if now.checked_sub(UNUSED_MAX).is_some_and(|long_ago| connection.is_unused_since(long_ago)) {
+        if connection.is_unused_since(now - UNUSED_MAX) {
             connection.close();
             self.last_distance = Some(connection.distance());
             self.connection = NodeConnection::None;
@@ -613,19 +615,15 @@ impl Node {
     }
 
     /// Counts a failed dial or a lost connection, and schedules the next dial.
-    fn record_failure(&mut self) {
+    fn record_failure(&mut self, now: Moment) {
         let pause = REDIAL_PAUSE_MIN.saturating_mul(1 << self.failures.min(10)).min(REDIAL_PAUSE_MAX);
         self.failures += 1;
-        self.redial_at = Some(clock::now() + pause);
+        self.redial_at = Some(now + pause);
     }
 }
 
 fn client_closed() -> Problem {
     Problem::new(Code::Connection, "the client was closed")
-}
-
-fn is_node_named(link: &Link, wanted: &str) -> bool {
-    matches!(link.identity(), Identity::Node { name, .. } if name == wanted)
 }
 
 /// Locks a mutex, ignoring poisoning: nothing here panics while holding a lock, and the state is consistent

@@ -1,19 +1,19 @@
 //! The client's view of the cluster: members, ring and node time, derived from one node's topology response.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use starling_core::id::NodeId;
 use starling_core::ring::Ring;
 use starling_core::ring::entry::{Name, Stage};
 use starling_core::ring::member::RingMember;
-use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
-use starling_core::time::WallTime;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Health, MemberView, Topology};
 
-use super::clock::NodeTime;
+use super::node_time::NodeTime;
+use super::platform::Platform;
 
 /// A topology response and the ring computed from it. Immutable: each refresh creates a new view.
 #[derive(Debug)]
@@ -29,15 +29,15 @@ pub(super) struct ClusterView {
 
 impl ClusterView {
     /// Builds a view from a topology requested at `asked` and received at `answered`. Reuses the ring of
-    /// `previous` if the members are unchanged, because computing the ring for a thousand nodes takes a
-    /// quarter of a second.
-    pub(super) fn new(
+    /// `previous` if the members are unchanged.
+    pub(super) async fn new(
+        platform: &dyn Platform,
         topology: Topology,
-        asked: Instant,
-        answered: Instant,
+        asked: Moment,
+        answered: Moment,
         previous: Option<&ClusterView>,
     ) -> ClusterView {
-        let time = NodeTime::from_answer(topology.time, asked, answered);
+        let time = NodeTime::new(topology.time, asked, answered, platform.asleep());
         let active = || topology.members.iter().filter(|member| member.entry.phase.stage == Stage::Active);
         let mut ring_members: Vec<RingMember> = active().map(|member| ring_member(&member.entry)).collect();
         ring_members.sort();
@@ -46,7 +46,7 @@ impl ClusterView {
         });
         let ring = match same {
             Some(previous) => Arc::clone(&previous.ring),
-            None => shared_ring(&ring_members, topology.replicas),
+            None => platform.ring(ring_members.clone(), topology.replicas).await,
         };
         let reached = active().filter(|member| member.entry.id == topology.node || is_alive(member)).count();
         let source_is_isolated = 2 * reached < active().count();
@@ -63,13 +63,13 @@ impl ClusterView {
     }
 
     /// The nodes' wall clock at `moment`.
-    pub(super) fn time_at(&self, moment: Instant) -> WallTime {
+    pub(super) fn time_at(&self, moment: Moment) -> WallTime {
         self.time.at(moment)
     }
 
     /// How far `time_at` is behind the nodes' real clock as a result of this machine having been suspended.
-    pub(super) fn time_lag(&self) -> Duration {
-        self.time.lag()
+    pub(super) fn time_lag(&self, platform: &dyn Platform) -> Duration {
+        platform.asleep().saturating_sub(self.time.asleep)
     }
 
     pub(super) fn member(&self, node: NodeId) -> Option<&MemberView> {
@@ -110,17 +110,6 @@ impl ClusterView {
 
 fn is_alive(member: &MemberView) -> bool {
     member.reachable && member.health == Health::Alive
-}
-
-/// Returns the ring for these members. All clients in the process share the most recently computed ring. This
-/// matters for `starling lab`, which runs one or two clients per node in a single process.
-fn shared_ring(members: &[RingMember], replicas: Replicas) -> Arc<Ring> {
-    static LATEST: Mutex<Weak<Ring>> = Mutex::new(Weak::new());
-    let latest = || LATEST.lock().unwrap_or_else(PoisonError::into_inner);
-    let same = latest().upgrade().filter(|ring| ring.replicas() == replicas && ring.is_of(members));
-    let ring = same.unwrap_or_else(|| Arc::new(Ring::build(members, replicas)));
-    *latest() = Arc::downgrade(&ring);
-    ring
 }
 
 fn ring_member(entry: &starling_core::ring::entry::Entry) -> RingMember {

@@ -4,18 +4,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bytes::Bytes;
-use starling_core::codec;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
 use starling_core::wire::client_frame::unsupported;
 use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
-use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
 
-use super::clock;
 use super::latency::{Distance, RequestKind, ResponseTimes};
+use super::platform::{AnswerReceiver, Link, Platform, RequestSender};
 use super::replies::{AttemptReply, Reply, ReplySender};
 
 /// An upper bound on the size of a request, excluding its key, value and context.
@@ -43,7 +41,8 @@ const DISTANCE_INTERVAL: Duration = Duration::from_millis(10);
 const DIRECT_READ_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Connection {
-    sender: LinkSender,
+    sender: Box<dyn RequestSender>,
+    version: ProtocolVersion,
     state: Mutex<State>,
 }
 
@@ -55,21 +54,21 @@ struct State {
     /// Why the connection closed; `None` while it is open.
     ended: Option<Problem>,
     /// Since when requests have been waiting without any response arriving.
-    unanswered_since: Option<Instant>,
+    unanswered_since: Option<Moment>,
     /// The time at which we began to wait for any datagram from the node, and the link's count of received
     /// datagrams at that time. Set when a request is sent, and cleared when a response arrives. See
     /// [`Connection::is_stale`].
-    unacknowledged_since: Option<(Instant, u64)>,
+    unacknowledged_since: Option<(Moment, u64)>,
     /// When the last request was sent, or the connection was opened.
-    used_at: Instant,
+    used_at: Moment,
     /// Whether to close the connection as soon as no request is pending.
     is_draining: bool,
     /// When the node last declined a direct read.
-    declined_at: Option<Instant>,
+    declined_at: Option<Moment>,
     response_times: ResponseTimes,
     distance: Distance,
     /// When the distance was last fetched from QUIC.
-    distance_at: Instant,
+    distance_at: Moment,
 }
 
 /// How busy and how fast a connection is.
@@ -107,7 +106,7 @@ pub(super) struct Attempt {
     /// The attempt's number within its operation, starting at 1.
     pub(super) number: u32,
     pub(super) request: Request,
-    pub(super) deadline: Instant,
+    pub(super) deadline: Moment,
     pub(super) replies: Arc<ReplySender>,
 }
 
@@ -119,30 +118,33 @@ impl Attempt {
 }
 
 impl Connection {
-    /// Takes ownership of a link and spawns an async-std task that reads from it. `on_end` runs once, after
-    /// the connection closes.
+    /// Takes ownership of a link and spawns a task that reads from it. `on_end` runs once, after the
+    /// connection closes.
     pub(super) fn start(
+        platform: &Arc<dyn Platform>,
         link: Link,
         is_probably_near: bool,
         on_end: impl FnOnce() + Send + 'static,
     ) -> Arc<Connection> {
+        let now = platform.now();
         let state = State {
             next: 1,
             pending: BTreeMap::new(),
             ended: None,
             unanswered_since: None,
             unacknowledged_since: None,
-            used_at: clock::now(),
+            used_at: now,
             is_draining: false,
             declined_at: None,
             response_times: ResponseTimes::default(),
             distance: Distance::new(link.sender.shortest_round_trip(), is_probably_near),
-            distance_at: clock::now(),
+            distance_at: now,
         };
-        let connection = Arc::new(Connection { sender: link.sender, state: Mutex::new(state) });
-        let reader = Arc::clone(&connection);
-        async_std::task::spawn(async move {
-            let problem = reader.read(link.receiver).await;
+        let connection =
+            Arc::new(Connection { sender: link.sender, version: link.version, state: Mutex::new(state) });
+        let (reader, clock) = (Arc::clone(&connection), Arc::clone(platform));
+        platform.spawn(Box::pin(async move {
+            let problem = reader.read(link.receiver, &*clock).await;
             let pending = reader.end(&problem);
             // Call `on_end` before failing the pending requests, so that an operation that retries
             // immediately cannot pick this connection again.
@@ -150,20 +152,20 @@ impl Connection {
             for request in pending.into_values() {
                 request.reply(Reply::Lost(problem.clone()));
             }
-        });
+        }));
         connection
     }
 
     /// Sends a request. The reply goes to `attempt.replies`, immediately if the request cannot be sent. Hands
     /// the attempt back if this connection has been [replaced](Connection::drain).
     #[must_use]
-    pub(super) fn send(self: &Arc<Connection>, attempt: Attempt, now: Instant) -> Option<Attempt> {
-        let deadline_ms = clock::remaining_ms(now, attempt.deadline);
+    pub(super) fn send(self: &Arc<Connection>, attempt: Attempt, now: Moment) -> Option<Attempt> {
+        let deadline_ms = remaining_ms(now, attempt.deadline);
         if let Some(problem) = reason_not_to_send(&attempt.request, deadline_ms) {
             attempt.fail(problem);
             return None;
         }
-        if self.sender.version() < attempt.request.since() {
+        if self.version < attempt.request.since() {
             // The node's protocol version is too old to decode this request, so refuse it on the node's
             // behalf.
             let reply = Reply::Answer(Answer::Refused(unsupported()));
@@ -205,12 +207,12 @@ impl Connection {
             deadline_ms: deadline_ms - (deadline_ms / 8).min(250),
             request: attempt.request,
         };
-        if let Err(error) = self.sender.push(|out| frame.encode(self.sender.version(), out)) {
+        if let Err(problem) = self.sender.send(frame) {
             // The code that removes a request from `pending` must reply to it. If the reader task has already
             // exited, it has done both.
             let request = self.state().pending.remove(&id);
             if let Some(request) = request {
-                request.reply(Reply::NotSent(push_problem(error)));
+                request.reply(Reply::NotSent(problem));
             }
         }
         None
@@ -238,15 +240,15 @@ impl Connection {
     }
 
     /// The figures that routing uses to choose a node for a request of this kind.
-    pub(super) fn load(&self, kind: RequestKind, now: Instant) -> ConnectionLoad {
+    pub(super) fn load(&self, kind: RequestKind, now: Moment) -> ConnectionLoad {
         let mut state = self.state();
-        state.unanswered_since.take_if(|since| now - *since > SILENCE_EXPIRES_AFTER);
-        let silence = state.unanswered_since.map(|since| now - since).unwrap_or_default();
+        state.unanswered_since.take_if(|since| now.since(*since) > SILENCE_EXPIRES_AFTER);
+        let silence = state.unanswered_since.map(|since| now.since(since)).unwrap_or_default();
         let is_silent = silence > SILENT_AFTER && silence > state.response_times.slowest() * 2;
-        if now - state.distance_at >= DISTANCE_INTERVAL {
+        if now.since(state.distance_at) >= DISTANCE_INTERVAL {
             (state.distance.measured, state.distance_at) = (self.sender.shortest_round_trip(), now);
         }
-        let takes_direct_reads = self.sender.version() > ProtocolVersion::V1
+        let takes_direct_reads = self.version > ProtocolVersion::V1
             && state.declined_at.is_none_or(|at| now >= at + DIRECT_READ_PAUSE);
         ConnectionLoad {
             pending: state.pending.len(),
@@ -265,11 +267,12 @@ impl Connection {
 
     /// Whether the node appears not to be receiving our datagrams; see [`STALE_AFTER`]. Call this before
     /// sending a request.
-    pub(super) fn is_stale(&self, now: Instant) -> bool {
+    pub(super) fn is_stale(&self, now: Moment) -> bool {
         let mut state = self.state();
         // On a long path, leave time for QUIC to retransmit.
         let limit = STALE_AFTER.max(state.distance.get() * 4);
-        let Some((_, before)) = state.unacknowledged_since.filter(|(since, _)| now - *since >= limit) else {
+        let Some((_, before)) = state.unacknowledged_since.filter(|(since, _)| now.since(*since) >= limit)
+        else {
             return false;
         };
         let received = self.sender.datagrams_received();
@@ -281,59 +284,41 @@ impl Connection {
     }
 
     /// Whether no request is pending and none was sent since `moment`.
-    pub(super) fn is_unused_since(&self, moment: Instant) -> bool {
+    pub(super) fn is_unused_since(&self, moment: Moment) -> bool {
         let state = self.state();
         state.pending.is_empty() && state.used_at < moment
     }
 
     pub(super) fn close(&self) {
-        self.sender.close(CloseCode::DONE, "the client is closing");
+        self.sender.close();
     }
 
     /// Reads responses until the link closes, and returns the reason.
-    async fn read(&self, mut receiver: LinkReceiver) -> Problem {
-        let mut payloads = Vec::new();
+    async fn read(&self, mut receiver: Box<dyn AnswerReceiver>, platform: &dyn Platform) -> Problem {
+        let mut frames = Vec::new();
         loop {
-            if let Err(error) = receiver.next_batch(&mut payloads).await {
-                return link_problem(&self.sender, &error);
-            }
-            if let Err(error) = self.dispatch(&mut payloads) {
-                // Later responses cannot be trusted either, so close the link. The node can be redialled.
-                self.sender.close(CloseCode::VIOLATION, "cannot decode a response");
-                let from = self.sender.remote_address();
-                return Problem::new(
-                    Code::Connection,
-                    format!("cannot decode a response from {from}: {error}"),
-                );
+            let result = receiver.receive(&mut frames).await;
+            self.dispatch(&mut frames, platform.now());
+            if let Err(problem) = result {
+                return problem;
             }
         }
     }
 
     /// Delivers responses to the operations waiting for them.
-    fn dispatch(&self, payloads: &mut Vec<Bytes>) -> Result<(), codec::DecodeError> {
-        let mut answered = Vec::with_capacity(payloads.len());
-        let mut decode_error = None;
-        let now = clock::now();
+    fn dispatch(&self, frames: &mut Vec<AnswerFrame>, now: Moment) {
+        let mut answered = Vec::with_capacity(frames.len());
         {
             let mut state = self.state();
             (state.unanswered_since, state.unacknowledged_since) = (None, None);
             state.distance.on_round_trip();
-            for payload in payloads.drain(..) {
-                match AnswerFrame::decode(self.sender.version(), &payload) {
-                    Ok(Some(frame)) => {
-                        state.response_times.on_response(frame.id, now);
-                        let Some(request) = state.pending.remove(&frame.id) else { continue };
-                        if request.is_direct_read && !matches!(frame.answer, Answer::Direct(Some(_))) {
-                            state.declined_at = Some(now);
-                        }
-                        answered.push((request, frame.answer));
-                    }
-                    Ok(None) => {}
-                    Err(error) => {
-                        decode_error = Some(error);
-                        break;
-                    }
+            for frame in frames.drain(..) {
+                state.response_times.on_response(frame.id, now);
+                let Some(request) = state.pending.remove(&frame.id) else { continue };
+                if request.is_direct_read && !matches!(frame.answer, Answer::Direct(Some(_))) {
+                    state.declined_at = Some(now);
                 }
+                answered.push((request, frame.answer));
             }
             if !state.pending.is_empty() {
                 state.unanswered_since = Some(now);
@@ -343,7 +328,6 @@ impl Connection {
         for (request, answer) in answered {
             request.reply(Reply::Answer(answer));
         }
-        decode_error.map_or(Ok(()), Err)
     }
 
     /// Marks the connection as closed, so that nothing more is sent, and returns the requests still pending.
@@ -361,7 +345,7 @@ impl Connection {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("sender", &self.sender).finish_non_exhaustive()
+        f.debug_struct("Connection").finish_non_exhaustive()
     }
 }
 
@@ -376,7 +360,7 @@ fn reason_not_to_send(request: &Request, deadline_ms: u32) -> Option<Problem> {
     (bytes > CLIENT_REQUEST_BYTES_MAX).then(|| too_long(key >= value, bytes))
 }
 
-fn too_long(is_key: bool, bytes: usize) -> Problem {
+pub(super) fn too_long(is_key: bool, bytes: usize) -> Problem {
     let (code, what) = if is_key { (Code::BadKey, "key") } else { (Code::ValueTooLarge, "value") };
     Problem::new(
         code,
@@ -387,19 +371,20 @@ fn too_long(is_key: bool, bytes: usize) -> Problem {
     )
 }
 
-fn push_problem(error: PushError) -> Problem {
-    match error {
-        PushError::Closed => Problem::new(Code::Connection, "the connection was just closed"),
-        PushError::Full => Problem::new(
-            Code::Overloaded,
-            "the send queue is full; wait for responses before sending more requests",
-        ),
-        PushError::TooLong { bytes, .. } => too_long(false, bytes),
-    }
+/// Milliseconds from `now` until `deadline`, or 0 if it has passed. Rounds up, so that the last fraction of a
+/// millisecond is not lost.
+pub(super) fn remaining_ms(now: Moment, deadline: Moment) -> u32 {
+    u32::try_from(deadline.since(now).as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)
 }
 
-fn link_problem(sender: &LinkSender, error: &LinkError) -> Problem {
-    let forbidden = matches!(error, LinkError::ClosedThere { code: CloseCode::FORBIDDEN, .. });
-    let code = if forbidden { Code::Forbidden } else { Code::Connection };
-    Problem::new(code, format!("lost the connection to {}: {error}", sender.remote_address()))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remaining_time_is_rounded_up_and_never_negative() {
+        assert_eq!(remaining_ms(Moment(0), Moment(1_001)), 2);
+        assert_eq!(remaining_ms(Moment(0), Moment(5_000)), 5);
+        assert_eq!(remaining_ms(Moment(1_000_000), Moment(0)), 0);
+    }
 }

@@ -2,21 +2,22 @@
 //! sends the requests and collects the responses. See `docs/design/quorums.md`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
+use starling_core::time::Moment;
 use starling_core::wire::client::{DirectRead, Level, ReadAnswer, Request};
 use starling_core::wire::direct_read::agreed;
 
+use super::Client;
 use super::cluster::Cluster;
 use super::connection::Attempt;
 use super::latency::RequestKind;
 use super::replies::{Reply, ReplyReceiver};
 use super::routing::{self, Preference, Reachability};
-use super::{Client, clock};
 
 /// The replicas that a direct read queries. The first returns the values; the others return only a hash.
 pub(super) type Owners = SmallVec<[NodeId; 3]>;
@@ -42,7 +43,7 @@ pub(super) fn choose_owners(
     cluster: &Cluster,
     key: &[u8],
     r: Level,
-    now: Instant,
+    now: Moment,
 ) -> Option<(Owners, Duration)> {
     let (reads, writes) = (cluster.read_throttle.running(), cluster.write_throttle.running());
     // In a write-heavy workload, send reads to the coordinator that gets the writes, which keeps the batches
@@ -84,8 +85,8 @@ impl DirectRequests {
         cluster: &Arc<Cluster>,
         key: &Bytes,
         owners: Owners,
-        now: Instant,
-        deadline: Instant,
+        now: Moment,
+        deadline: Moment,
     ) -> DirectRequests {
         let replies = ReplyReceiver::new();
         for (owner, number) in owners.iter().zip(1..) {
@@ -97,8 +98,9 @@ impl DirectRequests {
     }
 
     /// Waits for all responses, or until `until`.
-    pub(super) async fn result(&self, now: Instant, until: Instant) -> DirectResult {
-        let Some(replies) = self.replies.all(self.owners.len(), now, until).await else {
+    pub(super) async fn result(&self, cluster: &Cluster, until: Moment) -> DirectResult {
+        let Some(replies) = self.replies.all(self.owners.len(), cluster.platform.sleep_until(until)).await
+        else {
             return DirectResult::Pending;
         };
         let answers = replies.into_iter().filter_map(|reply| match reply.reply {
@@ -129,9 +131,9 @@ impl Client {
         for name in names {
             nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
         }
-        let now = clock::now();
+        let now = self.cluster.now();
         match DirectRequests::send(&self.cluster, key, nodes, now, now + deadline)
-            .result(now, now + deadline)
+            .result(&self.cluster, now + deadline)
             .await
         {
             DirectResult::Agreed(answer) => Some(answer),

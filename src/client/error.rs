@@ -7,7 +7,6 @@ use starling_core::causality::Dot;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::Problem;
-use starling_transport::BindError;
 use thiserror::Error;
 
 use super::operation::Failure;
@@ -22,7 +21,8 @@ pub enum ConnectError {
     NoSeeds,
     /// The client's UDP socket could not be opened.
     #[error("cannot open the client's socket: {0}")]
-    Socket(#[from] BindError),
+    #[cfg(feature = "system")]
+    Socket(#[from] starling_transport::BindError),
     /// The operating system could not supply the random numbers that make operation ids unique.
     #[error("cannot get random bytes from the operating system: {0}")]
     Randomness(String),

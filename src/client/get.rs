@@ -4,14 +4,14 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
 use starling_core::id::NodeId;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
 
-use super::clock;
 use super::cluster::Cluster;
 use super::direct_read::{self, DirectRequests, DirectResult};
 use super::error::ReadError;
@@ -89,8 +89,8 @@ impl Get {
     }
 
     pub(super) async fn run(self) -> Result<Reading, ReadError> {
-        let (started, options) = (clock::now(), self.options.common);
-        let admitted = operation::admit(&self.cluster.read_throttle, started, options.deadline).await;
+        let (started, options) = (self.cluster.now(), self.options.common);
+        let admitted = operation::admit(&self.cluster, &self.cluster.read_throttle, options.deadline).await;
         let permit = admitted.map_err(ReadError::new)?;
         let (answer, node) = match self.start_directly(started) {
             Some(direct) => self.finish_directly(started, direct).await?,
@@ -102,29 +102,25 @@ impl Get {
 
     /// Starts a direct read if this request qualifies. The request must allow a second attempt, for falling
     /// back to a coordinator, and the client must have a latency estimate, to decide when to fall back.
-    fn start_directly(&self, started: Instant) -> Option<DirectAttempt> {
+    fn start_directly(&self, started: Moment) -> Option<DirectAttempt> {
         let Get { cluster, key, options } = self;
         if options.atomic || options.coordinated || options.common.attempts <= 1 || !may_hedge(cluster) {
             return None;
         }
-        let (now, deadline) = (clock::now(), started + options.common.deadline);
+        let (now, deadline) = (cluster.now(), started + options.common.deadline);
         let (owners, late_after) = direct_read::choose_owners(cluster, key, options.r, now)?;
         // Leave at least half of the time for the coordinator.
-        let hedge_at = now + hedge_within_limits(late_after, cluster).min((deadline - now) / 2);
-        Some(DirectAttempt {
-            requests: DirectRequests::send(cluster, key, owners, now, deadline),
-            began: now,
-            hedge_at,
-        })
+        let hedge_at = now + hedge_within_limits(late_after, cluster).min(deadline.since(now) / 2);
+        Some(DirectAttempt { requests: DirectRequests::send(cluster, key, owners, now, deadline), hedge_at })
     }
 
     /// Waits for a direct read. If it fails, falls back to a coordinator. If it is slow, also asks a
     /// coordinator and takes the first result.
-    async fn finish_directly(&self, started: Instant, direct: DirectAttempt) -> ReadResult {
-        let DirectAttempt { requests, began, hedge_at } = &direct;
+    async fn finish_directly(&self, started: Moment, direct: DirectAttempt) -> ReadResult {
+        let DirectAttempt { requests, hedge_at } = &direct;
         let succeed = |answer| Ok((answer, requests.first_owner()));
         let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
-        match requests.result(*began, *hedge_at).await {
+        match requests.result(&self.cluster, *hedge_at).await {
             DirectResult::Agreed(answer) => return succeed(answer),
             DirectResult::Failed => return self.ask_coordinator(started, options, &[]).await,
             DirectResult::Pending => {}
@@ -132,7 +128,7 @@ impl Get {
         let (slow_owners, deadline) = (requests.slow_owners(), started + options.deadline);
         let mut has_ended = false;
         let late = async {
-            if let DirectResult::Agreed(answer) = requests.result(clock::now(), deadline).await {
+            if let DirectResult::Agreed(answer) = requests.result(&self.cluster, deadline).await {
                 return succeed(answer);
             }
             has_ended = true;
@@ -144,7 +140,7 @@ impl Get {
         if matches!(first, Err(ReadError::Unavailable(_)))
             && !has_ended
             && options.wait_for_owners >= options.deadline
-            && let DirectResult::Agreed(answer) = requests.result(clock::now(), deadline).await
+            && let DirectResult::Agreed(answer) = requests.result(&self.cluster, deadline).await
         {
             return succeed(answer);
         }
@@ -153,7 +149,7 @@ impl Get {
 
     async fn ask_coordinator(
         &self,
-        started: Instant,
+        started: Moment,
         common: CommonOptions,
         slow_nodes: &[NodeId],
     ) -> ReadResult {
@@ -177,9 +173,8 @@ type ReadResult = Result<(ReadAnswer, NodeId), ReadError>;
 /// A direct read in flight.
 struct DirectAttempt {
     requests: DirectRequests,
-    began: Instant,
     /// When to send a hedged request to a coordinator.
-    hedge_at: Instant,
+    hedge_at: Moment,
 }
 
 fn may_hedge(cluster: &Cluster) -> bool {

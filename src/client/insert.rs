@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_io::Timer;
 use bytes::Bytes;
 use starling_core::causality::OperationId;
 use starling_core::id::NodeId;
@@ -16,7 +15,7 @@ use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::routing::{self, Preference};
-use super::{Client, batch, clock, retry};
+use super::{Client, batch, retry};
 
 /// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -30,7 +29,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
         let nonce = self.cluster.with_rng(|rng| rng.bits());
-        let operation = OperationId { started: self.cluster.view().time_at(clock::now()), nonce };
+        let operation = OperationId { started: self.cluster.view().time_at(self.cluster.now()), nonce };
         let groups = group_by_owner(&self.cluster, entries);
         let requests = groups.iter().map(|(node, places)| {
             let entries = places.iter().map(|place| entries[*place].clone()).collect();
@@ -58,10 +57,16 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
             continue;
         }
         let best = || {
-            let candidates = cluster.candidates(Some(key), RequestKind::Other, &[], clock::now());
+            let candidates = cluster.candidates(Some(key), RequestKind::Other, &[], cluster.now());
             cluster.with_rng(|rng| routing::choose(&candidates, Preference::LeastBusy, rng))
         };
-        groups.extend(via.or_else(best).filter(|node| owners.contains(node)).map(|node| (node, vec![place])));
+        let chosen = || cluster.platform.coordinator(1).filter(|node| owners.contains(node));
+        groups.extend(
+            via.or_else(chosen)
+                .or_else(best)
+                .filter(|node| owners.contains(node))
+                .map(|node| (node, vec![place])),
+        );
     }
     groups
 }
@@ -69,7 +74,7 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
 /// Sends the insert, and never resends it after an attempt that may have taken effect. If the node refuses it
 /// as overloaded, backs off and resends, because falling back to individual puts would add even more load.
 async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insertion> {
-    let (count, until, mut refusals) = (insert.entries.len(), clock::now() + DEADLINE, 0);
+    let (count, until, mut refusals) = (insert.entries.len(), cluster.now() + DEADLINE, 0);
     let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };
     loop {
         match operation::run(cluster, Target::Node(node), options, None, &insert).await {
@@ -77,10 +82,12 @@ async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insert
             Err(failure) if failure.outcome != OperationOutcome::NotApplied => {
                 return vec![Insertion::Unknown; count];
             }
-            Err(failure) if failure.problem.code == Code::Overloaded && clock::now() < until => refusals += 1,
+            Err(failure) if failure.problem.code == Code::Overloaded && cluster.now() < until => {
+                refusals += 1
+            }
             Err(_) => return vec![Insertion::NotApplied; count],
         }
-        Timer::after(cluster.with_rng(|rng| retry::backoff(refusals, rng))).await;
+        cluster.platform.sleep(cluster.with_rng(|rng| retry::backoff(refusals, rng))).await;
     }
 }
 

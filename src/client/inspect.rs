@@ -167,13 +167,6 @@ impl Client {
         CommonOptions::new(&self.cluster.options.deadlines)
     }
 
-    /// The client's UDP port, by which a node's fault rules can match it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn local_port(&self) -> u16 {
-        self.cluster.endpoint().local_address().port()
-    }
-
     fn patience(&self) -> Duration {
         self.cluster.options.deadlines.patience
     }

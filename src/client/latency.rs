@@ -1,8 +1,9 @@
 //! Tracks how far away one node is and how fast it responds, for routing and hedging.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use starling_core::latency::Latency;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Request};
 
 /// An unanswered request stops counting against its node after this long, so that the node is tried again.
@@ -76,21 +77,21 @@ struct Timing {
     kind: RequestKind,
     latency: Latency,
     /// Until when routing believes the usual latency.
-    valid_until: Instant,
+    valid_until: Moment,
     /// The request that is being timed, and when it was sent. Its response counts even if a hedged request
     /// has won by then.
-    timed: Option<(u64, Instant)>,
+    timed: Option<(u64, Moment)>,
 }
 
 impl Timing {
-    fn waited(&self, now: Instant) -> Option<Duration> {
-        self.timed.map(|(_, sent)| now - sent).filter(|waited| *waited < UNANSWERED_MAX)
+    fn waited(&self, now: Moment) -> Option<Duration> {
+        self.timed.map(|(_, sent)| now.since(sent)).filter(|waited| *waited < UNANSWERED_MAX)
     }
 }
 
 impl ResponseTimes {
     /// Times a request, unless another of its kind is being timed.
-    pub(super) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Instant) {
+    pub(super) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Moment) {
         let timed = Some((id, now));
         match self.0.iter_mut().find(|timing| timing.kind == kind) {
             Some(timing) if timing.waited(now).is_none() => timing.timed = timed,
@@ -101,17 +102,17 @@ impl ResponseTimes {
         }
     }
 
-    pub(super) fn on_response(&mut self, id: u64, now: Instant) {
+    pub(super) fn on_response(&mut self, id: u64, now: Moment) {
         for timing in &mut self.0 {
             if let Some((_, sent)) = timing.timed.take_if(|(timed, _)| *timed == id) {
-                timing.latency.record(now - sent);
-                timing.valid_until = now + VALID_FOR_MAX.min((now - sent) * VALID_FOR_FACTOR);
+                timing.latency.record(now.since(sent));
+                timing.valid_until = now + VALID_FOR_MAX.min(now.since(sent) * VALID_FOR_FACTOR);
             }
         }
     }
 
     /// How long a request will probably take; zero without recent evidence.
-    pub(super) fn expected(&self, kind: RequestKind, now: Instant) -> Duration {
+    pub(super) fn expected(&self, kind: RequestKind, now: Moment) -> Duration {
         let Some(timing) = self.of(kind) else { return Duration::ZERO };
         let usual = timing.latency.usual().filter(|_| now < timing.valid_until);
         usual.max(timing.waited(now)).unwrap_or_default()
@@ -135,7 +136,6 @@ impl ResponseTimes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::clock;
     use super::*;
 
     const LOCAL: RequestKind = RequestKind::Read(Level::One);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_request_has_its_own_estimate() {
-        let (mut times, start) = (ResponseTimes::default(), clock::now());
+        let (mut times, start) = (ResponseTimes::default(), Moment(0));
         assert_eq!(times.late_after(LOCAL), None);
         times.on_sent(MAJORITY, 1, start);
         times.on_sent(LOCAL, 2, start);
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn slow_or_missing_response_counts_only_for_a_while() {
-        let (mut times, start) = (ResponseTimes::default(), clock::now());
+        let (mut times, start) = (ResponseTimes::default(), Moment(0));
         times.on_sent(MAJORITY, 1, start);
         times.on_sent(MAJORITY, 2, start + millis(20));
         assert_eq!(times.expected(MAJORITY, start + millis(30)), millis(30));

@@ -1,17 +1,18 @@
 //! Leases: named locks that expire (Lease, *Patterns of Distributed Systems*).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use starling_core::causality::Condition;
 use starling_core::codec;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
-use super::clock;
 use super::conditional_put::{Decided, Found};
 use super::error::WriteError;
+use super::platform::Platform;
 use super::{Client, bytes_of};
 
 /// The holder considers its lease expired this much earlier than other clients do, because node clocks may
@@ -41,8 +42,8 @@ pub struct Lease {
 /// The start of a lease term. It is recorded before the request to acquire or renew the lease is sent.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
-    at: Instant,
-    /// The value of [`clock::asleep`] at that time.
+    at: Moment,
+    /// The value of [`Platform::asleep`] at that time.
     asleep: Duration,
     /// How far the client's estimate of the nodes' clock has fallen behind while this machine was suspended.
     /// The expiry time is computed from that estimate, so the lease expires this much earlier.
@@ -51,13 +52,13 @@ struct Asked {
 
 impl Asked {
     fn now(client: &Client) -> Asked {
-        Asked { at: clock::now(), asleep: clock::asleep(), lag: client.cluster.view().time_lag() }
+        let platform = &*client.cluster.platform;
+        Asked { at: platform.now(), asleep: platform.asleep(), lag: client.cluster.view().time_lag(platform) }
     }
 
     /// The time left in a term of length `ttl`.
-    fn remaining(&self, ttl: Duration) -> Duration {
-        let passed =
-            clock::now().saturating_duration_since(self.at) + clock::asleep().saturating_sub(self.asleep);
+    fn remaining(&self, platform: &dyn Platform, ttl: Duration) -> Duration {
+        let passed = platform.now().since(self.at) + platform.asleep().saturating_sub(self.asleep);
         ttl.saturating_sub(passed + self.lag + MARGIN)
     }
 }
@@ -126,7 +127,9 @@ impl Lease {
     /// second before other clients can acquire the lease.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.held_since.map(|asked| asked.remaining(self.ttl)).unwrap_or_default()
+        self.held_since
+            .map(|asked| asked.remaining(&*self.client.cluster.platform, self.ttl))
+            .unwrap_or_default()
     }
 
     /// Extends the lease by its full TTL, counted from now. Returns `false` if the lease has been lost. After

@@ -27,19 +27,16 @@
 //! Client ─▶ Get, Put, update ─▶ operation: attempts, retries, hedging, the overall outcome
 //!                                   │
 //!                                   ▼
-//!                                Cluster ─▶ Connection ═══ QUIC ═══ node        one per node, requests are pipelined
+//!                                Cluster ─▶ Connection ─▶ platform ═══ QUIC ═══ node
 //!                                   ▲
 //!                 topology_refresh: members, ring, reconnects
 //! ```
 
 #![warn(missing_docs)]
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod atomic;
 mod batch;
 mod bootstrap;
-#[doc(hidden)]
-pub mod clock;
 mod cluster;
 mod cluster_view;
 mod conditional_put;
@@ -56,9 +53,12 @@ mod inspect;
 mod latency;
 mod lease;
 mod list;
+mod node_time;
 mod operation;
 mod options;
 mod outcome;
+#[doc(hidden)]
+pub mod platform;
 mod put;
 mod reading;
 mod receipt;
@@ -66,8 +66,9 @@ mod replies;
 mod retry;
 mod routing;
 mod set;
+#[cfg(feature = "system")]
 #[doc(hidden)]
-pub mod shared_timer;
+pub mod system;
 mod throttle;
 mod topology_refresh;
 mod update;
@@ -94,11 +95,14 @@ pub use error::{
 pub use get::Get;
 pub use lease::{Acquired, Lease};
 pub use list::{KeyPage, List};
-pub use options::{ConnectOptions, Deadlines};
+pub use options::Deadlines;
 pub use put::Put;
 pub use reading::{Conflict, ReadAnswer, Reading};
 pub use receipt::Receipt;
 pub use set::Set;
+#[cfg(feature = "system")]
+#[doc(inline)]
+pub use system::ConnectOptions;
 pub use update::{Edit, Updated};
 pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 
@@ -126,15 +130,19 @@ pub use starling_core::wire::client::{
 pub use starling_core::wire::client::{ClientFault, ClientFaultSource};
 
 // Certificates and sockets.
-pub use starling_transport::authority::{Authority, AuthorityError, CredentialPaths, Issued};
-pub use starling_transport::certificate::{Credentials, CredentialsError, FileRole};
-pub use starling_transport::error::BindError;
-pub use starling_transport::identity::{Identity, IdentityError, Role};
-pub use starling_transport::scope::{BadScope, Scope};
-pub use starling_transport::validity::Lifetime;
+#[cfg(feature = "system")]
+pub use starling_transport::{
+    authority::{Authority, AuthorityError, CredentialPaths, Issued},
+    certificate::{Credentials, CredentialsError, FileRole},
+    error::BindError,
+    identity::{Identity, IdentityError, Role},
+    scope::{BadScope, Scope},
+    validity::Lifetime,
+};
 
 use cluster::Cluster;
 use cluster_view::ClusterView;
+use platform::{Platform, Settings};
 use update::Round;
 
 /// The former name of [`UnknownOutcome`].
@@ -182,31 +190,26 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the cluster through any one of the seeds and fetches its topology.
-    ///
-    /// The seeds are tried concurrently, with their starts staggered by 150 ms. If none responds, the error
-    /// lists what went wrong with each.
-    pub async fn connect(options: ConnectOptions) -> Result<Client, ConnectError> {
-        let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(|error| ConnectError::Randomness(error.to_string()))?;
-        if options.seeds.is_empty() {
-            return Err(ConnectError::NoSeeds);
-        }
-        let endpoint = Cluster::bind(&options)?;
-        let found = bootstrap::find(&endpoint, &options.seeds, options.deadlines.connect).await?;
-        let (node, topology) = (found.topology.node, found.topology);
-        let compute_view = move || ClusterView::new(topology, found.asked, found.answered, None);
-        let view = async_std::task::spawn_blocking(compute_view).await;
+    /// Like `connect`, on any platform.
+    #[doc(hidden)]
+    pub async fn connect_on(
+        platform: Arc<dyn Platform>,
+        options: Settings,
+        rng: Rng,
+    ) -> Result<Client, ConnectError> {
+        let found = bootstrap::find(&*platform, &options.seeds, options.deadlines.connect).await?;
+        let node = found.topology.node;
+        let view = ClusterView::new(&*platform, found.topology, found.asked, found.answered, None).await;
         if let Some(wanted) = &options.via
             && view.node_named(wanted).is_none()
         {
             let names = view.topology().members.iter().map(|member| member.entry.name.clone());
             return Err(ConnectError::NoSuchNode { wanted: wanted.clone(), known: names.collect() });
         }
-        let cluster = Arc::new(Cluster::new(options, endpoint, view, Rng::from_seed(seed)));
+        let cluster = Arc::new(Cluster::new(platform, options, view, rng));
         cluster.add_link(node, found.link);
-        let refresh_interval = cluster.options.deadlines.refresh;
-        async_std::task::spawn(topology_refresh::run(Arc::downgrade(&cluster), refresh_interval));
+        let refresh = topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
+        cluster.platform.spawn(Box::pin(refresh));
         Ok(Client { cluster })
     }
 
@@ -220,16 +223,6 @@ impl Client {
     /// ```
     pub fn use_names(&self, names: impl IntoIterator<Item = String>) {
         self.cluster.use_names(names.into_iter().collect());
-    }
-
-    /// Switches to a new certificate or a new set of trusted CAs.
-    ///
-    /// Open connections are replaced in the background, and their in-flight requests still complete. If a
-    /// node rejects the new credentials, the old connection to it stays in use.
-    pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
-        self.cluster.endpoint().set_credentials(credentials)?;
-        self.cluster.renew_connections();
-        Ok(())
     }
 
     /// Reads a key. The result holds all of its concurrent values, and the [`Context`] that a write needs to
@@ -484,7 +477,9 @@ impl Client {
         ConditionalPut::new(self.write(bytes_of(key), Mutation::DeleteIf { condition }))
     }
 
-    fn write(&self, key: Bytes, mutation: Mutation) -> Put {
+    /// Makes any kind of change. A TTL in `mutation` is ignored; use [`Put::ttl`].
+    #[doc(hidden)]
+    pub fn write(&self, key: Bytes, mutation: Mutation) -> Put {
         Put::new(Arc::clone(&self.cluster), key, mutation)
     }
 
@@ -533,7 +528,7 @@ impl Client {
     /// Dropping the last clone of a client does the same, but does not wait for the nodes to be notified.
     pub async fn close(&self) {
         self.cluster.close();
-        self.cluster.endpoint().close("the client is closing").await;
+        self.cluster.platform.close().await;
     }
 }
 

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use starling_core::wire::client::{Answer, ListKeys, ListedKeys, Request};
 use starling_core::wire::keys::{KEYS_MAX, KeyRange};
 
+use super::batch;
 use super::cluster::Cluster;
 use super::error::ReadError;
 use super::get::Get;
 use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
-use super::{batch, clock};
 
 /// The page size unless [`List::limit`] overrides it.
 const LIMIT_DEFAULT: usize = 1_000;
@@ -90,7 +90,7 @@ impl List {
     }
 
     pub(super) async fn run(mut self) -> Result<KeyPage, ReadError> {
-        let ends_at = clock::now() + self.options.deadline;
+        let ends_at = self.cluster.now() + self.options.deadline;
         let mut page = KeyPage::default();
         // Deleted and expired keys use up a request's limit without filling the page. Each further request
         // therefore asks for twice as many keys, so that a small limit does not cost one round trip per dead
@@ -117,13 +117,14 @@ impl List {
                 return Ok(page);
             };
             self.range.from = successor(through).into();
-            self.options.deadline = ends_at.saturating_duration_since(clock::now());
+            self.options.deadline = ends_at.since(self.cluster.now());
         }
     }
 
     /// Sends one request with this listing's options. The caller must read the keys that the response marks
     /// as `undecided`, to find out whether they exist.
-    pub(super) async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
+    #[doc(hidden)]
+    pub async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
         let query = Query { ask, patience: self.cluster.options.deadlines.patience };
         Ok(operation::run(&self.cluster, target, self.options, None, query)

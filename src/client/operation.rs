@@ -16,14 +16,14 @@
 //! nodes for at most [`CommonOptions::wait_for_owners`], which may be shorter than the deadline.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
 use starling_core::latency::is_as_near;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
 
-use super::clock;
 use super::cluster::Cluster;
 use super::connection::Attempt;
 use super::latency::RequestKind;
@@ -165,13 +165,13 @@ pub(super) async fn run<O: Operation>(
     cluster: &Arc<Cluster>,
     target: Target<'_>,
     options: CommonOptions,
-    last_start: Option<Instant>,
+    last_start: Option<Moment>,
     operation: O,
 ) -> Result<Success<O::Output>, Failure> {
-    let started = clock::now();
-    let time = last_start.map_or(options.deadline, |last| options.deadline.min(last - started));
+    let started = cluster.now();
+    let time = last_start.map_or(options.deadline, |last| options.deadline.min(last.since(started)));
     let permit = match operation.throttle(cluster) {
-        Some(throttle) => Some(admit(throttle, started, time).await?),
+        Some(throttle) => Some(admit(cluster, throttle, time).await?),
         None => None,
     };
     let success = run_admitted(cluster, target, options, started, last_start, operation).await?;
@@ -180,8 +180,12 @@ pub(super) async fn run<O: Operation>(
 }
 
 /// Waits for the throttle to admit an operation whose time limit is `time`.
-pub(super) async fn admit(throttle: &Throttle, now: Instant, time: Duration) -> Result<Permit<'_>, Failure> {
-    throttle.admit(now, time).await.ok_or_else(Failure::throttled)
+pub(super) async fn admit<'a>(
+    cluster: &Cluster,
+    throttle: &'a Throttle,
+    time: Duration,
+) -> Result<Permit<'a>, Failure> {
+    throttle.admit(&*cluster.platform, time).await.ok_or_else(Failure::throttled)
 }
 
 /// Like [`run`], for an operation that has already been [admitted](admit). The deadline counts from
@@ -190,8 +194,8 @@ pub(super) async fn run_admitted<O: Operation>(
     cluster: &Arc<Cluster>,
     target: Target<'_>,
     options: CommonOptions,
-    started: Instant,
-    last_start: Option<Instant>,
+    started: Moment,
+    last_start: Option<Moment>,
     mut operation: O,
 ) -> Result<Success<O::Output>, Failure> {
     let throttle = operation.throttle(cluster);
@@ -212,7 +216,7 @@ pub(super) async fn run_admitted<O: Operation>(
     // When the next attempt starts; `None` if there will be no more.
     let mut next_at = Some(started);
     loop {
-        let now = clock::now();
+        let now = cluster.now();
         if now >= run.deadline || run.gave_up_on_owners(&operation, now) {
             break;
         }
@@ -229,8 +233,12 @@ pub(super) async fn run_admitted<O: Operation>(
         }
         let owners_until = run.wait_for_owners_until;
         let wake_times = [next_at, owners_until, owners_until.map(|until| until + operation.patience())];
-        let until = wake_times.into_iter().flatten().filter(|at| *at > now).fold(run.deadline, Instant::min);
-        let Some(AttemptReply { attempt, reply }) = run.replies.next(now, until).await else { continue };
+        let until = wake_times.into_iter().flatten().filter(|at| *at > now).fold(run.deadline, Moment::min);
+        let Some(AttemptReply { attempt, reply }) =
+            run.replies.next(cluster.platform.sleep_until(until)).await
+        else {
+            continue;
+        };
         let (outcome, problem) = match reply {
             Reply::Answer(answer) => match operation.interpret(answer) {
                 Interpretation::Success(value) => return Ok(run.succeeded(value, attempt)),
@@ -246,7 +254,7 @@ pub(super) async fn run_admitted<O: Operation>(
             cluster.record_refusal(run.sent[attempt as usize - 1].0);
         }
         if is_from_node {
-            let until = || clock::now().checked_add(options.wait_for_owners).filter(|at| *at < run.deadline);
+            let until = || Some(cluster.now() + options.wait_for_owners).filter(|at| *at < run.deadline);
             let too_few_owners = retry::too_few_owners(problem.code);
             run.wait_for_owners_until =
                 if too_few_owners { run.wait_for_owners_until.or_else(until) } else { None };
@@ -259,11 +267,11 @@ pub(super) async fn run_admitted<O: Operation>(
             // A broken connection says nothing about other nodes, so try the next node without a backoff, but
             // only for the operation's first two failures.
             Code::Connection if failures <= 2 && !matches!(run.target, Target::Node(_)) => {
-                next_at = next_at.map(|_| clock::now());
+                next_at = next_at.map(|_| cluster.now());
             }
             _ => {
                 next_at =
-                    next_at.map(|_| clock::now() + cluster.with_rng(|rng| retry::backoff(failures, rng)));
+                    next_at.map(|_| cluster.now() + cluster.with_rng(|rng| retry::backoff(failures, rng)));
             }
         }
         // Slow down only from the second failure on. One overloaded node does not justify throttling, because
@@ -272,7 +280,7 @@ pub(super) async fn run_admitted<O: Operation>(
             && failures > 1
             && let Some(throttle) = throttle
         {
-            throttle.on_overload();
+            throttle.on_overload(cluster.now());
         }
         if matches!(problem.code, Code::RingChanged | Code::NotReady) {
             cluster.request_refresh();
@@ -292,11 +300,11 @@ pub(super) async fn run_admitted<O: Operation>(
 struct Run<'a> {
     cluster: &'a Arc<Cluster>,
     target: Target<'a>,
-    deadline: Instant,
+    deadline: Moment,
     replies: ReplyReceiver,
     attempts: Attempts,
     /// The node and the start time of each attempt.
-    sent: SmallVec<[(NodeId, Instant); 1]>,
+    sent: SmallVec<[(NodeId, Moment); 1]>,
     /// See [`Failure::problem`].
     problem: Option<Problem>,
     /// The error from the last attempt with an unknown outcome.
@@ -305,12 +313,12 @@ struct Run<'a> {
     too_few_owners: bool,
     /// When to stop waiting for replicas, if that is before the deadline. Only set while `too_few_owners` is
     /// true.
-    wait_for_owners_until: Option<Instant>,
+    wait_for_owners_until: Option<Moment>,
 }
 
 impl Run<'_> {
     /// Sends the next attempt to the best node for it, and returns how long to wait for it.
-    fn begin_attempt<O: Operation>(&mut self, operation: &O, now: Instant) -> Duration {
+    fn begin_attempt<O: Operation>(&mut self, operation: &O, now: Moment) -> Duration {
         let in_doubt = if operation.stays_with_node() { self.withdraw_unsent() } else { Vec::new() };
         let number = self.attempts.begin();
         let known_number = if operation.stays_with_node() { in_doubt.len() as u32 + 1 } else { number };
@@ -354,10 +362,13 @@ impl Run<'_> {
         &self,
         operation: &O,
         kind: RequestKind,
-        now: Instant,
+        now: Moment,
     ) -> Option<(NodeId, Option<Duration>)> {
         if let Target::Node(node) = &self.target {
             return Some((*node, None));
+        }
+        if let Some(node) = self.cluster.platform.coordinator(self.attempts.count()) {
+            return Some((node, None));
         }
         let candidates = self.candidates(kind, operation.slow_nodes(), now);
         let writes = self.cluster.write_throttle.running();
@@ -382,7 +393,7 @@ impl Run<'_> {
         ))
     }
 
-    fn candidates(&self, kind: RequestKind, slow_nodes: &[NodeId], now: Instant) -> Candidates {
+    fn candidates(&self, kind: RequestKind, slow_nodes: &[NodeId], now: Moment) -> Candidates {
         let key = if let Target::Key(key) = &self.target { Some(*key) } else { None };
         let attempted: Vec<NodeId> =
             self.sent.iter().map(|(node, _)| node).chain(slow_nodes).copied().collect();
@@ -391,7 +402,7 @@ impl Run<'_> {
 
     /// Whether `wait_for_owners` has elapsed and every reachable replica has been tried. An untried replica
     /// might reach its peers even though the nodes that responded cannot.
-    fn gave_up_on_owners<O: Operation>(&self, operation: &O, now: Instant) -> bool {
+    fn gave_up_on_owners<O: Operation>(&self, operation: &O, now: Moment) -> bool {
         let Some(until) = self.wait_for_owners_until.filter(|until| now >= *until) else { return false };
         // A node that received the write may still execute it, or may soon report missing replicas too, so
         // wait up to `patience` for its response. Attempts that are still waiting for a connection are
@@ -411,7 +422,7 @@ impl Run<'_> {
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {
         let (node, began) = self.sent[attempt as usize - 1];
-        Success { value, node, attempt, latency: clock::now() - began }
+        Success { value, node, attempt, latency: self.cluster.now().since(began) }
     }
 
     fn failed(mut self, deadline: Duration, slow_nodes: &[NodeId]) -> Failure {

@@ -5,47 +5,15 @@ use std::time::Duration;
 
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::Level;
-use starling_transport::certificate::Credentials;
 
-/// Options for [`Client::connect`](super::Client::connect).
+/// The options of `ConnectOptions` that apply on every platform.
 #[derive(Clone, Debug)]
-pub struct ConnectOptions {
-    /// Addresses of some of the nodes. One reachable seed is enough: the client discovers the other nodes
-    /// through it.
+#[expect(missing_docs, reason = "documented in `ConnectOptions`")]
+pub struct Settings {
     pub seeds: Vec<SocketAddr>,
-    /// The client's certificate and private key, and the CA certificate that it trusts.
-    pub credentials: Credentials,
-    /// Timeouts and intervals.
     pub deadlines: Deadlines,
-    /// Sends every request to the named node, whether or not it is a replica of the key. Use this to inspect
-    /// what one node sees. For any other purpose it only adds a hop and a single point of failure.
     pub via: Option<Name>,
-    /// Whether to hedge: send an unusually slow read to a second replica as well. Default: true.
-    ///
-    /// Turning this off also disables [direct reads](super::Get::coordinated), because they wait for the
-    /// slowest of several replicas and rely on hedging to limit that wait.
     pub hedge: bool,
-}
-
-impl ConnectOptions {
-    /// Creates options with the given seeds and credentials, and defaults for everything else.
-    #[must_use]
-    pub fn new(seeds: impl Into<Vec<SocketAddr>>, credentials: Credentials) -> ConnectOptions {
-        ConnectOptions {
-            seeds: seeds.into(),
-            credentials,
-            deadlines: Deadlines::default(),
-            via: None,
-            hedge: true,
-        }
-    }
-
-    /// Sets [`via`](ConnectOptions::via).
-    #[must_use]
-    pub fn via(mut self, node: Name) -> ConnectOptions {
-        self.via = Some(node);
-        self
-    }
 }
 
 /// A client's timeouts and intervals.

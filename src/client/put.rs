@@ -5,14 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_io::Timer;
 use bytes::Bytes;
 use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Request, Write, Written};
 
-use super::clock;
 use super::cluster::Cluster;
 use super::conditional_put::Decided;
 use super::error::{UnknownOutcome, WriteError};
@@ -238,13 +236,13 @@ impl Put {
     /// late duplicate. They then reject the write as expired. Nothing was applied, so the write is retried
     /// under a new operation id.
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
-        let until = clock::now() + self.options.common.deadline;
+        let until = self.cluster.now() + self.options.common.deadline;
         loop {
             let result = self.clone().run_operation().await;
             let is_too_old = matches!(&result, Err(FailedWrite { failure, found: None, .. })
                 if failure.outcome == OperationOutcome::NotApplied
                     && failure.problem.code == Code::OperationExpired);
-            self.options.common.deadline = until.saturating_duration_since(clock::now());
+            self.options.common.deadline = until.since(self.cluster.now());
             if !is_too_old || self.options.common.deadline.is_zero() {
                 return result;
             }
@@ -252,7 +250,7 @@ impl Put {
             // Operation ids carry our estimate of the nodes' clock, which may have fallen behind. A topology
             // refresh updates the estimate.
             self.cluster.request_refresh();
-            Timer::after(RESTART_AFTER).await;
+            self.cluster.platform.sleep(RESTART_AFTER).await;
         }
     }
 
@@ -269,7 +267,7 @@ impl Put {
             let failure = Failure { outcome, problem, unknown_because: None, attempts: 0 };
             return Err(FailedWrite { failure, reported, found: None });
         }
-        let started = clock::now();
+        let started = cluster.now();
         let in_session = mutation.as_replace().is_some();
         let operation = repeats.unwrap_or_else(|| cluster.next_operation(in_session, started));
         let now = if repeats.is_some() { cluster.view().time_at(started) } else { operation.started };

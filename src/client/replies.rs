@@ -11,17 +11,15 @@
 //! write whose first coordinator does not respond. Replies are processed in arrival order, and a late reply
 //! to an earlier attempt still counts.
 
-use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::Instant;
 
+use futures_lite::future::Boxed;
 use smallvec::SmallVec;
 use starling_core::wire::client::{Answer, Problem};
 
 use super::connection::Connection;
-use super::shared_timer;
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,24 +123,22 @@ impl ReplyReceiver {
         &self.0
     }
 
-    /// Waits for the next reply. Returns `None` if `until` passes first.
-    pub(super) async fn next(&self, now: Instant, until: Instant) -> Option<AttemptReply> {
-        self.wait_for(1, now, until, |arrived| arrived.remove(0)).await
+    /// Waits for the next reply. Returns `None` if `timer` fires first.
+    pub(super) async fn next(&self, timer: Boxed<()>) -> Option<AttemptReply> {
+        self.wait_for(1, timer, |arrived| arrived.remove(0)).await
     }
 
-    /// Waits for `count` replies and returns all that have arrived. Returns `None` if `until` passes first.
-    pub(super) async fn all(&self, count: usize, now: Instant, until: Instant) -> Option<Replies> {
-        self.wait_for(count, now, until, std::mem::take).await
+    /// Waits for `count` replies and returns all that have arrived. Returns `None` if `timer` fires first.
+    pub(super) async fn all(&self, count: usize, timer: Boxed<()>) -> Option<Replies> {
+        self.wait_for(count, timer, std::mem::take).await
     }
 
     async fn wait_for<T>(
         &self,
         count: usize,
-        now: Instant,
-        until: Instant,
+        mut timer: Boxed<()>,
         take: impl Fn(&mut Replies) -> T,
     ) -> Option<T> {
-        let mut timer = pin!(shared_timer::deadline(now, until));
         poll_fn(|context| {
             let mut state = self.0.state();
             if state.arrived.len() >= count {
@@ -207,12 +203,10 @@ impl Drop for ReplyReceiver {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use async_std::task;
+    use futures_lite::future::{pending, ready};
     use starling_core::wire::client::Code;
 
-    use super::super::clock;
     use super::*;
 
     fn reply_to(attempt: u32) -> AttemptReply {
@@ -224,14 +218,13 @@ mod tests {
     fn replies_arrive_in_order_and_wake_the_receiver() {
         let receiver = ReplyReceiver::new();
         let sender = Arc::clone(receiver.sender());
-        let until = clock::now() + Duration::from_secs(10);
         sender.send(reply_to(1));
         task::block_on(async {
-            assert_eq!(receiver.next(clock::now(), until).await, Some(reply_to(1)));
+            assert_eq!(receiver.next(Box::pin(pending())).await, Some(reply_to(1)));
             let later = task::spawn(async move { sender.send(reply_to(2)) });
-            assert_eq!(receiver.next(clock::now(), until).await, Some(reply_to(2)));
+            assert_eq!(receiver.next(Box::pin(pending())).await, Some(reply_to(2)));
             later.await;
-            assert_eq!(receiver.next(clock::now(), clock::now()).await, None);
+            assert_eq!(receiver.next(Box::pin(ready(()))).await, None);
         });
     }
 

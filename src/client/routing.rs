@@ -1,11 +1,12 @@
 //! Chooses the node for the next attempt.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
 use starling_core::latency::is_as_near;
 use starling_core::rng::Rng;
+use starling_core::time::Moment;
 
 /// How well this client can reach a node, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,19 +63,19 @@ pub(super) type Candidates = SmallVec<[Candidate; 3]>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Refusals {
     count: usize,
-    last: Option<Instant>,
+    last: Option<Moment>,
 }
 
 impl Refusals {
     /// The count resets after this long without a rejection.
     const FORGOTTEN_AFTER: Duration = Duration::from_millis(200);
 
-    pub(super) fn add(&mut self, now: Instant) {
+    pub(super) fn add(&mut self, now: Moment) {
         *self = Refusals { count: self.count(now) + 1, last: Some(now) };
     }
 
-    pub(super) fn count(&self, now: Instant) -> usize {
-        self.last.filter(|last| now - *last < Refusals::FORGOTTEN_AFTER).map_or(0, |_| self.count)
+    pub(super) fn count(&self, now: Moment) -> usize {
+        self.last.filter(|last| now.since(*last) < Refusals::FORGOTTEN_AFTER).map_or(0, |_| self.count)
     }
 }
 
@@ -260,7 +261,7 @@ mod tests {
 
     #[test]
     fn replica_that_rejects_immediately_counts_as_busy_for_a_while() {
-        let (mut refusals, now) = (Refusals::default(), super::super::clock::now());
+        let (mut refusals, now) = (Refusals::default(), Moment(0));
         (0..6).for_each(|_| refusals.add(now));
         let busy = Candidate { pending: 5, ..candidate(1, true, Good, 0) };
         let chosen_at =

@@ -11,7 +11,7 @@ use super::conditional_put::Decided;
 use super::error::WriteError;
 use super::put::Put;
 use super::receipt::Receipt;
-use super::{Client, bytes_of, clock};
+use super::{Client, bytes_of};
 
 /// A write that replaces a key's current values. Set any options, then await it. Created by [`Client::set`].
 #[derive(Clone)]
@@ -91,8 +91,8 @@ impl Set {
     }
 
     async fn run(self) -> Result<Receipt, WriteError> {
-        let started = clock::now();
-        let time_left = || self.deadline.saturating_sub(clock::now() - started);
+        let started = self.client.cluster.now();
+        let time_left = || self.deadline.saturating_sub(self.client.cluster.now().since(started));
         // The read must not need more replicas than the write.
         let mut r = if self.sloppy { Level::One } else { self.w };
         loop {

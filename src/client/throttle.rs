@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_lite::future;
+use starling_core::time::Moment;
 
-use super::{clock, shared_timer};
+use super::platform::Platform;
 
 /// The limit for an idle client. Keeps a large burst from flooding the nodes before the first response
 /// arrives.
@@ -45,11 +46,11 @@ struct State {
     running: usize,
     /// Successes since the limit last rose.
     successes: u32,
-    decreased_at: Option<Instant>,
+    decreased_at: Option<Moment>,
     last_number: u64,
     /// Queued operations by number, with the time each was queued and its waker. Empty while fewer than
     /// `limit` are running.
-    waiting: BTreeMap<u64, (Instant, Waker)>,
+    waiting: BTreeMap<u64, (Moment, Waker)>,
 }
 
 /// An operation's place in the queue or among the running operations. Released on drop.
@@ -76,9 +77,10 @@ impl Throttle {
     /// Waits to admit an operation whose time limit is `time`. Returns `None` if the queue is long and its
     /// oldest operation has already waited a tenth of `time`, or if this operation is not admitted within
     /// four fifths of `time`.
-    pub(super) async fn admit(&self, now: Instant, time: Duration) -> Option<Permit<'_>> {
+    pub(super) async fn admit(&self, platform: &dyn Platform, time: Duration) -> Option<Permit<'_>> {
+        let now = platform.now();
         let Some((permit, is_running)) = self.enter(now, time / 10) else {
-            shared_timer::pause(REFUSAL_PAUSE.min(time)).await;
+            platform.sleep(REFUSAL_PAUSE.min(time)).await;
             return None;
         };
         if is_running {
@@ -91,14 +93,14 @@ impl Throttle {
             Poll::Pending
         });
         let too_late = async {
-            shared_timer::deadline(now, now + time / 5 * 4).await;
+            platform.sleep_until(now + time / 5 * 4).await;
             false
         };
         future::or(admitted, too_late).await.then_some(permit)
     }
 
     /// Takes a permit, and returns whether the operation may run now or was queued.
-    fn enter(&self, now: Instant, wait_max: Duration) -> Option<(Permit<'_>, bool)> {
+    fn enter(&self, now: Moment, wait_max: Duration) -> Option<(Permit<'_>, bool)> {
         let mut state = self.state();
         if state.waiting.len() >= QUEUE_MIN
             && state.waiting.values().next().is_some_and(|(since, _)| now > *since + wait_max)
@@ -121,8 +123,8 @@ impl Throttle {
     }
 
     /// Shrinks the limit after nodes have rejected an operation as overloaded.
-    pub(super) fn on_overload(&self) {
-        let (mut state, now) = (self.state(), clock::now());
+    pub(super) fn on_overload(&self, now: Moment) {
+        let mut state = self.state();
         if state.decreased_at.is_none_or(|at| now >= at + DECREASE_INTERVAL) {
             state.decreased_at = Some(now);
             state.limit = (state.limit.min(state.running) * 3 / 4).max(LIMIT_MIN);
@@ -173,12 +175,15 @@ mod tests {
     use futures_lite::future::{block_on, poll_once};
 
     use super::*;
+    use crate::system::System;
 
     const TIME: Duration = Duration::from_secs(600);
 
+    static SYSTEM: std::sync::LazyLock<System> = std::sync::LazyLock::new(System::for_tests);
+
     /// Takes every free permit.
     fn fill(throttle: &Throttle) -> Vec<Permit<'_>> {
-        std::iter::from_fn(|| block_on(poll_once(throttle.admit(clock::now(), TIME)))?).collect()
+        std::iter::from_fn(|| block_on(poll_once(throttle.admit(&*SYSTEM, TIME)))?).collect()
     }
 
     #[test]
@@ -186,7 +191,7 @@ mod tests {
         let throttle = Throttle::new();
         let mut running = fill(&throttle);
         running.truncate(256);
-        throttle.on_overload();
+        throttle.on_overload(Moment(0));
         running.truncate(1);
         assert_eq!(fill(&throttle).len(), 192 - 1);
         fill(&throttle).into_iter().for_each(Permit::succeed);
@@ -200,7 +205,7 @@ mod tests {
         let throttle = Throttle::new();
         let mut running = fill(&throttle);
         let [first, mut second, mut third] = [(); 3].map(|()| {
-            let mut waiting = Box::pin(throttle.admit(clock::now(), TIME));
+            let mut waiting = Box::pin(throttle.admit(&*SYSTEM, TIME));
             assert!(block_on(poll_once(&mut waiting)).is_none());
             waiting
         });
@@ -213,12 +218,12 @@ mod tests {
 
     #[test]
     fn operation_is_rejected_if_the_queue_is_slow_or_its_deadline_is_near() {
-        let (throttle, now) = (Throttle::new(), clock::now());
+        let (throttle, now) = (Throttle::new(), Moment(0));
         let _running = fill(&throttle);
-        assert!(block_on(throttle.admit(now, Duration::from_millis(5))).is_none());
+        assert!(block_on(throttle.admit(&*SYSTEM, Duration::from_millis(5))).is_none());
         let _first = throttle.enter(now, TIME / 10);
         let _others: Vec<_> =
             (1..QUEUE_MIN).map(|_| throttle.enter(now + TIME / 9, TIME / 10).unwrap()).collect();
-        assert!(block_on(throttle.admit(now + TIME / 9, TIME)).is_none());
+        assert!(throttle.enter(now + TIME / 9, TIME / 10).is_none());
     }
 }

@@ -1,41 +1,40 @@
 //! The client's background task: refreshes the topology and reconnects to nodes.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use async_io::Timer;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Problem, Request, Topology};
 
-use super::clock;
 use super::cluster::Cluster;
 use super::cluster_view::ClusterView;
 use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
+use super::platform::Platform;
 
 /// The minimum interval between refreshes, however many are requested.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
 
-/// Refreshes the topology every `interval` and on each [`Cluster::request_refresh`], and redials disconnected
+/// Refreshes the topology periodically and on each [`Cluster::request_refresh`], and redials disconnected
 /// nodes. Exits when the client is closed or its last clone is dropped; both wake the task.
-pub(super) async fn run(cluster: Weak<Cluster>, interval: Duration) {
-    let mut refresh_at = clock::now() + interval;
+pub(super) async fn run(cluster: Weak<Cluster>, platform: Arc<dyn Platform>) {
+    let Some(interval) = cluster.upgrade().map(|cluster| cluster.options.deadlines.refresh) else { return };
+    let mut refresh_at = platform.now() + interval;
     loop {
-        Timer::after(REFRESH_PAUSE).await;
+        platform.sleep(REFRESH_PAUSE).await;
         let Some(strong) = cluster.upgrade().filter(|cluster| !cluster.is_closed()) else { return };
         let refresh_requested = strong.refresh_listener();
         let redial_at = strong.redial_and_close_unused();
-        let now = clock::now();
+        let now = platform.now();
         if strong.take_refresh_request() || now >= refresh_at {
             // On failure, keep the old view until the next refresh.
             let _ = refresh(&strong).await;
-            refresh_at = clock::now() + interval;
+            refresh_at = platform.now() + interval;
             continue;
         }
         drop(strong);
-        let next_due = async {
-            Timer::at(redial_at.map_or(refresh_at, |at| at.min(refresh_at))).await;
-        };
+        let next_due = platform.sleep_until(redial_at.map_or(refresh_at, |at| at.min(refresh_at)));
         futures_lite::future::or(refresh_requested, next_due).await;
     }
 }
@@ -45,10 +44,10 @@ pub(super) async fn run(cluster: Weak<Cluster>, interval: Duration) {
 pub(super) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     let deadlines = &cluster.options.deadlines;
     let common = CommonOptions { deadline: deadlines.dial * 2, attempts: 4, ..CommonOptions::new(deadlines) };
-    let asked = clock::now();
+    let asked = cluster.now();
     match operation::run(cluster, Target::Any, common, None, GetTopology::new(cluster)).await {
         Ok(success) => {
-            let answered = clock::now();
+            let answered = cluster.now();
             replace_view(cluster, success.value, answered - success.latency, answered).await
         }
         Err(failure) if cluster.is_closed() => Err(failure.problem),
@@ -65,13 +64,12 @@ pub(super) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
 async fn replace_view(
     cluster: &Arc<Cluster>,
     topology: Topology,
-    asked: Instant,
-    answered: Instant,
+    asked: Moment,
+    answered: Moment,
 ) -> Result<(), Problem> {
     let previous = cluster.view();
-    // Computing the ring of a large cluster would block the threads that serve connections.
-    let compute = move || ClusterView::new(topology, asked, answered, Some(&previous));
-    cluster.replace_view(async_std::task::spawn_blocking(compute).await)
+    cluster
+        .replace_view(ClusterView::new(&*cluster.platform, topology, asked, answered, Some(&previous)).await)
 }
 
 /// Asks a node for its topology.

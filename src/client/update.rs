@@ -14,7 +14,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_core::wire::client::{Code, Mutation, Problem};
 
-use super::clock;
 use super::cluster::Cluster;
 use super::conditional_put::Decided;
 use super::error::{ReadError, Unmerged, UnmergedReason, UpdateError, WriteError};
@@ -88,7 +87,7 @@ pub(super) async fn run(
     let (read_options, write_options) = (ReadOptions::new(deadlines), WriteOptions::new(deadlines));
     assert_eq!(read_options.common, write_options.common);
     let read = || Get::new(Arc::clone(&cluster), key.clone()).run();
-    let until = clock::now() + write_options.common.deadline;
+    let until = cluster.now() + write_options.common.deadline;
     let write = |reading: &Reading, edit: Edit| {
         let value = match edit {
             Edit::Put(value) => Some(value),
@@ -131,7 +130,7 @@ pub(super) async fn run(
                 writes += 1;
             }
             // The key is a register and another writer got there first. Retry against its new value.
-            Ok(Decided::NotDone(_)) if change_can_repeat && clock::now() < until => {}
+            Ok(Decided::NotDone(_)) if change_can_repeat && cluster.now() < until => {}
             Ok(Decided::NotDone(_)) => {
                 let message = "another client changed the key after it was read; retry the update";
                 let problem = Problem::new(Code::BadRequest, message);

@@ -5,21 +5,21 @@ use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use async_io::Timer;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_lite::stream::{self, Stream, StreamExt};
+use starling_core::time::Moment;
 use starling_core::watch::WatchState;
 use starling_core::wire::changes::Checkpoint;
 use starling_core::wire::client::{Level, ListKeys, ReadAnswer};
 use thiserror::Error;
 
+use super::Client;
 use super::error::ReadError;
 use super::reading::Reading;
-use super::{Client, clock};
 
 /// The minimum and maximum delay between polls. The minimum applies after a change, and the delay grows to
 /// the maximum while the watch is idle.
@@ -106,6 +106,7 @@ impl Watch {
 
     async fn start(self) -> Result<Changes, ReadError> {
         let lists = self.with_existing && self.after.is_none();
+        let now = self.client.cluster.now();
         let mut watcher = Watcher {
             client: self.client,
             state: WatchState::new(self.prefix, self.after.map(|cursor| cursor.0)),
@@ -113,8 +114,8 @@ impl Watch {
             read_batch: 1,
             reading_since: None,
             is_poll_failing: false,
-            scan_at: clock::now(),
-            checkpoint_at: clock::now(),
+            scan_at: now,
+            checkpoint_at: now,
             pause: Duration::ZERO,
         };
         if lists {
@@ -169,12 +170,12 @@ struct Watcher {
     /// The number of keys in the next batch of reads.
     read_batch: usize,
     /// When the first read after the last poll began.
-    reading_since: Option<Instant>,
+    reading_since: Option<Moment>,
     /// Whether the last poll failed. Nothing else is sent until one succeeds.
     is_poll_failing: bool,
     /// No background listing runs before this time.
-    scan_at: Instant,
-    checkpoint_at: Instant,
+    scan_at: Moment,
+    checkpoint_at: Moment,
     /// The delay before the next poll; zero while the watch is catching up.
     pause: Duration,
 }
@@ -182,7 +183,7 @@ struct Watcher {
 impl Watcher {
     async fn next(&mut self) -> Result<WatchEvent, ReadError> {
         loop {
-            let now = clock::now();
+            let now = self.client.cluster.now();
             if let Some(event) = self.events.pop_front() {
                 self.checkpoint_at = now;
                 return Ok(event);
@@ -195,17 +196,17 @@ impl Watcher {
             }
             // Callers take the periodic checkpoint of an idle watch as a sign that the watch is healthy, so
             // postpone that checkpoint after a failure.
-            self.step().await.inspect_err(|_| self.checkpoint_at = clock::now() + PAUSE.1)?;
+            self.step().await.inspect_err(|_| self.checkpoint_at = self.client.cluster.now() + PAUSE.1)?;
         }
     }
 
     /// Sends the next requests. Polls are interleaved with long runs of reads, so that the nodes do not
     /// discard change history that the watch has yet to fetch.
     async fn step(&mut self) -> Result<(), ReadError> {
-        let now = clock::now();
+        let now = self.client.cluster.now();
         let listing = self.state.listing().filter(|_| self.state.is_resetting() || self.scan_at <= now);
         let has_unread = self.state.unread().next().is_some();
-        let busy = now - *self.reading_since.get_or_insert(now);
+        let busy = now.since(*self.reading_since.get_or_insert(now));
         // A background listing must not delay the next poll. However, if no checkpoint is possible until the
         // pending reads finish, they may delay the poll by up to the maximum pause.
         let busy_max = if self.state.checkpoint().is_some() { self.pause } else { PAUSE.1 };
@@ -214,7 +215,7 @@ impl Watcher {
             _ if has_unread && may_read => self.read().await,
             Some(listing) if may_read => self.list(listing).await,
             _ => {
-                Timer::after(self.pause.saturating_sub(busy)).await;
+                self.client.cluster.platform.sleep(self.pause.saturating_sub(busy)).await;
                 self.poll().await
             }
         }
@@ -250,7 +251,7 @@ impl Watcher {
             Ok(listed) => self.state.on_listed(listed),
             // Do not report this error: listings fail while replicas are being rebuilt, even though polls
             // still work.
-            Err(_) if is_background => self.scan_at = clock::now() + SCAN_BACKOFF,
+            Err(_) if is_background => self.scan_at = self.client.cluster.now() + SCAN_BACKOFF,
             Err(error) => return Err(error),
         }
         Ok(())

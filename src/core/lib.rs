@@ -23,6 +23,7 @@ pub mod latency;
 pub mod planted;
 pub mod ring;
 pub mod rng;
+pub mod stagger;
 pub mod stored_value;
 pub mod time;
 pub mod units;

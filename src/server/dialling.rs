@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures_lite::future;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
+use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::peer::{Hello, PeerMessage, ReceivedMessage};
 use starling_core::wire::program::Program;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::identity::Identity;
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
-use starling_transport::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_transport::tls::Protocol;
 
 /// The version that this process reports to other nodes.
@@ -82,7 +82,7 @@ pub(super) async fn dial_any_address(
             Ok(dialled) => Ok(dialled),
         }
     });
-    first_success(attempts, NEXT_ADDRESS_AFTER).await.map_err(|mut failures| {
+    first_success(attempts, || async_io::Timer::after(NEXT_ADDRESS_AFTER)).await.map_err(|mut failures| {
         failures.sort_by_key(|(index, _)| *index);
         failures.into_iter().map(|(_, failure)| failure).collect()
     })

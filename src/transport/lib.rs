@@ -37,7 +37,6 @@ pub mod pem;
 pub mod runtime;
 pub mod scope;
 mod socket;
-pub mod stagger;
 pub mod tls;
 mod trust;
 pub mod validity;

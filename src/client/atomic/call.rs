@@ -1,15 +1,17 @@
 //! One queued call, and the caller's handle to it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use async_std::channel::{self, Receiver, Sender};
+use async_channel::{Receiver, Sender};
 use futures_lite::future;
 use starling_core::causality::Revision;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
 use super::AtomicEntry;
-use crate::{UnknownOutcome, WriteError, clock, shared_timer};
+use crate::platform::Platform;
+use crate::{UnknownOutcome, WriteError};
 
 /// How long a caller waits beyond its deadline. A request with the same deadline fails within this time, and
 /// its error says more than a timeout.
@@ -43,7 +45,7 @@ enum Stage {
 pub(super) struct Call {
     pub(super) function: Function,
     pub(super) access: Access,
-    pub(super) deadline: Instant,
+    pub(super) deadline: Moment,
     pub(super) wait_for_owners: Duration,
     stage: Arc<Mutex<Stage>>,
     result: Sender<CallResult>,
@@ -51,7 +53,7 @@ pub(super) struct Call {
 
 /// The caller's side of a call. Dropping it abandons the call.
 pub(super) struct Caller {
-    deadline: Instant,
+    deadline: Moment,
     stage: Arc<Mutex<Stage>>,
     result: Receiver<CallResult>,
 }
@@ -60,10 +62,10 @@ impl Call {
     pub(super) fn new(
         function: Function,
         access: Access,
-        deadline: Instant,
+        deadline: Moment,
         wait_for_owners: Duration,
     ) -> (Call, Caller) {
-        let (stage, (sender, receiver)) = (Arc::new(Mutex::new(Stage::Waiting)), channel::bounded(1));
+        let (stage, (sender, receiver)) = (Arc::new(Mutex::new(Stage::Waiting)), async_channel::bounded(1));
         let caller = Caller { deadline, stage: Arc::clone(&stage), result: receiver };
         (Call { function, access, deadline, wait_for_owners, stage, result: sender }, caller)
     }
@@ -98,9 +100,9 @@ impl Call {
 
 impl Caller {
     /// Waits for the result, at most until the call's own deadline. Its batch may have a later one.
-    pub(super) async fn result(self) -> CallResult {
+    pub(super) async fn result(self, platform: &dyn Platform) -> CallResult {
         let timeout = async {
-            shared_timer::deadline(clock::now(), self.deadline + GRACE).await;
+            platform.sleep_until(self.deadline + GRACE).await;
             None
         };
         if let Some(result) = future::or(async { self.result.recv().await.ok() }, timeout).await {

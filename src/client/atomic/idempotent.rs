@@ -7,7 +7,7 @@ use starling_core::causality::{OperationId, number_in};
 use starling_core::wire::client::{Mutation, Replace};
 
 use super::{AtomicEntry, AtomicKey, add};
-use crate::{WriteError, clock};
+use crate::WriteError;
 
 impl AtomicKey {
     /// Like [`increment`](AtomicKey::increment), but counts at most once however many clients send it with
@@ -25,10 +25,10 @@ impl AtomicKey {
         amount: i64,
         ttl: Option<Duration>,
     ) -> Result<Option<i64>, WriteError> {
-        let deadline = clock::now() + self.deadline;
+        let deadline = self.client.cluster.now() + self.deadline;
         let put = |request| {
             let put = self.client.write(self.key.clone(), Mutation::Replace(request));
-            put.deadline(deadline - clock::now()).wait_for_owners(self.wait_for_owners)
+            put.deadline(deadline.since(self.client.cluster.now())).wait_for_owners(self.wait_for_owners)
         };
         let mut updater = Updater::default();
         loop {

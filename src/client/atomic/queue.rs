@@ -4,8 +4,8 @@
 //! A key with pending calls has one task. The task applies their functions, in order, to the last state that
 //! it knows, and sends the result as one conditional write. Calls that arrive meanwhile form the next batch.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use starling_core::wire::client::{Code, Mutation, Replace};
 use super::AtomicEntry;
 use super::call::{Access, Call, CallResult, lock};
 use crate::cluster::Cluster;
-use crate::{Put, WriteError, clock};
+use crate::{Put, WriteError};
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
 /// reservation or the deadlines of the calls before them.
@@ -28,8 +28,8 @@ type Spawner = Box<dyn Fn(Boxed<()>) + Send + Sync>;
 #[derive(Default)]
 pub(crate) struct Queues {
     /// For each key that has a task, the calls that the task has not picked up yet.
-    pending: Mutex<HashMap<Bytes, Vec<Call>>>,
-    /// `None` selects async-std's global executor.
+    pending: Mutex<BTreeMap<Bytes, Vec<Call>>>,
+    /// `None` selects the platform's executor.
     spawner: RwLock<Option<Spawner>>,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
     };
     match &*cluster.atomic_queues.spawner.read().unwrap_or_else(PoisonError::into_inner) {
         Some(spawn) => spawn(Box::pin(task.run())),
-        None => drop(async_std::task::spawn(task.run())),
+        None => cluster.platform.spawn(Box::pin(task.run())),
     }
 }
 
@@ -89,7 +89,7 @@ impl KeyTask {
     /// Drops the calls that have timed out, and picks up new ones. If there are none left, unregisters the
     /// task and returns `false`.
     fn collect_calls(&mut self) -> bool {
-        let now = clock::now();
+        let now = self.cluster.now();
         loop {
             self.calls.retain(|Queued { call, .. }| now < call.deadline && !call.is_abandoned());
             let mut queues = lock(&self.cluster.atomic_queues.pending);
@@ -105,7 +105,7 @@ impl KeyTask {
     }
 
     async fn run_batch(&mut self) {
-        let now = self.cluster.view().time_at(clock::now());
+        let now = self.cluster.view().time_at(self.cluster.now());
         let is_overwrite = self.calls[0].call.access == Access::Overwrite;
         let mut entry = match self.updater.snapshot() {
             _ if is_overwrite => AtomicEntry::new(None, None, now),
@@ -124,10 +124,10 @@ impl KeyTask {
 
     /// Applies the first calls to `entry`, and returns how many of them make up the batch.
     fn apply_functions(&mut self, entry: &mut AtomicEntry) -> usize {
-        let until = clock::now() + BATCH_TIME_MAX;
+        let until = self.cluster.now() + BATCH_TIME_MAX;
         let mut size = 0;
         for Queued { call, .. } in self.calls.iter_mut().take(self.batch_max) {
-            if (size > 0 && clock::now() > until) || !call.join_batch() {
+            if (size > 0 && self.cluster.now() > until) || !call.join_batch() {
                 break;
             }
             (call.function)(entry);
@@ -173,8 +173,8 @@ impl KeyTask {
     /// Sends a request on behalf of the first `size` calls, and retries for as long as any of them waits.
     /// Returns whether the request was applied.
     async fn send(&mut self, size: usize, request: Replace) -> Result<bool, WriteError> {
-        let (now, batch) = (clock::now(), &self.calls.make_contiguous()[..size]);
-        let deadline = batch.iter().map(|queued| queued.call.deadline - now).max();
+        let (now, batch) = (self.cluster.now(), &self.calls.make_contiguous()[..size]);
+        let deadline = batch.iter().map(|queued| queued.call.deadline.since(now)).max();
         let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
         let put = Put::new(Arc::clone(&self.cluster), self.key.clone(), Mutation::Replace(request.clone()))
             .deadline(deadline.unwrap_or_default())

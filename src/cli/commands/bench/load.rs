@@ -5,7 +5,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_client::{Client, Context, WriteError, shared_timer};
+use starling_client::system::shared_timer;
+use starling_client::{Client, Context, WriteError};
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Code, Level};
 

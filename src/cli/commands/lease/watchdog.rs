@@ -258,6 +258,6 @@ fn deadline_of(lease: &Lease) -> io::Result<u64> {
 /// A clock that both processes share, and that keeps running while the machine is suspended.
 fn uptime_ms() -> io::Result<u64> {
     let uptime =
-        starling_client::clock::uptime().ok_or_else(|| io::Error::other("cannot read the uptime"))?;
+        starling_client::system::uptime().ok_or_else(|| io::Error::other("cannot read the uptime"))?;
     Ok(uptime.as_millis() as u64)
 }

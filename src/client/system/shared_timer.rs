@@ -35,11 +35,6 @@ pub(super) async fn deadline(now: Instant, deadline: Instant) {
     }
 }
 
-/// Sleeps for between half of `span` and all of it.
-pub(super) async fn pause(span: Duration) {
-    at(round_down(clock::now() + span, span / 2)).await;
-}
-
 /// Sleeps until `moment`. All tasks that wait for the same instant share one timer.
 pub async fn at(moment: Instant) {
     if let Some(listener) = listen(moment) {

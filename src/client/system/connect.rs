@@ -1,0 +1,92 @@
+//! Connecting a client to a real cluster, and managing its socket.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use starling_core::ring::entry::Name;
+use starling_core::rng::Rng;
+use starling_transport::certificate::Credentials;
+use starling_transport::{BindError, Endpoint};
+
+use super::System;
+use crate::options::Settings;
+use crate::{Client, ConnectError, Deadlines};
+
+/// Options for [`Client::connect`](crate::Client::connect).
+#[derive(Clone, Debug)]
+pub struct ConnectOptions {
+    /// Addresses of some of the nodes. One reachable seed is enough: the client discovers the other nodes
+    /// through it.
+    pub seeds: Vec<SocketAddr>,
+    /// The client's certificate and private key, and the CA certificate that it trusts.
+    pub credentials: Credentials,
+    /// Timeouts and intervals.
+    pub deadlines: Deadlines,
+    /// Sends every request to the named node, whether or not it is a replica of the key. Use this to inspect
+    /// what one node sees. For any other purpose it only adds a hop and a single point of failure.
+    pub via: Option<Name>,
+    /// Whether to hedge: send an unusually slow read to a second replica as well. Default: true.
+    ///
+    /// Turning this off also disables [direct reads](crate::Get::coordinated), because they wait for the
+    /// slowest of several replicas and rely on hedging to limit that wait.
+    pub hedge: bool,
+}
+
+impl ConnectOptions {
+    /// Creates options with the given seeds and credentials, and defaults for everything else.
+    #[must_use]
+    pub fn new(seeds: impl Into<Vec<SocketAddr>>, credentials: Credentials) -> ConnectOptions {
+        ConnectOptions {
+            seeds: seeds.into(),
+            credentials,
+            deadlines: Deadlines::default(),
+            via: None,
+            hedge: true,
+        }
+    }
+
+    /// Sets [`via`](ConnectOptions::via).
+    #[must_use]
+    pub fn via(mut self, node: Name) -> ConnectOptions {
+        self.via = Some(node);
+        self
+    }
+}
+
+impl Client {
+    /// Connects to the cluster through any one of the seeds and fetches its topology.
+    ///
+    /// The seeds are tried concurrently, with their starts staggered by 150 ms. If none responds, the error
+    /// lists what went wrong with each.
+    pub async fn connect(options: ConnectOptions) -> Result<Client, ConnectError> {
+        let ConnectOptions { seeds, credentials, deadlines, via, hedge } = options;
+        let mut seed = [0; 32];
+        getrandom::fill(&mut seed).map_err(|error| ConnectError::Randomness(error.to_string()))?;
+        let system = Arc::new(System::bind(&credentials, deadlines.dial)?);
+        Client::connect_on(system, Settings { seeds, deadlines, via, hedge }, Rng::from_seed(seed)).await
+    }
+
+    /// Switches to a new certificate or a new set of trusted CAs.
+    ///
+    /// Open connections are replaced in the background, and their in-flight requests still complete. If a
+    /// node rejects the new credentials, the old connection to it stays in use.
+    pub fn use_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
+        self.endpoint().map_or(Ok(()), |endpoint| endpoint.set_credentials(credentials))?;
+        self.cluster.renew_connections();
+        Ok(())
+    }
+
+    /// The local UDP port of the client's socket.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_port(&self) -> u16 {
+        self.endpoint().map_or(0, |endpoint| endpoint.local_address().port())
+    }
+
+    /// `None` for a simulated client.
+    fn endpoint(&self) -> Option<&Endpoint> {
+        let platform: &dyn Any = &*self.cluster.platform;
+        platform.downcast_ref::<System>().map(|system| &system.endpoint)
+    }
+}
