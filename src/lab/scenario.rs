@@ -6,16 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_check::scenario::command::{Command, WAIT_DEFAULT};
-use starling_check::scenario::script::{AtomicChange, AtomicUpdates, SimFault};
-use starling_check::scenario::target::{
-    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest, direct_answer,
-};
+use starling_check::scenario::requests::Requests;
+use starling_check::scenario::script::SimFault;
+use starling_check::scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
 use starling_check::scenario::{Outcome, Scenario, run_on};
-use starling_client::{AskError, AtomicKey, Client, ConditionalPut, Context, ReadError, WriteError};
+use starling_client::Client;
 use starling_core::id::NodeId;
-use starling_core::wire::client::{
-    Answer, Code, Inserted, ListedKeys, Mutation, Outcome as Verdict, Problem, Written,
-};
+use starling_core::wire::client::{Answer, Code, Problem};
 
 use super::cluster::Lab;
 use super::process::State;
@@ -45,7 +42,15 @@ pub fn run_scenario(
         pinned.insert(name.clone(), lab.client(&name)?);
     }
     let (sender, replies) = channel();
-    let mut target = LabTarget { lab, client, pinned, began: Instant::now(), sender, replies };
+    let mut target = LabTarget {
+        lab,
+        client,
+        pinned,
+        requests: Requests::default(),
+        began: Instant::now(),
+        sender,
+        replies,
+    };
     Ok(run_on(scenario, &mut target, say))
 }
 
@@ -54,6 +59,7 @@ struct LabTarget<'a> {
     client: Client,
     /// One client per node, which sends every request through that node.
     pinned: BTreeMap<String, Client>,
+    requests: Requests,
     began: Instant,
     sender: Sender<(usize, Reply)>,
     replies: Receiver<(usize, Reply)>,
@@ -154,11 +160,11 @@ impl ScenarioTarget for LabTarget<'_> {
     }
 
     fn send(&mut self, number: usize, target_request: TargetRequest) {
-        let (sender, began) = (self.sender.clone(), self.began);
+        let (requests, sender, began) = (self.requests.clone(), self.sender.clone(), self.began);
         let client = self.client_for(target_request.via.as_deref());
         std::thread::spawn(move || {
             let answer = match client {
-                Ok(client) => block_on(run(&client, target_request)),
+                Ok(client) => block_on(requests.run(&client, target_request)),
                 Err(why) => Answer::Refused(Problem::new(Code::Connection, why)),
             };
             // The receiver is gone if the scenario was aborted.
@@ -194,133 +200,4 @@ impl ScenarioTarget for LabTarget<'_> {
         }
         self.command(&Command::Wait(WAIT_DEFAULT))
     }
-}
-
-/// Repeats an atomic update, and stops at the first failure.
-async fn update(key: AtomicKey, updates: AtomicUpdates) -> Answer {
-    let written = |outcome, problem| {
-        Answer::Written(Written {
-            outcome,
-            context: None,
-            dot: None,
-            siblings: 0,
-            acks: Vec::new(),
-            hinted: Vec::new(),
-            problem,
-            found: None,
-        })
-    };
-    for _ in 0..updates.times {
-        let result = match &updates.change {
-            AtomicChange::Add(by) => key.increment(*by, None).await.map(drop),
-            AtomicChange::Overwrite(value) => key.set(value.clone(), None).await,
-        };
-        match result {
-            Ok(()) => {}
-            Err(WriteError::NotApplied { problem }) => return Answer::Refused(problem),
-            Err(WriteError::Unknown(unknown)) => return written(Verdict::Unknown, Some(unknown.problem)),
-        }
-    }
-    written(Verdict::Committed, None)
-}
-
-async fn run(client: &Client, target_request: TargetRequest) -> Answer {
-    let deadline = target_request.deadline;
-    match target_request.operation {
-        TargetOperation::Write { key, mutation, w, sloppy } => {
-            let (context, ttl) = (mutation.context().cloned(), mutation.ttl());
-            let seen = Context::from_token(&key, context.clone());
-            let write = match mutation {
-                Mutation::Put { value, context: Some(_), .. } => client.put_with(&seen, value),
-                Mutation::Put { value, context: None, .. } => client.put_blind(&key, value),
-                Mutation::Delete { context: Some(_) } => client.delete_with(&seen),
-                Mutation::Delete { context: None } => client.delete(&key),
-                Mutation::Increment { by } => client.increment(&key, by),
-                Mutation::PutIf { condition, value, .. } => {
-                    return decide(client.put_if(key, condition, value), ttl, deadline).await;
-                }
-                Mutation::Once { .. } => unreachable!("the option `once` needs `only in sim`"),
-                Mutation::Replace(_) => {
-                    unreachable!("scenarios leave the steps of atomic updates to the client")
-                }
-                Mutation::DeleteIf { condition } => {
-                    return decide(client.delete_if(key, condition), ttl, deadline).await;
-                }
-            };
-            let write = if sloppy { write.sloppy() } else { write.strict() };
-            let write = ttl.into_iter().fold(write, |write, ttl| write.ttl(ttl));
-            match write.w(w).deadline(deadline).await {
-                Ok(receipt) => Answer::Written(Written {
-                    outcome: Verdict::Committed,
-                    context: receipt.context.token().cloned(),
-                    dot: receipt.dot,
-                    siblings: receipt.siblings,
-                    acks: receipt.acks,
-                    hinted: receipt.hinted,
-                    problem: None,
-                    found: None,
-                }),
-                Err(WriteError::NotApplied { problem }) => Answer::Refused(problem),
-                Err(WriteError::Unknown(unsettled)) => Answer::Written(Written {
-                    outcome: Verdict::Unknown,
-                    context,
-                    dot: unsettled.dot,
-                    siblings: 0,
-                    acks: unsettled.acks,
-                    hinted: Vec::new(),
-                    problem: Some(unsettled.problem),
-                    found: None,
-                }),
-            }
-        }
-        TargetOperation::AtomicUpdates { updates, .. } if updates.once.is_some() => {
-            Answer::Refused(Problem::new(Code::BadRequest, "the option `once` needs `only in sim`"))
-        }
-        TargetOperation::AtomicUpdates { key, updates } => {
-            update(client.atomic(key).deadline(deadline), updates).await
-        }
-        TargetOperation::Insert { key, value, w } => {
-            Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })
-        }
-        TargetOperation::Read { key, r, atomic } => {
-            let get = client.get(&key).coordinated().r(r).deadline(deadline);
-            let get = if atomic { get.atomic() } else { get };
-            match get.await {
-                Ok(reading) => Answer::Read(reading.into()),
-                Err(ReadError::Unavailable(problem) | ReadError::Refused(problem)) => {
-                    Answer::Refused(problem)
-                }
-            }
-        }
-        TargetOperation::DirectRead { key, from } => {
-            direct_answer(client.get_from(&key, &from, deadline).await)
-        }
-        TargetOperation::Explain { key } => {
-            client.explain(&key).await.map_or_else(refused, Answer::Explained)
-        }
-        TargetOperation::Members => client.topology().await.map_or_else(refused, Answer::Topology),
-        TargetOperation::Watch(ask) => match client.poll_changes(ask).await {
-            Ok((page, _)) => Answer::Changes(page),
-            Err(error) => Answer::Refused(error.problem().clone()),
-        },
-        TargetOperation::List { prefix } => match client.list(&prefix).deadline(deadline).await {
-            Ok(page) => {
-                let (undecided, through) = (Vec::new(), page.next);
-                Answer::Keys(ListedKeys { keys: page.keys, undecided, through })
-            }
-            Err(ReadError::Unavailable(problem) | ReadError::Refused(problem)) => Answer::Refused(problem),
-        },
-    }
-}
-
-async fn decide(write: ConditionalPut, ttl: Option<Duration>, deadline: Duration) -> Answer {
-    let write = ttl.into_iter().fold(write, |write, ttl| write.ttl(ttl));
-    Answer::Written(write.deadline(deadline).answer().await)
-}
-
-fn refused(error: AskError) -> Answer {
-    Answer::Refused(match error {
-        AskError::Unavailable(problem) | AskError::Refused(problem) => problem,
-        AskError::NoSuchNode(_) => Problem::new(Code::BadRequest, error.to_string()),
-    })
 }

@@ -8,6 +8,7 @@ use starling_core::config::NodeConfig;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::Topology;
 use starling_protocol::local_node::node_time;
 use starling_protocol::node::Node;
 
@@ -161,6 +162,11 @@ impl Host {
             Some(process) => node_time(wall, process.node.membership().clock_offset()),
             None => wall,
         }
+    }
+
+    /// The running node's response to a client that connects.
+    pub(super) fn topology(&self, now: Moment) -> Option<Topology> {
+        Some(self.node()?.topology(self.clock.now(now)))
     }
 
     /// How long an operation takes on this disk if it takes `span` on a healthy one.

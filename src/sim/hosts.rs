@@ -71,6 +71,11 @@ impl Hosts {
         self.ids.get(&id).copied()
     }
 
+    /// The nodes on these hosts, skipping hosts that have none yet.
+    pub(super) fn ids_of(&self, hosts: &[usize]) -> Vec<NodeId> {
+        hosts.iter().filter_map(|host| self[*host].id).collect()
+    }
+
     /// The hosts of these nodes. Skips unknown nodes.
     pub(super) fn indexes_of<'a>(&self, ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<usize> {
         ids.into_iter().filter_map(|id| self.index_of(*id)).collect()

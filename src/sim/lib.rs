@@ -40,6 +40,7 @@ mod observer;
 pub mod options;
 #[cfg(test)]
 mod planted;
+mod platform;
 pub mod replay;
 pub mod report;
 pub mod scale;

@@ -157,7 +157,9 @@ impl BugInjector {
     pub(super) fn tune_clients(&self, clients: &mut Clients) {
         if let Some(entry) = self.entry {
             // The shared-key clients are expensive, so they run only if the profile enables them.
-            clients.sharers = None;
+            clients.sharers = false;
+            // Most bugs need requests on nodes that the library's routing would avoid.
+            clients.routed_per_mille = 0;
             (entry.profile.clients)(clients);
         }
     }
@@ -438,14 +440,6 @@ impl BugInjector {
             }
             _ => Some((from, message)),
         }
-    }
-}
-
-/// Called when a client's attempt has failed. The bug `LastAttemptDecides` makes the client ignore earlier
-/// attempts that are still in flight, unless it is about to retry or already treats the outcome as unknown.
-pub(super) fn forget_attempts(in_flight: &mut BTreeSet<u64>, retries_or_doubts: bool) {
-    if planted::is(Planted::LastAttemptDecides) && !retries_or_doubts {
-        in_flight.clear();
     }
 }
 

@@ -140,7 +140,7 @@ impl World {
 
     /// Handles events until `deadline`, until `is_done` returns true, or until the first violation. Later
     /// violations might only be consequences of the first.
-    fn run_to(&mut self, deadline: Moment, is_done: fn(&World) -> bool) {
+    fn run_to(&mut self, deadline: Moment, is_done: impl Fn(&World) -> bool) {
         // `is_done` usually looks at every host, which is too slow to do after each event of a large cluster.
         let check_every = if self.cluster.swarm.grows { self.cluster.hosts.len() as u64 } else { 1 };
         while self.cluster.is_ok()
@@ -166,7 +166,7 @@ impl World {
     }
 
     fn start_clients(&mut self) {
-        self.clients.workload.begin(self.cluster.now(), &mut self.clients.actions);
+        self.clients.workload.begin(self.cluster.hosts.len());
         self.flush_clients();
     }
 
@@ -233,20 +233,22 @@ impl World {
             }
 
             Event::Asked { host, boot, client, id, deadline_ms, request } => {
-                if cluster.hosts[host].boot == boot {
+                if cluster.hosts[host].runs(boot) {
+                    clients.acknowledge(id);
                     cluster.hash_event(b'q', host, id);
                     let session = SessionId(client as u64);
                     self.input(host, Input::Client { session, id, deadline_ms, request: *request });
                 }
             }
-            Event::Answered { client, id, answer } => {
-                clients.receive(cluster, client, id, *answer);
-                self.client_acted(client);
+            Event::Answered { id, answer } => {
+                clients.receive(cluster, id, *answer);
+                self.clients_acted();
             }
-            Event::ClientWake { client } => {
-                clients.wake(cluster, client);
-                self.client_acted(client);
+            Event::Reset(connection) => {
+                connection.close();
+                self.clients_acted();
             }
+            Event::ClientTimer => self.clients_acted(),
 
             Event::NextFault => {
                 if let Some(fault) = self.nemesis.draw(cluster) {
@@ -277,10 +279,9 @@ impl World {
         }
     }
 
-    fn client_acted(&mut self, client: usize) {
+    fn clients_acted(&mut self) {
         self.flush_clients();
-        self.schedule
-            .fire(&mut self.cluster, self.schedule.trigger_of_client(&self.clients.workload, client));
+        self.schedule.fire(&mut self.cluster, self.schedule.trigger_of_clients(&self.clients.workload));
     }
 
     fn apply_fault(&mut self, fault: Fault) {
@@ -326,7 +327,7 @@ impl World {
                 Step::Await(trigger) => return schedule.wait_for(cluster, trigger),
                 Step::Request(by, task, route) => {
                     if let Some((client, key)) = schedule.client(by) {
-                        clients.run_task(cluster, client, key, task, route);
+                        clients.workload.run_task(client, key, task, &route, &cluster.hosts, cluster.now());
                         self.flush_clients();
                     }
                 }
@@ -486,7 +487,7 @@ impl World {
         let admission = checkers.input(index, &process.node, queue.now(), &input);
         if let Some(ring) = checkers.rings.newest().filter(|ring| ring.stated_replicas().is_some()) {
             let owners = ring.replicas(*replicas).get().min(ring.members().as_slice().len());
-            self.clients.workload.history.set_owners(queue.now(), owners);
+            self.clients.workload.history().set_owners(queue.now(), owners);
         }
         let cause = Cause::of(&input);
         if let Some(recorder) = &mut self.recorder {

@@ -72,8 +72,7 @@ fn is_linearizable(operations: &[RegisterOperation]) -> bool {
 }
 
 fn is_accepted(operations: &[RegisterOperation]) -> bool {
-    let registers =
-        vec![Register { is_unversioned: false, key: "k".into(), operations: operations.to_vec() }];
+    let registers = vec![Register { key: "k".into(), operations: operations.to_vec() }];
     registers::check(&History { registers, retries_are_exact: true, ..History::default() }).is_empty()
 }
 

@@ -7,8 +7,6 @@ use starling_core::time::Moment;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Register {
     pub key: Bytes,
-    /// Whether the clients cannot see versions, as with Redis clients. They then record every version as 0.
-    pub is_unversioned: bool,
     /// At most [`REGISTER_OPERATIONS_MAX`].
     pub operations: Vec<RegisterOperation>,
 }
@@ -48,7 +46,8 @@ pub enum RegisterResult {
     Unknown,
     /// The operation did not and will not take effect.
     NotApplied,
-    /// The write succeeded, and its value has this version.
+    /// The write succeeded, and its value has this version. The version is 0 if the client cannot see it, as
+    /// with Redis commands and atomic updates.
     Done(u64),
     /// The values and versions returned by a read, or by a write whose precondition failed.
     Shown(Vec<(Bytes, u64)>),

@@ -296,11 +296,8 @@ mod tests {
             action: RegisterAction::Write { expects: None, value, expires: None },
             result: RegisterResult::Done(at),
         };
-        let register = Register {
-            is_unversioned: false,
-            key: "k".into(),
-            operations: vec![write(2, Some("v".into())), write(6, None)],
-        };
+        let register =
+            Register { key: "k".into(), operations: vec![write(2, Some("v".into())), write(6, None)] };
         let history = History { registers: vec![register], ..History::default() };
         let expected = [[true, false], [false, false], [false, true], [false, false], [true, false]];
         assert_eq!([1, 3, 5, 7, 9].map(|at| is_wrong(&history, at)), expected);

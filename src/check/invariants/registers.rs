@@ -30,7 +30,7 @@ fn problem(register: &Register) -> Option<Violation> {
     };
     let operations: Vec<RegisterOperation> = register.operations.iter().filter(counts).cloned().collect();
     let operations = &operations[..];
-    let evidence = match version_that_fell(operations).filter(|_| !register.is_unversioned) {
+    let evidence = match version_that_fell(operations) {
         Some(evidence) => evidence,
         None if has_order(operations) => return None,
         None => format!("these operations are not linearizable: {}", describe(operations)),
@@ -42,13 +42,21 @@ fn problem(register: &Register) -> Option<Violation> {
 /// Finds a write that did not increase the version: an operation that ended before the write started had
 /// already returned the same version or a higher one.
 fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
+    let shown = operations.iter().flat_map(|operation| match &operation.result {
+        RegisterResult::Shown(values) => &values[..],
+        _ => &[],
+    });
+    let shown: BTreeMap<&Bytes, u64> = shown.map(|(value, version)| (value, *version)).collect();
     let known = |operation: &RegisterOperation| match &operation.result {
+        // The writer could not see the version, but a reader may have.
+        RegisterResult::Done(0) => shown.get(written(operation)??).copied(),
         RegisterResult::Done(version) => Some(*version),
         RegisterResult::Shown(values) => values.iter().map(|(_, version)| *version).max(),
         RegisterResult::Unknown | RegisterResult::NotApplied => None,
     };
     operations.iter().find_map(|later| {
-        let RegisterResult::Done(version) = later.result else { return None };
+        let RegisterResult::Done(_) = later.result else { return None };
+        let version = known(later).filter(|version| *version > 0)?;
         let earlier = operations
             .iter()
             .find(|earlier| earlier.ended < later.started && known(earlier) >= Some(version))?;
@@ -171,7 +179,7 @@ mod tests {
     }
 
     fn is_wrong(operations: Vec<RegisterOperation>) -> bool {
-        let registers = vec![Register { is_unversioned: false, key: "k".into(), operations }];
+        let registers = vec![Register { key: "k".into(), operations }];
         !check(&History { registers, retries_are_exact: true, ..History::default() }).is_empty()
     }
 

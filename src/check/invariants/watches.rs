@@ -267,11 +267,7 @@ mod tests {
             },
             result: result.clone(),
         };
-        let register = Register {
-            is_unversioned: false,
-            key: "k".into(),
-            operations: writes.iter().map(operation).collect(),
-        };
+        let register = Register { key: "k".into(), operations: writes.iter().map(operation).collect() };
         History { registers: vec![register], retries_are_exact: true, ..History::default() }
     }
 

@@ -26,6 +26,7 @@ pub mod expectation;
 pub mod link_faults;
 pub mod parse;
 pub mod report_text;
+pub mod requests;
 pub mod run;
 pub mod script;
 pub mod target;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::id::NodeId;
-use starling_core::wire::client::{Answer, Code, Level, Mutation, PollChanges, Problem, ReadAnswer};
+use starling_core::wire::client::{Answer, Level, Mutation, PollChanges};
 
 use super::command::Command;
 use super::script::{AtomicUpdates, Repeat, SimFault};
@@ -73,13 +73,22 @@ pub enum TargetOperation {
     List { prefix: Bytes },
 }
 
-/// Builds the response to a [direct read](TargetOperation::DirectRead) from the result that the nodes agreed
-/// on, if any.
-#[must_use]
-pub fn direct_answer(agreed: Option<ReadAnswer>) -> Answer {
-    let problem =
-        || Problem::new(Code::Unavailable, "these nodes are not a majority of replicas with the same record");
-    agreed.map_or_else(|| Answer::Refused(problem()), Answer::Read)
+impl TargetOperation {
+    /// The key or prefix that the operation concerns; empty if there is none.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        match self {
+            TargetOperation::Write { key, .. }
+            | TargetOperation::AtomicUpdates { key, .. }
+            | TargetOperation::Insert { key, .. }
+            | TargetOperation::Read { key, .. }
+            | TargetOperation::DirectRead { key, .. }
+            | TargetOperation::Explain { key }
+            | TargetOperation::Watch(PollChanges { prefix: key, .. })
+            | TargetOperation::List { prefix: key } => key,
+            TargetOperation::Members => &[],
+        }
+    }
 }
 
 /// The response to a request.

@@ -196,7 +196,7 @@ impl Evidence {
             Line::RedisKey { commands, .. } if commands.len() > REGISTER_OPERATIONS_MAX => return None,
             Line::RedisKey { key, commands } => {
                 let operations = commands.into_iter().map(RedisCommand::into_operation).collect();
-                self.history.registers.push(Register { key: key.into(), is_unversioned: true, operations });
+                self.history.registers.push(Register { key: key.into(), operations });
             }
             Line::FinalReads { key, read, held } => {
                 let owners = held.into_iter().map(|(node, held)| {

@@ -123,7 +123,7 @@ impl Shared {
         let mut registers = self.registers();
         if registers.last().is_none_or(is_full) {
             let key = key(registers.len()).into();
-            registers.push(Register { key, is_unversioned: true, operations: Vec::new() });
+            registers.push(Register { key, operations: Vec::new() });
         }
         let newest = registers.len() - 1;
         let (action, result) = (RegisterAction::Read, RegisterResult::Unknown);

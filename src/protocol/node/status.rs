@@ -93,7 +93,8 @@ impl Node {
         Slot::all().map(|slot| view.ring().owners(slot)).filter(lacks_majority).count() as u64
     }
 
-    pub(super) fn topology(&self, now: Now) -> Topology {
+    #[must_use]
+    pub fn topology(&self, now: Now) -> Topology {
         let (mut members, mut version) = (self.membership.members(), self.membership.version());
         if let Some(ring) = self.ring.changed() {
             // Both versions only increase, so their sum changes whenever either does.

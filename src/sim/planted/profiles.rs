@@ -606,9 +606,10 @@ fn calm(clients: &mut Clients) {
     clients.requests_max = 4_096;
     clients.sloppy_per_mille = 0;
     clients.hint_bytes_max = HintConfig::default().bytes_max;
-    (clients.page_keys, clients.watcher, clients.inserter, clients.direct_reader) = (None, None, None, None);
-    (clients.lister, clients.expirer, clients.adder, clients.swappers) = (None, None, None, None);
-    clients.atomic_clients = None;
+    (clients.page_keys, clients.watcher, clients.inserter, clients.direct_reader) =
+        (None, false, false, false);
+    (clients.lister, clients.expirer, clients.adder, clients.swappers) = (false, false, false, false);
+    clients.atomic_clients = false;
     clients.awaits_reaps = false;
     clients.weights = [40, 30, 10, 5, 5, 0, 0];
 }

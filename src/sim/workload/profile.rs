@@ -5,10 +5,7 @@ use std::time::Duration;
 use starling_core::config::{HintConfig, Limits, NodeConfig, ReapConfig};
 use starling_core::rng::Rng;
 
-use super::{
-    additions, crowded_slots, direct_reads, expirations, inserts, listings, probe, shared_keys, swaps,
-    watches,
-};
+use super::crowded_slots;
 
 /// Client behaviour and node limits for one run, derived from the seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +19,9 @@ pub(crate) struct Profile {
     pub(crate) deadline: Duration,
     /// The maximum number of attempts per operation.
     pub(crate) attempts_max: u32,
+    /// The fraction of clients that leave routing to the library. The others send each attempt to a random
+    /// member.
+    pub(crate) routed_per_mille: u32,
     /// The fraction of operations with a consistency level other than majority.
     pub(crate) odd_level_per_mille: u32,
     /// The fraction of reads that are atomic.
@@ -45,32 +45,35 @@ pub(crate) struct Profile {
     pub(crate) core_deadline: Duration,
     /// The disks' page size in runs with crowded slots; see [`crowded_slots`](super::crowded_slots).
     pub(crate) page_keys: Option<usize>,
-    /// The seed of the listing client, if enabled.
-    pub(crate) lister: Option<u64>,
-    /// The seed of the TTL client, if enabled.
-    pub(crate) expirer: Option<u64>,
+    /// Whether the listing client runs.
+    pub(crate) lister: bool,
+    /// Whether the TTL client runs.
+    pub(crate) expirer: bool,
     /// Whether the clocks agree well enough to check expiry. If not, no client uses TTLs.
     pub(crate) clocks_agree: bool,
-    /// The seed of the counter client, if enabled.
-    pub(crate) adder: Option<u64>,
-    /// The seed of the CAS clients, if enabled.
-    pub(crate) swappers: Option<u64>,
-    /// The seed of the atomic update clients, which join the CAS clients in half of their runs.
-    pub(crate) atomic_clients: Option<u64>,
-    /// The seed of the watch client, if enabled.
-    pub(crate) watcher: Option<u64>,
-    /// The seed of the bulk-insert client, if enabled.
-    pub(crate) inserter: Option<u64>,
-    /// The seed of the direct-read client, if enabled.
-    pub(crate) direct_reader: Option<u64>,
-    /// The seed of the clients that use all features on shared keys, if enabled.
-    pub(crate) sharers: Option<u64>,
+    /// Whether the counter client runs.
+    pub(crate) adder: bool,
+    /// Whether the CAS clients run.
+    pub(crate) swappers: bool,
+    /// Whether the atomic update clients run. They join the CAS clients in half of their runs.
+    pub(crate) atomic_clients: bool,
+    /// Whether the watch client runs.
+    pub(crate) watcher: bool,
+    /// Whether the bulk-insert client runs.
+    pub(crate) inserter: bool,
+    /// Whether the direct-read client runs.
+    pub(crate) direct_reader: bool,
+    /// Whether the clients that use all features on shared keys run.
+    pub(crate) sharers: bool,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
     pub(crate) awaits_reaps: bool,
 }
 
 /// The fraction of seeds that wait for tombstone GC.
 const REAPS_AWAITED_PER_MILLE: u32 = 100;
+
+/// The fraction of seeds that run the clients of any given feature.
+const FEATURE_PER_MILLE: u32 = 150;
 
 /// Selects an independent random stream.
 const STREAM: u64 = 0x7265_6170;
@@ -92,6 +95,7 @@ impl Profile {
             attempt: Duration::from_millis(attempt),
             deadline: Duration::from_millis(attempt * rng.between(1, 5)),
             attempts_max: rng.between(1, 4) as u32,
+            routed_per_mille: [0, 300, 1_000][rng.index(3)],
             odd_level_per_mille: [0, 100, 400][rng.index(3)],
             atomic_per_mille: [0, 200, 700][rng.index(3)],
             sloppy_per_mille: 0,
@@ -110,16 +114,16 @@ impl Profile {
             hint_bytes_max: HintConfig::default().bytes_max,
             core_deadline: CORE_DEADLINE,
             page_keys: None,
-            lister: None,
-            expirer: None,
+            lister: false,
+            expirer: false,
             clocks_agree: false,
-            adder: None,
-            swappers: None,
-            atomic_clients: None,
-            watcher: None,
-            inserter: None,
-            direct_reader: None,
-            sharers: None,
+            adder: false,
+            swappers: false,
+            atomic_clients: false,
+            watcher: false,
+            inserter: false,
+            direct_reader: false,
+            sharers: false,
             awaits_reaps: false,
         };
         if rng.chance(150) {
@@ -140,18 +144,21 @@ impl Profile {
 
     /// Adds the choices that use independent random streams, and so do not affect the other draws.
     pub(crate) fn with_own_draws(self, seed: u64) -> Profile {
-        let awaits_reaps = Rng::from_number(seed ^ STREAM).chance(REAPS_AWAITED_PER_MILLE);
+        let mut rng = Rng::from_number(seed ^ STREAM);
+        let awaits_reaps = rng.chance(REAPS_AWAITED_PER_MILLE);
+        let [lister, expirer, adder, swappers, watcher, inserter, direct_reader, sharers] =
+            [(); 8].map(|()| rng.chance(FEATURE_PER_MILLE));
         Profile {
             page_keys: crowded_slots::draw(seed),
-            lister: probe::draw(seed, listings::STREAM),
-            expirer: probe::draw(seed, expirations::STREAM),
-            adder: probe::draw(seed, additions::STREAM),
-            swappers: probe::draw(seed, swaps::STREAM),
-            atomic_clients: probe::draw(seed, swaps::STREAM).filter(|seed| seed % 2 == 0).map(|seed| !seed),
-            watcher: probe::draw(seed, watches::STREAM),
-            inserter: probe::draw(seed, inserts::STREAM),
-            direct_reader: probe::draw(seed, direct_reads::STREAM),
-            sharers: probe::draw(seed, shared_keys::STREAM),
+            lister,
+            expirer,
+            adder,
+            swappers,
+            atomic_clients: swappers && rng.chance(500),
+            watcher,
+            inserter,
+            direct_reader,
+            sharers,
             awaits_reaps,
             ..self
         }

@@ -1,201 +1,114 @@
 //! A client that watches all keys. Enabled for some seeds. It occasionally pauses, and resumes from its last
 //! checkpoint with no other state.
 
-use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_check::history::History;
+use futures_lite::future;
 use starling_check::history::watch::{KeyVersion, Report, Watched};
-use starling_core::rng::Rng;
-use starling_core::time::Moment;
-use starling_core::watch::WatchState;
-use starling_core::wire::changes::ChangePage;
-use starling_core::wire::client::{Answer, Level, Read, ReadAnswer, Request};
+use starling_client::{Changes, Cursor, WatchEvent};
+use starling_core::wire::client::{Level, ReadAnswer};
 
-use super::probe::Probe;
-use super::{ClientAction, ClusterView};
+use super::{Phase, SimClient};
 
-/// Selects this client's independent random stream.
-pub(super) const STREAM: u64 = 0x0077_6174_6368;
+/// How often the library reports a checkpoint while a watch is idle.
+const IDLE_CHECKPOINTS: Duration = Duration::from_secs(5);
 
-/// How long the client waits for a response.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
-pub(super) struct Watcher {
-    rng: Rng,
-    /// The id of the last request.
-    requests: u64,
-    state: WatchState,
+struct Watcher {
+    sim: SimClient,
+    changes: Changes,
     watched: Watched,
-    /// The key that the last request read.
-    reading: Option<Bytes>,
-    /// Keys to read for the checker.
-    uncompared: VecDeque<Bytes>,
-    /// Whether the next request is a poll, even if there are keys to list or read.
-    is_poll_due: bool,
-    /// False in the final phase, so that the watch has to find the last expiries through its timers. The scan
-    /// that follows a resume would find them too, and hide a broken timer.
-    may_resume: bool,
-    phase: Phase,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Running,
-    /// Writes have stopped, and the client reads the remaining changes.
-    CatchingUp,
-    /// The client reads all keys for the checker.
-    Comparing,
-    /// The client reads the changes caused by its own read repairs, and reports the expiries that those reads
-    /// saw.
-    Ending,
-    Stopped,
+pub(super) async fn run(mut sim: SimClient) {
+    let changes = start(&mut sim, None).await;
+    let watched = Watched { since: sim.now(), sessions: vec![Vec::new()], ..Watched::default() };
+    let (run, mut watcher) = (Rc::clone(&sim.run), Watcher { sim, changes, watched });
+    while watcher.sim.is_running() {
+        if let Some(cursor) = watcher.next().await
+            && watcher.sim.rng.chance(40)
+        {
+            watcher.sim.pause(Duration::from_secs(5)).await;
+            watcher.changes = start(&mut watcher.sim, Some(cursor)).await;
+            watcher.watched.sessions.push(Vec::new());
+        }
+    }
+    // From here on the watch is not restarted, so it has to find the last expiries through its timers. The
+    // scan that follows a restart would find them too, and hide a broken timer.
+    run.reach(Phase::Final).await;
+    let follow = async {
+        loop {
+            watcher.next().await;
+        }
+    };
+    future::or(run.reach(Phase::AfterLastWrite), follow).await;
+    let _required = watcher.sim.enter(Phase::AfterLastWrite).await;
+    watcher.sim.history().watch = Some(Watched::default());
+    watcher.catch_up().await;
+    watcher.read_all_keys().await;
+    // Those reads may have repaired replicas, or seen values expire.
+    watcher.catch_up().await;
+    watcher.sim.history().watch = Some(Watched { is_complete: true, ..watcher.watched });
+}
+
+async fn start(sim: &mut SimClient, after: Option<Cursor>) -> Changes {
+    loop {
+        match after.iter().fold(sim.client.watch(""), |watch, cursor| watch.after(cursor.clone())).await {
+            Ok(changes) => return changes,
+            Err(_) => sim.pause(RETRY_PAUSE_MAX).await,
+        };
+    }
 }
 
 impl Watcher {
-    pub(super) fn new(seed: u64) -> Watcher {
-        Watcher {
-            rng: Rng::from_number(seed),
-            requests: 0,
-            state: WatchState::new(Bytes::new(), None),
-            watched: Watched::default(),
-            reading: None,
-            uncompared: VecDeque::new(),
-            is_poll_due: true,
-            may_resume: true,
-            phase: Phase::Running,
-        }
-    }
-
-    fn on_page(&mut self, page: ChangePage, now: Moment) {
-        if page.is_reset || self.watched.sessions.is_empty() {
-            (self.watched.since, self.watched.keys) = (now, Default::default());
-            self.watched.sessions.push(Vec::new());
-        }
-        for (key, state) in self.state.on_page(page) {
-            self.report(key, &state, now);
-        }
-        self.is_poll_due = false;
-    }
-
-    fn report(&mut self, key: Bytes, state: &ReadAnswer, at: Moment) {
-        let state = KeyVersion::from(state);
-        let watched = self.watched.keys.entry(key.clone()).or_default();
-        watched.covered.join(&state.context);
-        watched.last = state.clone();
-        if let Some(session) = self.watched.sessions.last_mut() {
-            session.push(Report { at, key, state });
-        }
-    }
-
-    fn next_request(&mut self) -> Request {
-        let read = |key: &Bytes, r| Request::Read(Read { key: key.clone(), r, atomic: false });
-        if let Some(key) = self.uncompared.front() {
-            return read(key, Level::All);
-        }
-        self.reading = self.state.unread().next().cloned();
-        let listing = || self.state.listing().map(Request::ListKeys);
-        let work = self.reading.as_ref().map(|key| read(key, Level::Majority)).or_else(listing);
-        work.filter(|_| !self.is_poll_due).unwrap_or_else(|| Request::PollChanges(self.state.poll()))
-    }
-
-    fn is_caught_up(&self) -> bool {
-        let has_work = self.state.unread().next().is_some() || self.state.listing().is_some();
-        !self.is_poll_due && !self.state.is_behind() && !has_work && self.uncompared.is_empty()
-    }
-}
-
-impl Probe for Watcher {
-    fn wake(
-        &mut self,
-        client: usize,
-        cluster: &ClusterView<'_>,
-        _history: &mut History,
-        actions: &mut Vec<ClientAction>,
-    ) -> Option<Moment> {
-        if self.phase == Phase::Stopped {
-            return None;
-        }
-        if self.requests == 0 {
-            // The planted-bug search fixes this client's seed, so mix in the time to vary when it resumes.
-            self.rng = Rng::from_number(self.rng.bits() ^ cluster.now.0);
-        }
-        self.requests += 1;
-        let request = self.next_request();
-        // Like the client library, poll occasionally during a long series of reads.
-        let is_poll = matches!(request, Request::PollChanges(_));
-        self.is_poll_due = self.phase != Phase::Comparing && (is_poll || self.rng.chance(100));
-        let (host, deadline_ms) = (self.rng.index(cluster.hosts.len()), TIMEOUT.as_millis() as u32);
-        actions.push(ClientAction::Ask { client, host, id: self.requests, deadline_ms, request });
-        Some(cluster.now + TIMEOUT)
-    }
-
-    fn answer(&mut self, id: u64, answer: Answer, now: Moment, history: &mut History) -> Option<Moment> {
-        if id != self.requests {
-            return None;
-        }
-        self.requests += 1;
-        match answer {
-            Answer::Changes(page) => self.on_page(page, now),
-            Answer::Keys(listed) => self.state.on_listed(listed),
-            Answer::Read(read) if read.available && self.phase == Phase::Comparing => {
-                self.watched.keys.get_mut(&self.uncompared.pop_front()?)?.read = Some((&read).into());
+    /// Records the next event. Returns its cursor if it is a checkpoint.
+    async fn next(&mut self) -> Option<Cursor> {
+        match self.changes.next_event().await {
+            Ok(WatchEvent::Checkpoint(cursor)) => {
+                self.sim.update_route();
+                return Some(cursor);
             }
-            Answer::Read(read) if read.available => {
-                let key = self.reading.take()?;
-                if self.state.on_read(&key, &read) {
-                    self.report(key, &read, now);
-                }
-            }
-            _ => {
-                self.is_poll_due = self.phase != Phase::Comparing;
-                return Some(now + Duration::from_millis(100));
-            }
-        }
-        let mut pause_ms = 1;
-        match self.phase {
-            Phase::Running
-                if self.may_resume
-                    && self.rng.chance(30)
-                    && let Some(checkpoint) = self.state.checkpoint() =>
-            {
-                (self.state, self.is_poll_due) = (WatchState::new(Bytes::new(), Some(checkpoint)), true);
+            Ok(WatchEvent::Reset) => {
+                (self.watched.since, self.watched.keys) = (self.sim.now(), Default::default());
                 self.watched.sessions.push(Vec::new());
-                pause_ms = self.rng.between(1, 5_000);
             }
-            _ if !self.is_caught_up() => {}
-            Phase::Running => pause_ms = self.rng.between(1, 200),
-            Phase::CatchingUp if !self.watched.keys.is_empty() => {
-                (self.phase, self.uncompared) =
-                    (Phase::Comparing, self.watched.keys.keys().cloned().collect());
+            Ok(WatchEvent::Changed(reading)) => {
+                let (key, state) = (reading.key().clone(), KeyVersion::from(&ReadAnswer::from(reading)));
+                let watched = self.watched.keys.entry(key.clone()).or_default();
+                watched.covered.join(&state.context);
+                watched.last = state.clone();
+                self.watched.sessions.last_mut()?.push(Report { at: self.sim.now(), key, state });
             }
-            Phase::CatchingUp | Phase::Comparing => (self.phase, pause_ms) = (Phase::Ending, 4_000),
-            Phase::Ending => {
-                history.watch = Some(Watched { is_complete: true, ..std::mem::take(&mut self.watched) });
-                self.phase = Phase::Stopped;
+            Err(_) => {
+                self.sim.pause(RETRY_PAUSE_MAX).await;
             }
-            Phase::Stopped => {}
         }
-        Some(now + Duration::from_millis(pause_ms))
+        None
     }
 
-    fn begin_final_phase(&mut self, _history: &mut History) {
-        (self.phase, self.may_resume) = (Phase::Running, false);
+    /// Follows the watch until it has been idle for a whole checkpoint interval.
+    async fn catch_up(&mut self) {
+        loop {
+            let since = self.sim.now();
+            if self.next().await.is_some() && self.sim.now() >= since + IDLE_CHECKPOINTS {
+                return;
+            }
+        }
     }
 
-    fn after_last_write(&mut self, history: &mut History) {
-        // Discard any poll in flight, because its response may miss the last writes.
-        self.requests += 1;
-        (self.phase, self.is_poll_due) = (Phase::CatchingUp, true);
-        history.watch = Some(Watched::default());
-    }
-
-    fn stop(&mut self) {
-        self.phase = Phase::Stopped;
-    }
-
-    fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::Stopped)
+    /// Reads each reported key from all replicas, for the checker.
+    async fn read_all_keys(&mut self) {
+        for key in self.watched.keys.keys().cloned().collect::<Vec<Bytes>>() {
+            let read = loop {
+                match self.sim.read(&key, Level::All, false).await {
+                    Some(read) => break read,
+                    None => self.sim.pause(RETRY_PAUSE_MAX).await,
+                };
+            };
+            self.watched.keys.entry(key).or_default().read = Some((&read).into());
+        }
     }
 }

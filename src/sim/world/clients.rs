@@ -1,91 +1,131 @@
-//! The clients of a run, and the delivery of their requests and responses.
+//! The network between the clients and the nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_check::history::History;
 use starling_core::id::SessionId;
-use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Problem, Request};
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request};
 
 use super::cluster::Cluster;
 use super::duplicates::Duplicates;
 use super::event_queue::Event;
-use super::scenario::Calls;
-use crate::trace::About;
-use crate::workload::{ClientAction, ClusterView, Profile, Task, Workload};
+use crate::platform::{ClientAction, Connection};
+use crate::trace::{About, key_of_request};
+use crate::workload::Workload;
 
 /// The delay between a client and a node.
 const DELAY_MICROS: (u64, u64) = (50, 1_000);
 
-/// The clients. Their methods only queue actions, which [`flush`](Clients::flush) executes.
+/// The clients and their requests in flight. Their tasks run only during [`flush`](Clients::flush).
 pub(super) struct Clients {
     pub(super) workload: Workload,
-    /// The requests of a scenario. If set, they replace the workload.
-    pub(super) calls: Option<Calls>,
-    pub(super) actions: Vec<ClientAction>,
-    /// The number of ordinary clients in the safety phase.
-    pub(super) count: u32,
-    /// The number of keys that they use.
-    pub(super) keys: u32,
+    /// The requests without a response, by the id that the node sees. The ids are unique within a run.
+    sent: BTreeMap<u64, Sent>,
+    last_id: u64,
+    /// The earliest [`Event::ClientTimer`] in the queue.
+    wakes_at: Moment,
+}
+
+struct Sent {
+    connection: Arc<Connection>,
+    /// The id that the client chose.
+    id: u64,
+    key: Option<Bytes>,
 }
 
 impl Clients {
-    pub(super) fn new(profile: Profile, count: u32, history: History, rng: &mut Rng) -> Clients {
-        let keys = profile.keys;
-        let workload = Workload::new(profile, count, history, rng);
-        Clients { workload, calls: None, actions: Vec::new(), count, keys }
+    pub(super) fn new(workload: Workload) -> Clients {
+        Clients { workload, sent: BTreeMap::new(), last_id: 0, wakes_at: Moment::NEVER }
     }
 
-    /// Makes a directed client (one that only executes tasks) execute a task, with one attempt on each host
-    /// of `route`.
-    pub(super) fn run_task(
-        &mut self,
-        cluster: &Cluster,
-        client: usize,
-        key: &Bytes,
-        task: Task,
-        route: Vec<usize>,
-    ) {
-        self.workload.run_task(client, key, task, route, &view(cluster), &mut self.actions);
-    }
-
-    /// A client's timer fires.
-    pub(super) fn wake(&mut self, cluster: &mut Cluster, client: usize) {
-        match &mut self.calls {
-            Some(calls) => calls.wake(cluster, client, &mut self.actions),
-            None => self.workload.wake(client, &view(cluster), &mut self.actions),
-        }
-    }
-
-    /// A client receives a response.
-    pub(super) fn receive(&mut self, cluster: &mut Cluster, client: usize, id: u64, answer: Answer) {
-        if let Some(calls) = &mut self.calls {
-            return calls.receive(cluster.now(), client, id, answer, &mut self.actions);
-        }
-        cluster.hash_event(b'a', client, id);
-        cluster.trace.content(|out| answer.encode_payload(out));
-        self.workload.answer(client, id, answer, &view(cluster), &mut self.actions);
-    }
-
-    /// Sends the requests and sets the timers that the clients have asked for.
+    /// Runs the clients until all of them wait, and sends their requests.
     pub(super) fn flush(&mut self, cluster: &mut Cluster, duplicates: &Duplicates) {
-        for action in self.actions.drain(..) {
-            match action {
-                ClientAction::Wake { at: Moment::NEVER, .. } => {}
-                ClientAction::Wake { client, at } => cluster.queue.push(at, Event::ClientWake { client }),
-                ClientAction::Ask { client, host, id, deadline_ms, request } => {
-                    #[cfg(test)]
-                    let request = cluster.planted.alter_request(request);
-                    cluster.hash_event(b'c', client, id);
-                    cluster.trace.content(|out| request.encode_payload(out));
-                    cluster.trace.asked(cluster.now(), client, host, &request);
-                    match duplicates.zombie_of_client(client) {
-                        Some(zombie) => zombie.ask(cluster, client, id, deadline_ms, request),
-                        None => send(cluster, client, host, id, deadline_ms, request),
-                    }
-                }
+        loop {
+            let actions = self.workload.executor.run(cluster.now());
+            if actions.is_empty() {
+                break;
+            }
+            actions.into_iter().for_each(|action| self.execute(cluster, duplicates, action));
+        }
+        let due = self.workload.executor.next_deadline();
+        if due < self.wakes_at || self.wakes_at <= cluster.now() {
+            self.wakes_at = due;
+            if due != Moment::NEVER {
+                cluster.queue.push(due, Event::ClientTimer);
             }
         }
+    }
+
+    fn execute(&mut self, cluster: &mut Cluster, duplicates: &Duplicates, action: ClientAction) {
+        match action {
+            ClientAction::Dial { client, host: index, is_routed, reply } => {
+                let Some(host) = cluster.hosts.get(index) else { return };
+                let responds = host.process.is_some() && !(is_routed && cluster.is_paused(index));
+                if responds || duplicates.zombie_of_client(client).is_some() {
+                    let _ = reply.try_send(host.boot);
+                }
+            }
+            // Connecting takes no time, so that a scripted request leaves exactly when its script says.
+            ClientAction::Send { connection, frame: ClientFrame { id: 0, .. } } => {
+                let topology = match duplicates.zombie_of_client(connection.client) {
+                    Some(zombie) => Some(zombie.topology(cluster.now())),
+                    None => cluster.hosts[connection.host].topology(cluster.now()),
+                };
+                match topology {
+                    Some(topology) => {
+                        connection.deliver(AnswerFrame { id: 0, answer: Answer::Topology(topology) })
+                    }
+                    None => connection.close(),
+                }
+            }
+            ClientAction::Send { connection, frame } => self.send(cluster, duplicates, connection, frame),
+        }
+    }
+
+    fn send(
+        &mut self,
+        cluster: &mut Cluster,
+        duplicates: &Duplicates,
+        connection: Arc<Connection>,
+        frame: ClientFrame,
+    ) {
+        let ClientFrame { deadline_ms, request, .. } = frame;
+        #[cfg(test)]
+        let request = cluster.planted.alter_request(request);
+        self.last_id += 1;
+        let (id, Connection { client, is_routed, host, boot, .. }) = (self.last_id, &*connection);
+        let (client, host, boot) = (*client, *host, *boot);
+        cluster.hash_event(b'c', client, id);
+        cluster.trace.content(|out| request.encode_payload(out));
+        if !matches!(request, Request::Topology) {
+            cluster.trace.asked(cluster.now(), client, host, &request);
+        }
+        if !is_routed {
+            connection.acknowledge();
+        }
+        let (key, delay) = (key_of_request(&request).cloned(), cluster.random_micros(DELAY_MICROS));
+        if let Some(zombie) = duplicates.zombie_of_client(client) {
+            zombie.ask(cluster, client, id, deadline_ms, request);
+        } else if !cluster.hosts[host].runs(boot) {
+            // A restarted node resets the connections of its earlier processes.
+            if !is_routed || cluster.hosts[host].process.is_some() {
+                cluster.queue.push_after(delay, Event::Reset(connection));
+            }
+            return;
+        } else if is_lost(cluster) {
+            return;
+        } else {
+            let request = Box::new(request);
+            cluster.queue.push_after(delay, Event::Asked { host, boot, client, id, deadline_ms, request });
+        }
+        self.sent.insert(id, Sent { connection, id: frame.id, key });
+    }
+
+    /// A node's transport acknowledges a request.
+    pub(super) fn acknowledge(&self, id: u64) {
+        self.sent.get(&id).into_iter().for_each(|sent| sent.connection.acknowledge());
     }
 
     /// Sends a node's response to its client.
@@ -99,31 +139,32 @@ impl Clients {
     ) {
         #[cfg(test)]
         let answer = cluster.planted.alter_answer(answer);
-        let (now, client) = (cluster.now(), session.0 as usize);
-        cluster.checkers.responded(&cluster.hosts, from, (session, id), now, &answer);
-        if let Answer::Explained(explanation) = &answer {
-            cluster.trace.line(now, About::Chatter, || format!("slot {}", explanation.slot));
-        }
-        cluster.trace.answered(now, from, client, self.workload.key_of(client, id), &answer);
+        cluster.checkers.responded(&cluster.hosts, from, (session, id), cluster.now(), &answer);
+        self.trace_answer(cluster, from, id, &answer);
         if !is_lost(cluster) {
             let delay = cluster.random_micros(DELAY_MICROS);
-            cluster.queue.push_after(delay, Event::Answered { client, id, answer: Box::new(answer) });
+            cluster.queue.push_after(delay, Event::Answered { id, answer: Box::new(answer) });
         }
     }
-}
 
-fn view(cluster: &Cluster) -> ClusterView<'_> {
-    ClusterView { now: cluster.now(), hosts: &cluster.hosts }
-}
+    pub(super) fn trace_answer(&self, cluster: &mut Cluster, from: usize, id: u64, answer: &Answer) {
+        let (Some(sent), now) = (self.sent.get(&id), cluster.now()) else { return };
+        match answer {
+            Answer::Topology(_) => return,
+            Answer::Explained(explanation) => {
+                cluster.trace.line(now, About::Chatter, || format!("slot {}", explanation.slot));
+            }
+            _ => {}
+        }
+        cluster.trace.answered(now, from, sent.connection.client, sent.key.as_ref(), answer);
+    }
 
-fn send(cluster: &mut Cluster, client: usize, host: usize, id: u64, deadline_ms: u32, request: Request) {
-    let delay = cluster.random_micros(DELAY_MICROS);
-    if cluster.hosts[host].process.is_none() {
-        let answer = Box::new(Answer::Refused(Problem::new(Code::Connection, "nobody listens there")));
-        cluster.queue.push_after(delay, Event::Answered { client, id, answer });
-    } else if !is_lost(cluster) {
-        let (boot, request) = (cluster.hosts[host].boot, Box::new(request));
-        cluster.queue.push_after(delay, Event::Asked { host, boot, client, id, deadline_ms, request });
+    /// A client receives a response.
+    pub(super) fn receive(&mut self, cluster: &mut Cluster, id: u64, answer: Answer) {
+        let Some(sent) = self.sent.remove(&id) else { return };
+        cluster.hash_event(b'a', sent.connection.client, id);
+        cluster.trace.content(|out| answer.encode_payload(out));
+        sent.connection.deliver(AnswerFrame { id: sent.id, answer });
     }
 }
 

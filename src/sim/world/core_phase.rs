@@ -81,7 +81,7 @@ pub(super) fn run(world: &mut World) {
     world.run_for(DETECTION);
     let World { cluster, clients, .. } = world;
     let part = CoreWorkload { hosts: core.to_vec(), keys: keys_to_serve(cluster, &clients.workload, core) };
-    clients.workload.begin_core_phase(part, cluster.now(), &mut cluster.rng.fork(), &mut clients.actions);
+    clients.workload.begin_core_phase(part, &cluster.hosts);
     world.flush_clients();
     world.run_until_idle(CORE_PHASE_MAX);
 }
@@ -143,6 +143,6 @@ pub(super) fn keys_to_serve(cluster: &mut Cluster, workload: &Workload, core: &[
     cluster.rng.shuffle(&mut keys);
     // Each key gets a client. Use no more keys than a node's request limit, because with more clients a node
     // could legitimately report overload.
-    keys.truncate(KEYS_MAX.min(workload.requests_max()));
+    keys.truncate(KEYS_MAX.min(workload.profile.requests_max));
     keys
 }

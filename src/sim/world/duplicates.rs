@@ -22,7 +22,7 @@ use starling_check::invariants::Invariant;
 use starling_core::id::{NodeId, SessionId};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Level, Read, Request};
+use starling_core::wire::client::{Level, Read, Request, Topology};
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -204,7 +204,7 @@ impl Duplicates {
         cluster.checkers.observer.became_zombie(index);
         cluster.lose_disk(index);
         cluster.queue.push_after(down, Event::Start { host: index });
-        let client = clients.workload.add_directed_client(&mut cluster.rng);
+        let client = clients.workload.add_directed_client();
         let kind = Kind::Zombie(Zombie::new(index, client, cluster.now() + partition));
         let zombie = self.add(cluster, index, id, machine, kind);
         // Its pending disk requests continue.
@@ -306,6 +306,11 @@ impl DuplicateProcess {
         self.enqueue(cluster, DuplicateEvent::Input(Box::new(Input::Peer { from, message })));
     }
 
+    /// The response to a client that connects to this process.
+    pub(super) fn topology(&self, now: Moment) -> Topology {
+        self.process.node.topology(self.clock.now(now))
+    }
+
     /// Sends a client request to this process.
     pub(super) fn ask(
         &self,
@@ -402,11 +407,9 @@ impl DuplicateProcess {
                         self.enqueue(cluster, DuplicateEvent::DiskExecute);
                     }
                 }
-                Output::Respond { session, id, answer } => {
-                    let client = session.0 as usize;
-                    let key = clients.workload.key_of(client, id);
-                    cluster.trace.answered(cluster.now(), self.original, client, key, &answer);
-                    let event = Event::Answered { client, id, answer: Box::new(answer) };
+                Output::Respond { id, answer, .. } => {
+                    clients.trace_answer(cluster, self.original, id, &answer);
+                    let event = Event::Answered { id, answer: Box::new(answer) };
                     cluster.queue.push_after(Duration::from_micros(500), event);
                 }
                 Output::Notice(Notice::Denied { .. } | Notice::Fenced { .. } | Notice::Stopped) => {

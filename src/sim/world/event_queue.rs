@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use starling_core::id::NodeId;
@@ -10,6 +11,7 @@ use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::peer::PeerMessage;
 
 use super::duplicates::DuplicateEvent;
+use crate::platform::Connection;
 
 /// The current time and all future events.
 #[derive(Default)]
@@ -104,13 +106,12 @@ pub(super) enum Event {
         request: Box<Request>,
     },
     Answered {
-        client: usize,
         id: u64,
         answer: Box<Answer>,
     },
-    ClientWake {
-        client: usize,
-    },
+    /// A client learns that its connection's process is gone.
+    Reset(Arc<Connection>),
+    ClientTimer,
     NextFault,
     EndFault(FaultEnd),
     Start {

@@ -72,10 +72,12 @@ fn liveness_phase(world: &mut World) {
     liveness::await_hints(world);
 
     let now = world.cluster.now();
-    let mut rng = world.cluster.rng.fork();
-    let checks_anti_entropy = rng.chance(500);
-    let (workload, actions) = (&mut world.clients.workload, &mut world.clients.actions);
-    workload.begin_final_phase(now, now + FINAL_PHASE_MAX, checks_anti_entropy, &mut rng, actions);
+    let checks_anti_entropy = world.cluster.rng.chance(500);
+    world.clients.workload.begin_final_phase(
+        world.cluster.hosts.len(),
+        now + FINAL_PHASE_MAX,
+        checks_anti_entropy,
+    );
     world.flush_clients();
     world.run_until_idle(FINAL_PHASE_MAX + Duration::from_secs(1));
     if checks_anti_entropy {
@@ -92,10 +94,11 @@ fn liveness_phase(world: &mut World) {
     // Count the remaining hints only if there was no violation, because a violation stops the run before the
     // hints can be delivered.
     if world.cluster.is_ok() {
-        world.clients.workload.history.hints = liveness::hints(&world.cluster.hosts).collect();
+        world.clients.workload.history().hints = liveness::hints(&world.cluster.hosts).collect();
     }
     if world.cluster.is_ok() && world.clients.workload.is_idle() {
         world.clients.workload.after_last_write();
+        world.flush_clients();
         world.run_until_idle(FINAL_PHASE_MAX);
     }
     final_checks::run(world);
@@ -106,7 +109,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     let has_awaited_reaps = final_checks::awaits_gc(&world);
     let World { cluster, clients, nemesis, .. } = world;
     let observer = &cluster.checkers.observer;
-    let mut history = clients.workload.history;
+    let mut history = std::mem::take(&mut *clients.workload.history());
     history.reaped = Some(observer.reaped());
     history.lost_disks = cluster.lost_disks;
 
@@ -147,8 +150,8 @@ pub(super) fn report(world: World, options: &Options) -> Report {
         options: options.clone(),
         nodes: cluster.hosts.len(),
         replicas: cluster.replicas,
-        clients: clients.count,
-        keys: clients.keys,
+        clients: clients.workload.ordinary_clients,
+        keys: clients.workload.profile.keys,
         begun: nemesis.begun(),
         swarm: cluster.swarm,
         trace_hash: cluster.trace.hash(),

@@ -85,7 +85,9 @@ struct Driver<'a> {
 impl Driver<'_> {
     fn grow(&mut self, nodes: usize) -> Result<(), String> {
         self.begin("growing");
-        self.world.clients.workload.use_plain_requests(REQUEST_TIMEOUT, REQUEST_TIMEOUT);
+        let profile = &mut self.world.clients.workload.profile;
+        (profile.attempt, profile.deadline) = (REQUEST_TIMEOUT, REQUEST_TIMEOUT);
+        (profile.sloppy_per_mille, profile.atomic_per_mille) = (0, 0);
         // Clients only run the tasks that they are given.
         self.world.clients.workload.stop();
         for (index, host) in self.world.cluster.hosts.iter_mut().enumerate() {
@@ -150,14 +152,14 @@ impl Driver<'_> {
         event: impl FnOnce(&mut Self) -> Result<u64, String>,
     ) -> Result<Disruption, String> {
         self.begin(phase);
-        let earlier = self.world.clients.workload.history.operations.len();
+        let earlier = self.world.clients.workload.history().operations.len();
         self.coordinators = (0..self.world.cluster.hosts.len()).collect();
         let settled_ms = event(self)?;
         self.run_for(AFTERMATH)?;
         self.coordinators.clear();
         self.run_for(REQUEST_TIMEOUT)?;
         let traffic = self.take_meter().traffic(self.world.cluster.now());
-        let operations = &self.world.clients.workload.history.operations[earlier..];
+        let operations = &self.world.clients.workload.history().operations[earlier..];
         let failed = operations
             .iter()
             .filter(|operation| !matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_)));
@@ -226,8 +228,15 @@ impl Driver<'_> {
             } else {
                 (Task::Read(Level::Majority), cluster.rng.index(self.keys))
             };
-            let client = clients.workload.add_directed_client(&mut cluster.rng);
-            clients.run_task(cluster, client, &Bytes::from(format!("k{key}")), task, vec![host]);
+            let client = clients.workload.add_directed_client();
+            clients.workload.run_task(
+                client,
+                &Bytes::from(format!("k{key}")),
+                task,
+                &[host],
+                &cluster.hosts,
+                cluster.now(),
+            );
         }
         self.world.flush_clients();
     }

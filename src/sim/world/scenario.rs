@@ -1,6 +1,5 @@
 //! Runs scenarios on a simulated cluster, without random faults or clients.
 
-mod calls;
 mod members;
 #[cfg(test)]
 mod planted_bugs;
@@ -8,37 +7,35 @@ mod planted_bugs;
 mod restarts;
 #[cfg(test)]
 mod sites;
-mod updates;
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use starling_check::scenario::command::{Command, WAIT_DEFAULT};
 use starling_check::scenario::link_faults::LinkFaults;
+use starling_check::scenario::requests::Requests;
 use starling_check::scenario::script::{DiskState, SimFault};
-use starling_check::scenario::target::{
-    ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetOperation, TargetRequest,
-};
+use starling_check::scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
 use starling_check::scenario::zones::Zones;
 use starling_check::scenario::{Outcome, Scenario, clients, run_on};
-use starling_core::causality::OperationId;
+use starling_client::Deadlines;
 use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
 use starling_core::ring::slot::Slot;
-use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{
-    Insert, Level, ListKeys, Mutation, Read, Replace, Request, RingRequest, Write,
-};
-use starling_core::wire::keys::{KEYS_MAX, KeyRange};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Problem, RingRequest};
 use starling_protocol::storage::op::Stored;
 
-use super::clients::Clients;
 use super::recorder::Recorder;
 use super::{BOOTSTRAP_MAX, Event, RECOVERY_MAX, World, disk_faults};
 use crate::faults::FaultKind;
 use crate::host;
 use crate::options::{Options, Recording};
-pub(super) use calls::Calls;
-use updates::Updates;
+use crate::platform::Route;
+use crate::workload::Plan;
 
 /// The extra latency of a slow disk, in thousandths of its normal latency.
 const SLOWNESS: u64 = 100_000;
@@ -87,12 +84,14 @@ struct SimTarget {
     names: Vec<String>,
     /// The membership changes that the scenario has requested.
     wanted: RingRequest,
+    requests: Requests,
+    /// The replies that the scenario has not taken yet, by the number of their request.
+    replies: Rc<RefCell<VecDeque<(usize, Reply)>>>,
 }
 
 impl SimTarget {
     fn new(scenario: &Scenario, options: &Options) -> SimTarget {
         let mut world = World::new(options);
-        world.clients.calls = Some(Calls::default());
         world.cluster.hosts.are_scripted = true;
         // A node whose directory is moved aside should come back quickly, whatever the seed.
         world.cluster.swarm.span_max = Duration::from_secs(1);
@@ -109,6 +108,8 @@ impl SimTarget {
             zones,
             names: scenario.names(),
             wanted: RingRequest::QUESTION,
+            requests: Requests::default(),
+            replies: Rc::default(),
         }
     }
 
@@ -345,68 +346,34 @@ impl ScenarioTarget for SimTarget {
         Ok(())
     }
 
-    fn send(&mut self, number: usize, target_request: TargetRequest) {
-        let (key, request) = match target_request.operation {
-            TargetOperation::Write { key, mutation, w, sloppy } => {
-                if let (Some(calls), Some(repeat)) = (&mut self.world.clients.calls, target_request.repeat) {
-                    calls.repeats.insert(number, repeat);
-                }
-                let operation = OperationId { started: WallTime(0), nonce: 0 };
-                let write = Write { key: key.clone(), mutation, operation, attempt: 1, w, sloppy };
-                (key, Request::Write(write))
-            }
-            TargetOperation::AtomicUpdates { key, updates } => {
-                if let Some(calls) = &mut self.world.clients.calls {
-                    let updates = Updates::new(updates, self.world.cluster.now(), target_request.deadline);
-                    calls.updates.insert(number, updates);
-                }
-                let mutation = Mutation::Replace(Replace::FETCH);
-                let operation = TargetOperation::Write { key, mutation, w: Level::Majority, sloppy: false };
-                return self.send(number, TargetRequest { operation, ..target_request });
-            }
-            TargetOperation::Insert { key, value, w } => {
-                let operation = OperationId { started: WallTime(0), nonce: 0 };
-                (key.clone(), Request::Insert(Insert { entries: vec![(key, value)], operation, w }))
-            }
-            TargetOperation::Read { key, r, atomic } => (key.clone(), Request::Read(Read { key, r, atomic })),
-            TargetOperation::DirectRead { key, from } => {
-                let hosts = self.hosts(&from);
-                let until = self.world.cluster.now() + target_request.deadline;
-                if let Clients { calls: Some(calls), actions, .. } = &mut self.world.clients {
-                    calls.call_directly(number, &hosts, until, &key, actions);
-                }
-                return self.world.flush_clients();
-            }
-            TargetOperation::Explain { key } => (key.clone(), Request::Explain { key }),
-            TargetOperation::Members => (Bytes::new(), Request::Topology),
-            TargetOperation::Watch(ask) => (ask.prefix.clone(), Request::PollChanges(ask)),
-            TargetOperation::List { prefix } => {
-                let range = KeyRange::of_prefix(&prefix);
-                (prefix, Request::ListKeys(ListKeys { range, keys_max: KEYS_MAX }))
-            }
-        };
-        let mut hosts = match &target_request.via {
-            Some(name) => self.hosts(std::slice::from_ref(name)),
-            None => {
-                let owners = self.owners(&key);
-                self.world.cluster.hosts.indexes_of(&owners)
-            }
-        };
-        if hosts.is_empty() {
-            hosts.push(0);
-        }
-        if let Clients { calls: Some(calls), actions, .. } = &mut self.world.clients {
-            calls.call(&mut self.world.cluster, number, hosts, target_request.deadline, request, actions);
-        }
+    fn send(&mut self, number: usize, request: TargetRequest) {
+        let owners = self.owners(request.operation.key());
+        let (via, hosts) = (self.hosts(request.via.as_slice()), &self.world.cluster.hosts);
+        let seeds = via.into_iter().chain(hosts.indexes_of(&owners)).chain(0..hosts.len()).collect();
+        let mut connector = self.world.clients.workload.connector(Plan {
+            // Trying the replicas in ring order makes the coordinator predictable.
+            route: Route::InOrder(owners),
+            via: request.via.clone().and_then(|name| Name::new(name).ok()),
+            ..Plan::new(number, seeds, Deadlines::default().patience, request.deadline)
+        });
+        let (requests, replies, began) = (self.requests.clone(), Rc::clone(&self.replies), self.began);
+        self.world.clients.workload.executor.spawn(async move {
+            let (answer, attempts) = match connector.connect().await {
+                Ok(sim) => (requests.run(&sim.client, request).await, sim.platform.take_requests()),
+                Err(error) => (Answer::Refused(Problem::new(Code::Connection, error.to_string())), 0),
+            };
+            replies
+                .borrow_mut()
+                .push_back((number, Reply { answer, at: connector.now().since(began), attempts }));
+        });
         self.world.flush_clients();
     }
 
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)> {
         // Every request ends by its deadline, so this cannot wait for ever.
         let deadline = until.map_or(Moment::NEVER, |until| self.began + until);
-        self.world.run_to(deadline, |world| world.clients.calls.iter().any(|calls| !calls.done.is_empty()));
-        let (number, answer, at, attempts) = self.world.clients.calls.as_mut()?.done.pop_front()?;
-        Some((number, Reply { answer, at: at.since(self.began), attempts }))
+        self.world.run_to(deadline, |_| !self.replies.borrow().is_empty());
+        self.replies.borrow_mut().pop_front()
     }
 
     fn contents(&mut self, key: &[u8], owners: &[NodeId]) -> Option<Vec<ReplicaContent>> {

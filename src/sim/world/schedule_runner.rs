@@ -103,8 +103,7 @@ impl ScheduleRunner {
         let client_counts = steps
             .iter()
             .filter_map(|step| if let Step::Request(by, ..) = step { Some(by + 1) } else { None });
-        let clients =
-            (0..client_counts.max().unwrap_or(0)).map(|_| workload.add_directed_client(rng)).collect();
+        let clients = (0..client_counts.max().unwrap_or(0)).map(|_| workload.add_directed_client()).collect();
         cluster.note(|| format!("scripted sequence {number} starts on {}: {name}", trace::show_key(&key)));
         *self = ScheduleRunner { number, key: Some(key), steps, clients, ..ScheduleRunner::default() };
         true
@@ -224,10 +223,10 @@ impl ScheduleRunner {
         }
     }
 
-    /// `Trigger::Answered`, if this client belongs to the schedule and its operation has ended.
-    pub(super) fn trigger_of_client(&self, workload: &Workload, client: usize) -> Option<Trigger> {
-        let by = self.clients.iter().position(|own| *own == client)?;
-        (!workload.is_waiting(client)).then_some(Trigger::Answered(by))
+    /// The awaited trigger, if it is the end of a client's operation and that has happened.
+    pub(super) fn trigger_of_clients(&self, workload: &Workload) -> Option<Trigger> {
+        let Some(Trigger::Answered(by)) = self.trigger else { return None };
+        self.trigger.filter(|_| self.clients.get(by).is_some_and(|client| !workload.is_waiting(*client)))
     }
 
     /// The trigger that an incoming message fires, if any.

@@ -21,7 +21,7 @@ use crate::observer::Observer;
 use crate::options::Options;
 use crate::report::Counts;
 use crate::trace::Trace;
-use crate::workload::Profile;
+use crate::workload::{Profile, Workload};
 
 /// Draws the hosts, the clients and the kinds of fault.
 pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
@@ -46,7 +46,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         if client_count == 0 { profile.with_default_bounds() } else { profile.with_own_draws(options.seed) };
     #[cfg(test)]
     planted.tune_clients(&mut profile);
-    if profile.sharers.is_some() && options.rate.is_none() {
+    if profile.sharers && options.rate.is_none() {
         // Slow the ordinary clients down, so that the shared-key clients do not make the run more expensive.
         profile.think_max *= 2;
     }
@@ -88,5 +88,5 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         #[cfg(test)]
         planted,
     };
-    (cluster, Clients::new(profile, client_count, history, &mut client_rng), nemesis)
+    (cluster, Clients::new(Workload::new(profile, client_count, history, client_rng)), nemesis)
 }

@@ -50,10 +50,10 @@ fn at_work(seed: u64, nodes: u16) -> World {
 }
 
 /// The operations that began and ended in the last `span`.
-fn within(world: &World, span: Duration) -> impl Iterator<Item = &Operation> {
+fn within(world: &World, span: Duration) -> impl Iterator<Item = Operation> {
     let now = world.cluster.now();
     let since = Moment(now.0 - u64::try_from(span.as_micros()).unwrap());
-    world.clients.workload.history.operations.iter().filter(move |operation| {
+    world.clients.workload.history().operations.clone().into_iter().filter(move |operation| {
         operation.invoked > since && operation.ended <= now && operation.ending != Ending::Open
     })
 }
@@ -94,7 +94,7 @@ fn replica_that_lost_one_slot_must_still_serve_the_others() {
     let owed = core_phase::keys_to_serve(&mut world.cluster, &world.clients.workload, &core);
     assert!(!owed.is_empty() && owed.iter().all(|key| Slot::of_key(key) != lost), "{owed:?}");
     let expected = used.iter().filter(|key| Slot::of_key(key) != lost).count();
-    assert_eq!(owed.len(), expected.min(12).min(world.clients.workload.requests_max()));
+    assert_eq!(owed.len(), expected.min(12).min(world.clients.workload.profile.requests_max));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn record_is_not_corrupted_while_only_hints_could_restore_it() {
     }
 }
 
-fn is_write(operation: &&Operation) -> bool {
+fn is_write(operation: &Operation) -> bool {
     matches!(operation.action, Action::Write { .. })
 }
 
@@ -202,7 +202,8 @@ fn zombie_exits_and_the_recovered_node_keeps_running() {
             world.duplicates.running.is_some() && world.cluster.hosts.serves(0),
             "seed {seed}: both processes should be running"
         );
-        let written = world.clients.workload.history.operations.iter().filter(|op| is_of_zombie(op)).count();
+        let written =
+            world.clients.workload.history().operations.iter().filter(|op| is_of_zombie(op)).count();
         assert!(written > 0, "seed {seed}: the old process has acknowledged nothing");
         world.run_for(Duration::from_secs(4));
         assert!(world.duplicates.running.is_none(), "seed {seed}: the zombie is still running");
@@ -296,7 +297,7 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
             let other = world.cluster.hosts[to].id.unwrap();
             assert!(from == to || process.node.membership().is_reachable(other), "seed {seed}");
         }
-        let operations = &world.clients.workload.history.operations;
+        let operations = world.clients.workload.history().operations.clone();
         let promised: Vec<&Operation> = operations.iter().filter(|op| op.must_succeed_by.is_some()).collect();
         for operation in &promised {
             let went_well = matches!(operation.ending, Ending::Committed(_) | Ending::Answered(_));
@@ -336,7 +337,7 @@ fn core_serves_only_keys_with_a_majority_of_replicas() {
     assert!(!lost.is_empty() && !kept.is_empty());
     assert!(
         owed.iter().all(has_majority)
-            && owed.len() == kept.len().min(12).min(world.clients.workload.requests_max()),
+            && owed.len() == kept.len().min(12).min(world.clients.workload.profile.requests_max),
         "{owed:?}"
     );
 }
@@ -359,17 +360,17 @@ fn full_disks_refuse_writes_but_serve_reads() {
     }
     // Let operations that started earlier finish.
     world.run_for(Duration::from_secs(3));
-    let span = Duration::from_secs(5);
+    let span = Duration::from_secs(10);
     world.run_for(span);
-    let writes: Vec<&Operation> = within(&world, span).filter(is_write).collect();
-    assert!(writes.len() > 5 && !writes.iter().any(|write| is_committed(write)), "{writes:?}");
+    let writes: Vec<Operation> = within(&world, span).filter(is_write).collect();
+    assert!(writes.len() > 5 && !writes.iter().any(is_committed), "{writes:?}");
     assert!(writes.iter().any(|write| write.ending == Ending::NotApplied));
     assert!(within(&world, span).any(|operation| matches!(operation.ending, Ending::Answered(_))));
     for host in 0..3 {
         world.cluster.queue.push_after(Duration::ZERO, Event::EndFault(FaultEnd::FullDisk { host }));
     }
     world.run_for(span);
-    assert!(within(&world, span).filter(is_write).any(is_committed));
+    assert!(within(&world, span).filter(is_write).any(|write| is_committed(&write)));
     assert!(world.cluster.hosts.iter().all(|host| host.boot == 1), "a full disk must not stop a node");
     assert_eq!(violations_at_the_end(world), []);
 }
@@ -387,7 +388,7 @@ fn node_exits_on_failed_sync_and_restarts_from_durable_state() {
     assert!(process.node.incarnation() > incarnation && world.cluster.hosts[0].boot == 2);
     world.run_for(Duration::from_secs(5));
     // All checkers have run: no acknowledged write is lost.
-    assert!(world.clients.workload.history.operations.len() > 50);
+    assert!(world.clients.workload.history().operations.len() > 50);
     assert_eq!(violations_at_the_end(world), []);
 }
 

@@ -78,7 +78,7 @@ impl Zombie {
             Task::Read(Level::Majority),
         ];
         let task = tasks[cluster.rng.index(tasks.len())];
-        clients.run_task(cluster, self.client, key, task, vec![self.original]);
+        clients.workload.run_task(self.client, key, task, &[self.original], &cluster.hosts, cluster.now());
     }
 
     /// Whether the partition still holds. It heals once its time is up and the node has been recovered.

@@ -8,12 +8,9 @@ use super::{
 };
 use crate::workload::Profile as Clients;
 
-/// Enables an extra client. Its seed can be fixed, because the rest of the run still varies.
-const PROBE: Option<u64> = Some(1);
-
 fn list_new_keys(clients: &mut Clients) {
     calm(clients);
-    clients.lister = PROBE;
+    clients.lister = true;
     clients.weights = [10, 10, 80, 0, 0, 0, 0];
 }
 
@@ -45,7 +42,7 @@ pub(in super::super) const SHORT_LISTINGS: Profile = Profile {
 
 fn watch(clients: &mut Clients) {
     calm(clients);
-    clients.watcher = PROBE;
+    clients.watcher = true;
 }
 
 /// Replicas log the same writes at different times.
@@ -81,7 +78,7 @@ pub(in super::super) const WATCHED_REGISTERS: Profile = Profile {
     client_count: Some(1),
     clients: |clients| {
         watch(clients);
-        clients.swappers = PROBE;
+        clients.swappers = true;
     },
     ..REGISTERS_WITH_LATE_VOTES
 };
@@ -96,7 +93,7 @@ pub(in super::super) const LISTED_FEATURES: Profile = Profile {
     faults: |swarm| *swarm = Swarm::calm(),
     clients: |clients| {
         calm(clients);
-        (clients.lister, clients.expirer, clients.adder, clients.swappers) = (PROBE, PROBE, PROBE, PROBE);
+        (clients.lister, clients.expirer, clients.adder, clients.swappers) = (true, true, true, true);
     },
     ..SWARM
 };
@@ -106,7 +103,7 @@ pub(in super::super) const WATCHED_EXPIRATIONS: Profile = Profile {
     description: "3 nodes; watched values that expire; no faults",
     clients: |clients| {
         watch(clients);
-        clients.expirer = PROBE;
+        clients.expirer = true;
     },
     ..LISTED_FEATURES
 };
@@ -127,7 +124,7 @@ pub(in super::super) const EXPIRATIONS: Profile = Profile {
                   later",
     clients: |clients| {
         (REAPS.clients)(clients);
-        clients.expirer = PROBE;
+        clients.expirer = true;
     },
     ..REAPS
 };
@@ -137,7 +134,7 @@ pub(in super::super) const ADDITIONS: Profile = Profile {
     description: "crashes, many right after a write is applied; slow syncs; counters",
     clients: |clients| {
         calm(clients);
-        clients.adder = PROBE;
+        clients.adder = true;
     },
     ..CRASHES
 };
@@ -160,7 +157,7 @@ pub(in super::super) const REGISTERS: Profile = Profile {
                   three clients",
     clients: |clients| {
         calm(clients);
-        clients.swappers = PROBE;
+        clients.swappers = true;
     },
     ..CRASHES
 };
@@ -170,7 +167,7 @@ pub(in super::super) const REAPED_REGISTERS: Profile = Profile {
     description: "crashes and partitions; registers garbage-collected a second after they are deleted",
     clients: |clients| {
         (REAPS.clients)(clients);
-        clients.swappers = PROBE;
+        clients.swappers = true;
     },
     ..REAPS
 };
@@ -222,7 +219,7 @@ pub(in super::super) const SHARED_KEYS: Profile = Profile {
     clients: |clients| {
         (REAPS.clients)(clients);
         clients.think_max = Duration::from_secs(10);
-        (clients.sharers, clients.lister) = (PROBE, PROBE);
+        (clients.sharers, clients.lister) = (true, true);
     },
     ..YOUNG_REGISTERS
 };
@@ -238,7 +235,7 @@ pub(in super::super) const INSERTS: Profile = Profile {
     },
     clients: |clients| {
         calm(clients);
-        clients.inserter = PROBE;
+        clients.inserter = true;
     },
     ..SWARM
 };
@@ -256,7 +253,7 @@ pub(in super::super) const DIRECT_READS: Profile = Profile {
     nodes: Some(5),
     clients: |clients| {
         calm(clients);
-        clients.direct_reader = PROBE;
+        clients.direct_reader = true;
     },
     ..INSERTS
 };
@@ -266,7 +263,7 @@ pub(in super::super) const DIRECT_READS_OF_LOST_DISKS: Profile = Profile {
     description: "3 nodes; direct reads; a slow network; crashes, 30% of which lose the disk",
     clients: |clients| {
         (LOST_DISKS.clients)(clients);
-        clients.direct_reader = PROBE;
+        clients.direct_reader = true;
     },
     ..LOST_DISKS
 };

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_check::history::Counter;
 use starling_check::history::shared_keys::{Replaces, SharedAction, SharedKey};
-use starling_core::causality::{Condition, OperationId};
+use starling_core::causality::Condition;
 use starling_core::rng::Rng;
-use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{DirectRead, Insert, Level, Mutation, Read, ReadAnswer, Request, Write};
+use starling_core::time::Moment;
+use starling_core::wire::client::{Level, Mutation, ReadAnswer};
 
 use super::CLIENTS;
 
@@ -56,36 +57,41 @@ pub(super) struct LastRead {
     pub(super) answer: ReadAnswer,
 }
 
-/// Chooses the next operation on a key and builds its request. `node_time` is the time of the node that gets
-/// the first attempt.
+/// How a client carries out an operation.
+pub(super) enum Call {
+    Read { r: Level, atomic: bool },
+    DirectRead,
+    Insert(Bytes),
+    Write(Mutation),
+}
+
+/// Chooses the next operation on a key.
 pub(super) fn draw(
     features: &[Feature],
     shared: &SharedKey,
     last_read: Option<&LastRead>,
-    (now, node_time): (Moment, WallTime),
+    now: Moment,
     rng: &mut Rng,
-) -> (SharedAction, Request) {
-    let (key, index) = (shared.key.clone(), shared.operations.len());
+) -> (SharedAction, Call) {
+    let index = shared.operations.len();
     let Some(feature) = draw_feature(features, shared, rng) else {
         let atomic = rng.chance(300);
-        let request = if !atomic && rng.chance(250) {
-            Request::DirectRead(DirectRead { key, wants_values: true })
-        } else {
-            Request::Read(Read { key, r: Level::Majority, atomic })
-        };
-        return (SharedAction::Read { atomic }, request);
-    };
-    let (operation, w) = (OperationId { started: node_time, nonce: rng.bits() }, Level::Majority);
-    let write = |mutation| {
-        Request::Write(Write { key: key.clone(), mutation, operation, attempt: 0, w, sloppy: false })
+        let is_direct = !atomic && rng.chance(250);
+        let call = if is_direct { Call::DirectRead } else { Call::Read { r: Level::Majority, atomic } };
+        return (SharedAction::Read { atomic }, call);
     };
     let (condition, context, replaces) = match (feature, last_read) {
         (Feature::Increment, _) => {
-            return (SharedAction::Increment, write(Mutation::Increment { by: Counter::number(index) }));
+            return (
+                SharedAction::Increment,
+                Call::Write(Mutation::Increment { by: Counter::number(index) }),
+            );
         }
         (Feature::Insert, _) => {
-            let insert = Insert { entries: vec![(key, SharedKey::value(index))], operation, w };
-            return (SharedAction::Put { replaces: Replaces::IfNew, expires: None }, Request::Insert(insert));
+            return (
+                SharedAction::Put { replaces: Replaces::IfNew, expires: None },
+                Call::Insert(SharedKey::value(index)),
+            );
         }
         (Feature::CompareAndSet, _) => {
             let (condition, replaces) = draw_condition(last_read, rng);
@@ -102,7 +108,7 @@ pub(super) fn draw(
         None => Mutation::plain(value, context),
     };
     if feature == Feature::Delete || matches!(replaces, Replaces::IfUnchanged(_)) && rng.chance(200) {
-        return (SharedAction::Delete(replaces), write(mutation(None)));
+        return (SharedAction::Delete(replaces), Call::Write(mutation(None)));
     }
     let mut ttl = None;
     if feature == Feature::Expiry
@@ -114,7 +120,7 @@ pub(super) fn draw(
         ttl = Some(Duration::from_millis(rng.between(50, longest_ms)));
     }
     let action = SharedAction::Put { replaces, expires: ttl.map(|ttl| now + ttl) };
-    (action, write(mutation(Some(SharedKey::value(index))).with_ttl(ttl)))
+    (action, Call::Write(mutation(Some(SharedKey::value(index))).with_ttl(ttl)))
 }
 
 /// The feature of the next write; `None` for a read.
@@ -127,7 +133,7 @@ fn draw_feature(features: &[Feature], shared: &SharedKey, rng: &mut Rng) -> Opti
         Some(first) => matches!(first.action, SharedAction::Put { replaces: Replaces::Nothing, .. }),
     };
     // Match on the number of operations per client so far.
-    match shared.operations.len() / CLIENTS as usize {
+    match shared.operations.len() / CLIENTS {
         _ if starts_plain && shared.operations.is_empty() => {
             Some(if features.contains(&Feature::Expiry) { Feature::Expiry } else { Feature::Put })
         }
@@ -160,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::options::Options;
-    use crate::workload::{probe, shared_keys};
+    use crate::workload::Profile;
 
     fn features_used(operation: &SharedOperation) -> Vec<Feature> {
         let of = |replaces, otherwise| match replaces {
@@ -180,8 +186,10 @@ mod tests {
 
     #[test]
     fn every_pair_of_features_commits_writes_on_one_key() {
+        let has_sharers =
+            |seed| Profile::draw(&mut Rng::from_number(0), None, None, 1).with_own_draws(seed).sharers;
         let mut missing = BTreeSet::from_iter(pairs(&FEATURES));
-        for seed in (0..).filter(|seed| probe::draw(*seed, shared_keys::STREAM).is_some()).take(10) {
+        for seed in (0..).filter(|seed| has_sharers(*seed)).take(10) {
             let (nodes, clients, rate, faults) = (Some(3), Some(1), Some(1), Some(BTreeSet::new()));
             let report = crate::run(&Options { nodes, clients, rate, faults, ..Options::new(seed) });
             assert_eq!(report.violations, [], "seed {seed}");

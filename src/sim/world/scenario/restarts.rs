@@ -3,6 +3,8 @@
 use starling_core::causality::ContextToken;
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome as Written};
 
+use starling_check::scenario::target::TargetOperation;
+
 use super::*;
 
 /// How often a coordinator is killed; the nodes take turns.

@@ -4,6 +4,9 @@ use starling_core::causality::Condition;
 use starling_core::ring::member::Zone;
 use starling_core::wire::client::{Answer, Outcome as WriteOutcome};
 
+use starling_check::scenario::target::TargetOperation;
+use starling_core::wire::client::{Level, Mutation};
+
 use super::*;
 
 /// The round trips between the sites, in milliseconds. Host `n` is at site `n % 3`.

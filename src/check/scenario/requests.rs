@@ -1,0 +1,129 @@
+//! Runs a scenario's requests with the client library, on both kinds of target.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use starling_client::{AskError, AtomicKey, Client, Put, ReadError, WriteError};
+use starling_core::causality::OperationId;
+use starling_core::rng::Rng;
+use starling_core::wire::client::{Answer, Code, Inserted, ListedKeys, Outcome, Problem, Written};
+
+use super::script::{AtomicChange, AtomicUpdates, Repeat};
+use super::target::{TargetOperation, TargetRequest};
+
+/// Runs the requests of one scenario. Clones share the operation id of each idempotency key.
+#[derive(Clone, Debug, Default)]
+pub struct Requests(Arc<Mutex<BTreeMap<String, OperationId>>>);
+
+impl Requests {
+    /// Runs a request with all its retries. `client` must already be pinned to the request's `via`.
+    pub async fn run(&self, client: &Client, request: TargetRequest) -> Answer {
+        let deadline = request.deadline;
+        match request.operation {
+            TargetOperation::Write { key, mutation, w, sloppy } => {
+                let write = mutation.ttl().into_iter().fold(client.write(key, mutation), Put::ttl);
+                let write = if sloppy { write.sloppy() } else { write.strict() };
+                self.write(client, write.w(w).deadline(deadline), request.repeat).await
+            }
+            TargetOperation::AtomicUpdates { key, updates } => {
+                self.update(client, &client.atomic(key).deadline(deadline), updates).await
+            }
+            TargetOperation::Insert { key, value, w } => {
+                Answer::Inserted(Inserted { outcomes: client.insert(&[(key, value)], w).await.0 })
+            }
+            TargetOperation::Read { key, r, atomic } => {
+                let get = client.get(&key).coordinated().r(r).deadline(deadline);
+                let get = if atomic { get.atomic() } else { get };
+                get.await.map_or_else(unread, |reading| Answer::Read(reading.into()))
+            }
+            TargetOperation::DirectRead { key, from } => {
+                let why = "these nodes are not a majority of replicas with the same record";
+                let agreed = client.get_from(&key, &from, deadline).await;
+                agreed.map_or_else(|| Answer::Refused(Problem::new(Code::Unavailable, why)), Answer::Read)
+            }
+            TargetOperation::Explain { key } => {
+                client.explain(&key).await.map_or_else(unanswered, Answer::Explained)
+            }
+            TargetOperation::Members => client.topology().await.map_or_else(unanswered, Answer::Topology),
+            TargetOperation::Watch(ask) => {
+                client.poll_changes(ask).await.map_or_else(unread, |(page, _)| Answer::Changes(page))
+            }
+            TargetOperation::List { prefix } => {
+                client.list(&prefix).deadline(deadline).await.map_or_else(unread, |page| {
+                    Answer::Keys(ListedKeys { keys: page.keys, undecided: Vec::new(), through: page.next })
+                })
+            }
+        }
+    }
+
+    /// Runs a write as often as `repeat` says, and stops at the first failure.
+    async fn write(&self, client: &Client, write: Put, repeat: Option<Repeat>) -> Answer {
+        let (write, mut left) = match repeat {
+            Some(Repeat::Once(name)) => (write.idempotency_key(self.operation(client, name)), 1),
+            Some(Repeat::Times(times)) => (write, times),
+            None => (write, 1),
+        };
+        loop {
+            left = left.saturating_sub(1);
+            match write.clone().answer().await {
+                Written { outcome: Outcome::Committed, found: None, .. } if left > 0 => {}
+                Written { outcome: Outcome::NotApplied, found: None, problem: Some(problem), .. } => {
+                    return Answer::Refused(problem);
+                }
+                written => return Answer::Written(written),
+            }
+        }
+    }
+
+    /// Repeats an atomic update, and stops at the first failure.
+    async fn update(&self, client: &Client, key: &AtomicKey, updates: AtomicUpdates) -> Answer {
+        let once = updates.once.map(|name| self.operation(client, name));
+        for _ in 0..updates.times {
+            let result = match (&updates.change, once) {
+                (AtomicChange::Add(by), Some(operation)) => {
+                    key.increment_once(operation, *by, None).await.map(drop)
+                }
+                (AtomicChange::Add(by), None) => key.increment(*by, None).await.map(drop),
+                (AtomicChange::Overwrite(value), _) => key.set(value.clone(), None).await,
+            };
+            match result {
+                Ok(()) => {}
+                Err(WriteError::NotApplied { problem }) => return Answer::Refused(problem),
+                Err(WriteError::Unknown(unknown)) => return written(Outcome::Unknown, Some(unknown.problem)),
+            }
+        }
+        written(Outcome::Committed, None)
+    }
+
+    /// The operation id of an idempotency key. The operation starts when the key is first used.
+    fn operation(&self, client: &Client, name: String) -> OperationId {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let nonce = Rng::from_number(known.len() as u64).bits();
+        *known.entry(name).or_insert(OperationId { started: client.node_time(), nonce })
+    }
+}
+
+fn written(outcome: Outcome, problem: Option<Problem>) -> Answer {
+    let (acks, hinted) = Default::default();
+    Answer::Written(Written {
+        outcome,
+        context: None,
+        dot: None,
+        siblings: 0,
+        acks,
+        hinted,
+        problem,
+        found: None,
+    })
+}
+
+fn unread(error: ReadError) -> Answer {
+    Answer::Refused(error.problem().clone())
+}
+
+fn unanswered(error: AskError) -> Answer {
+    Answer::Refused(match error {
+        AskError::Unavailable(problem) | AskError::Refused(problem) => problem,
+        AskError::NoSuchNode(_) => Problem::new(Code::BadRequest, error.to_string()),
+    })
+}

@@ -1,0 +1,145 @@
+//! The [`Platform`] on which the simulator runs the real client library: virtual time, one thread, and
+//! connections that pass requests and responses as values.
+//!
+//! ```text
+//! workload task ─▶ starling_client ─▶ ClientPlatform ── ClientAction ──▶ world::Clients ─▶ node
+//!       ▲                                   │ timers, tasks                    │ responses
+//!       └──────────── Executor ◀────────────┴──────────────────────────────────┘
+//! ```
+
+mod executor;
+mod link;
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_lite::future::{self, Boxed};
+use starling_client::platform::{Link, Platform};
+use starling_core::id::NodeId;
+use starling_core::ring::Ring;
+use starling_core::ring::member::RingMember;
+use starling_core::ring::replicas::Replicas;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::ClientFrame;
+
+pub(crate) use self::executor::{Executor, TaskId};
+use self::executor::{Shared, Timer};
+pub(crate) use self::link::Connection;
+use crate::host;
+
+/// How long a dial waits for a host that is down or paused.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often such a dial repeats its handshake.
+const HANDSHAKE_EVERY: Duration = Duration::from_millis(250);
+
+/// Something that the simulated world must do for a client.
+pub(crate) enum ClientAction {
+    /// Reply with the boot number of the host's process, or drop `reply` if the client cannot reach one.
+    Dial {
+        client: usize,
+        host: usize,
+        is_routed: bool,
+        reply: async_channel::Sender<u64>,
+    },
+    Send {
+        connection: Arc<Connection>,
+        frame: ClientFrame,
+    },
+}
+
+/// Where a client sends its attempts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// Wherever the library's routing sends them. As with QUIC, a host that is down or paused is just silent.
+    ///
+    /// With the other routes, a client learns at once that a host is down, so that it spends its time on
+    /// requests instead of timeouts.
+    Library,
+    /// Any of these nodes.
+    Among(Vec<NodeId>),
+    /// These nodes in order, starting over after the last.
+    InOrder(Vec<NodeId>),
+}
+
+/// The platform of one client.
+pub(crate) struct ClientPlatform {
+    shared: Arc<Mutex<Shared>>,
+    /// The client's number, which is also its session id on the nodes.
+    client: usize,
+    route: Mutex<(Route, Rng)>,
+    /// The number of requests sent, except those for the topology.
+    requests: Arc<AtomicU32>,
+}
+
+impl ClientPlatform {
+    pub(crate) fn set_route(&self, route: Route) {
+        lock(&self.route).0 = route;
+    }
+
+    /// The number of requests sent since the last call.
+    pub(crate) fn take_requests(&self) -> u32 {
+        self.requests.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Platform for ClientPlatform {
+    fn now(&self) -> Moment {
+        lock(&self.shared).now
+    }
+
+    fn sleep_until(&self, moment: Moment) -> Boxed<()> {
+        Box::pin(Timer::new(&self.shared, moment))
+    }
+
+    fn spawn(&self, task: Boxed<()>) {
+        lock(&self.shared).spawned.push(task);
+    }
+
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
+        let (shared, requests, client) = (Arc::clone(&self.shared), Arc::clone(&self.requests), self.client);
+        let (is_routed, started) = (lock(&self.route).0 == Route::Library, self.now());
+        Box::pin(async move {
+            let host = host::at_address(address).ok_or("no such host")?;
+            loop {
+                let (reply, accepted) = async_channel::bounded(1);
+                lock(&shared).actions.push(ClientAction::Dial { client, host, is_routed, reply });
+                if let Ok(boot) = accepted.recv().await {
+                    return Ok(link::open(shared, requests, (client, is_routed), (host, boot)));
+                }
+                let now = lock(&shared).now;
+                if !is_routed || now >= started + DIAL_TIMEOUT {
+                    return Err("nobody listens there".to_owned());
+                }
+                Timer::new(&shared, now + HANDSHAKE_EVERY).await;
+            }
+        })
+    }
+
+    fn ring(&self, members: Vec<RingMember>, replicas: Replicas) -> Boxed<Arc<Ring>> {
+        let rings = &mut lock(&self.shared).rings;
+        let known =
+            rings.iter().rev().find(|ring| ring.replicas() == replicas && ring.is_of(&members)).cloned();
+        Box::pin(future::ready(known.unwrap_or_else(|| {
+            let ring = Arc::new(Ring::build(&members, replicas));
+            rings.push(Arc::clone(&ring));
+            ring
+        })))
+    }
+
+    fn coordinator(&self, attempt: u32) -> Option<NodeId> {
+        match &mut *lock(&self.route) {
+            (Route::Library, _) => None,
+            (Route::Among(nodes), rng) => rng.pick(nodes).copied(),
+            (Route::InOrder(nodes), _) => nodes.iter().copied().cycle().nth(attempt as usize - 1),
+        }
+    }
+}
+
+/// The library requires `Send` and `Sync`, but a simulation has one thread, so its locks are never contended.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

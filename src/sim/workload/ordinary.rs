@@ -1,0 +1,287 @@
+//! The ordinary clients: they read, put and delete plain values, and remember the contexts that they get.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_check::history::{Action, Basis, Ending, FinalReads, Operation, Seen, WriteId};
+use starling_core::causality::ContextToken;
+use starling_core::config::Limits;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Code, Level, Mutation, Outcome, ReadAnswer, Written};
+
+use super::{Profile, SimClient, crowded_slots};
+
+/// An operation to execute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Read(Level),
+    /// A put with the context that the client holds.
+    Put,
+    PutBlind,
+    /// A delete with the context that the client holds.
+    Delete,
+    /// A delete without a context.
+    Sweep,
+    /// A put with an invalid context, which must be refused.
+    PutWrong,
+    /// Fetches the records of all replicas until they are equal.
+    Compare,
+}
+
+/// A context, and the writes whose values the client saw with it.
+#[derive(Clone)]
+pub(super) struct HeldContext {
+    token: ContextToken,
+    shown: BTreeSet<WriteId>,
+}
+
+/// The last context that a client got for each key.
+pub(super) type Contexts = Rc<RefCell<BTreeMap<Bytes, HeldContext>>>;
+
+pub(super) struct Ordinary {
+    pub(super) sim: SimClient,
+    pub(super) profile: Profile,
+    pub(super) held: Contexts,
+    /// The consistency level, if fixed.
+    pub(super) level: Option<Level>,
+    /// The deadline of the current operation, if it must succeed.
+    pub(super) must_succeed_by: Option<Moment>,
+    /// The history index of the operation in flight.
+    open: Option<usize>,
+}
+
+/// Runs random operations throughout the safety phase.
+pub(super) async fn run(sim: SimClient, profile: Profile) {
+    let mut client = Ordinary::new(sim, profile);
+    while client.sim.pause(client.profile.think_max).await {
+        if client.sim.now() < client.sim.run.idle_until.get() {
+            client.sim.sleep_until(client.sim.run.idle_until.get()).await;
+            continue;
+        }
+        let (key, first, second) = client.choose();
+        // The write of a read-modify-write depends on its read.
+        if client.execute(&key, first).await
+            && let Some(second) = second
+            && client.sim.pause(Duration::from_millis(2)).await
+        {
+            client.execute(&key, second).await;
+        }
+    }
+}
+
+impl Ordinary {
+    pub(super) fn new(sim: SimClient, profile: Profile) -> Ordinary {
+        Ordinary { sim, profile, held: Contexts::default(), level: None, must_succeed_by: None, open: None }
+    }
+
+    /// Chooses a key, and one or two operations on it.
+    fn choose(&mut self) -> (Bytes, Step, Option<Step>) {
+        let (Profile { keys, weights, .. }, rng) = (&self.profile, &mut self.sim.rng);
+        // Draw an upper bound first, so that low-numbered keys are used more often.
+        let bound = rng.below(u64::from(*keys)) + 1;
+        let key = crowded_slots::name(rng.below(bound), self.profile.page_keys.is_some());
+        let (drawn, mut sum) = (rng.below(weights.iter().sum()), 0);
+        let choice = weights.iter().position(|weight| {
+            sum += weight;
+            drawn < sum
+        });
+        let (knows, read) = (self.held.borrow().contains_key(&key), Step::Read(Level::Majority));
+        match choice {
+            Some(1) => (key, read, Some(Step::Put)),
+            Some(2) => (key, Step::PutBlind, None),
+            Some(3) if knows => (key, Step::Put, None),
+            Some(4) if knows => (key, Step::Delete, None),
+            Some(4) => (key, read, Some(Step::Delete)),
+            Some(5) => (key, Step::Sweep, None),
+            Some(6) => (key, Step::PutWrong, None),
+            _ => (key, read, None),
+        }
+    }
+
+    /// Runs an operation and records it. Returns whether the client can go on with the next.
+    pub(super) async fn execute(&mut self, key: &Bytes, step: Step) -> bool {
+        match step {
+            Step::Read(r) => self.read(key, r).await,
+            Step::Compare => self.compare(key).await,
+            Step::Put | Step::PutBlind | Step::Delete | Step::Sweep | Step::PutWrong => {
+                self.write(key, step).await
+            }
+        }
+    }
+
+    async fn read(&mut self, key: &Bytes, r: Level) -> bool {
+        let is_final = r == Level::All && self.must_succeed_by.is_some();
+        let r = if r == Level::Majority { self.draw_level() } else { r };
+        let atomic = self.draw_option(self.profile.atomic_per_mille);
+        let (index, (deadline, attempts)) = (self.begin(key, Action::Read { r, atomic }), self.limits());
+        let Ok(reading) = self.sim.get(key, r, atomic).deadline(deadline).attempts(attempts).await else {
+            self.end(Ending::Unavailable);
+            return false;
+        };
+        let read = ReadAnswer::from(reading);
+        let seen = Seen::of(&read.values, read.deleted);
+        match read.context {
+            Some(token) => {
+                self.held.borrow_mut().insert(key.clone(), HeldContext { token, shown: seen.ids() })
+            }
+            None => self.held.borrow_mut().remove(key),
+        };
+        if is_final {
+            self.sim
+                .history()
+                .final_reads
+                .insert(key.clone(), FinalReads { read: index, owners: Vec::new() });
+        }
+        self.end(Ending::Answered(seen));
+        true
+    }
+
+    async fn write(&mut self, key: &Bytes, step: Step) -> bool {
+        self.sim.run.writes.update(|writes| writes + 1);
+        let (id, deletes) = (WriteId(self.sim.run.writes.get()), matches!(step, Step::Delete | Step::Sweep));
+        let sent = self.held.borrow().get(key).filter(|_| matches!(step, Step::Put | Step::Delete)).cloned();
+        let (basis, context) = match &sent {
+            _ if step == Step::PutWrong => (Basis::Nothing, Some(self.wrong_token(key))),
+            Some(held) => (Basis::Shown(held.shown.clone()), Some(held.token.clone())),
+            None if deletes => (Basis::CurrentValues, None),
+            None => (Basis::Shown(BTreeSet::new()), None),
+        };
+        let (w, sloppy) = (self.draw_level(), self.draw_option(self.profile.sloppy_per_mille));
+        let index = self.begin(key, Action::Write { id, deletes, basis, w, sloppy });
+        let (deadline, attempts) = self.limits();
+        let put = self.sim.write(key, Mutation::plain((!deletes).then(|| id.to_value()), context));
+        let put = if sloppy { put.sloppy() } else { put };
+        let written = put.w(w).deadline(deadline).attempts(attempts).answer().await;
+        if written.outcome == Outcome::Committed {
+            self.remember(key, (!deletes).then_some(id), sent, &written);
+            self.sim.history().set_acks(index, written.acks.len());
+            self.end(Ending::Committed(written.dot));
+            return true;
+        }
+        self.end(if written.outcome == Outcome::Unknown { Ending::Unknown } else { Ending::NotApplied });
+        // The library does not recover yet if the nodes disagree about the time.
+        let is_about_time =
+            |code| !self.profile.clocks_agree && matches!(code, Code::BadRequest | Code::OperationExpired);
+        let is_excused =
+            written.problem.is_some_and(|problem| self.is_full(problem.code) || is_about_time(problem.code));
+        if is_excused {
+            self.sim.history().operations[index].must_succeed_by = None;
+        }
+        is_excused
+    }
+
+    /// Whether a write was refused only because the seed chose very low limits. With low limits, the operation
+    /// ids that a record keeps for deduplication (for up to a minute) can fill the record on their own. With
+    /// the default limits, a required write must still succeed.
+    fn is_full(&self, code: Code) -> bool {
+        matches!(code, Code::RecordTooLarge | Code::TooManySiblings)
+            && self.profile.limits != Limits::default()
+    }
+
+    /// Keeps the context of a committed write. `put` is `None` for a delete.
+    fn remember(&self, key: &Bytes, put: Option<WriteId>, sent: Option<HeldContext>, written: &Written) {
+        let Some(token) = written.context.clone() else { return };
+        // If the written value is the only sibling, the client has seen everything that the new context
+        // covers. Otherwise it has seen only the values that came with the context that it sent.
+        let is_echo = sent.as_ref().is_some_and(|held| held.token == token);
+        let mut shown = sent.map(|held| held.shown).unwrap_or_default();
+        let is_replaced = |id| is_echo && self.sim.history().may_be_replaced(key, id);
+        shown.extend(put.filter(|id| written.siblings == 1 && !is_replaced(*id)));
+        self.held.borrow_mut().insert(key.clone(), HeldContext { token, shown });
+    }
+
+    async fn compare(&mut self, key: &Bytes) -> bool {
+        let read = self.begin(key, Action::Compare);
+        while self.must_succeed_by.is_some_and(|deadline| self.sim.now() < deadline) {
+            if let Ok(explanation) = self.sim.client.explain(key).await {
+                let replicas = explanation.replicas.into_iter();
+                let owners: Vec<_> = replicas.map(|replica| (replica.node, replica.record.ok())).collect();
+                let mut history = self.sim.history();
+                let is_equal = history.owners_since(self.sim.now()).any(|count| count == owners.len())
+                    && owners.iter().all(|(_, record)| record.is_some() && *record == owners[0].1);
+                let reads = history.final_reads.entry(key.clone());
+                reads.or_insert(FinalReads { read, owners: Vec::new() }).owners = owners;
+                drop(history);
+                if is_equal {
+                    self.end(Ending::Equal);
+                    return true;
+                }
+            }
+            self.sim.pause(Duration::from_secs(1)).await;
+        }
+        self.end(Ending::Unavailable);
+        false
+    }
+
+    fn draw_level(&mut self) -> Level {
+        if self.level.is_none() && self.draw_option(self.profile.odd_level_per_mille) {
+            return [Level::One, Level::All, Level::Count(2)][self.sim.rng.index(3)];
+        }
+        self.level.unwrap_or(Level::Majority)
+    }
+
+    /// Operations that must succeed use the default options.
+    fn draw_option(&mut self, per_mille: u32) -> bool {
+        self.must_succeed_by.is_none() && self.sim.rng.chance(per_mille)
+    }
+
+    /// The time limit and the maximum number of attempts of the next operation.
+    fn limits(&self) -> (Duration, u32) {
+        match self.must_succeed_by {
+            Some(deadline) => (deadline.since(self.sim.now()), u32::MAX),
+            None => (self.profile.deadline, self.profile.attempts_max),
+        }
+    }
+
+    fn begin(&mut self, key: &Bytes, action: Action) -> usize {
+        self.sim.platform.take_requests();
+        let operations = &mut self.sim.history().operations;
+        operations.push(Operation {
+            client: self.sim.id(),
+            key: key.clone(),
+            action,
+            invoked: self.sim.now(),
+            ended: Moment::NEVER,
+            ending: Ending::Open,
+            attempts: 0,
+            must_succeed_by: self.must_succeed_by,
+        });
+        *self.open.insert(operations.len() - 1)
+    }
+
+    fn end(&mut self, ending: Ending) {
+        let mut history = self.sim.history();
+        let Some(operation) = self.open.take().and_then(|index| history.operations.get_mut(index)) else {
+            return;
+        };
+        let is_write = matches!(operation.action, Action::Write { .. });
+        operation.ending = if ending == Ending::Unknown && !is_write { Ending::Unavailable } else { ending };
+        (operation.ended, operation.attempts) = (self.sim.now(), self.sim.platform.take_requests());
+    }
+
+    /// A context that every node must refuse for this key, because it belongs to another key or has a flipped
+    /// bit.
+    fn wrong_token(&mut self, key: &Bytes) -> ContextToken {
+        let (held, rng) = (self.held.borrow(), &mut self.sim.rng);
+        let others: Vec<&Bytes> = held.keys().filter(|other| *other != key).collect();
+        if rng.chance(500)
+            && let Some(held) = rng.pick(&others).and_then(|other| held.get(*other))
+        {
+            return held.token.clone();
+        }
+        let mut bytes = held.get(key).map_or(vec![1; 40], |held| held.token.as_bytes().to_vec());
+        let at = rng.index(bytes.len());
+        bytes[at] ^= 1 << rng.below(8);
+        ContextToken::from(Bytes::from(bytes))
+    }
+}
+
+impl Drop for Ordinary {
+    /// Records the outcome of an operation whose task is cancelled.
+    fn drop(&mut self) {
+        self.end(Ending::Unknown);
+    }
+}
