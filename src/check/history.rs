@@ -120,6 +120,16 @@ pub struct History {
     pub watch: Option<watch::Watched>,
     /// Values with a TTL, each under its own key.
     pub expiring: Vec<ExpiringValue>,
+    /// The terms of all leases, in the order in which they were granted.
+    pub leases: Vec<LeaseTerm>,
+    /// The number of clients that asked the healed cluster for a free lease, and never got it.
+    pub leases_owed: u32,
+    /// Each time that all clocks jumped, and when the last node had followed them.
+    pub time_steps: Vec<(Moment, Moment)>,
+    /// Whether several clocks are wrong by different amounts, so that nothing is promised about expiry.
+    pub clocks_diverge: bool,
+    /// Whether several clocks may differ by more than leases allow.
+    pub clocks_are_skewed: bool,
     /// Counters, each incremented by a single client.
     pub counters: Vec<Counter>,
     /// Keys that clients update by compare-and-set.
@@ -176,6 +186,19 @@ pub struct ExpiringValue {
     pub committed: Option<Moment>,
     /// The successful reads: start, end, and whether a value was returned.
     pub reads: Vec<(Moment, Moment, bool)>,
+}
+
+/// The time for which one client believed that it held a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseTerm {
+    pub client: u32,
+    pub name: Bytes,
+    /// The fencing token.
+    pub token: u64,
+    pub asked: Moment,
+    pub granted: Moment,
+    /// When the client began to release the lease, or when its last renewal ran out.
+    pub until: Moment,
 }
 
 /// The operations on one counter.
@@ -463,6 +486,20 @@ impl History {
     pub fn may_be_reaped(&self, key: &Bytes, dot: Dot) -> bool {
         let of_key = self.reaped.as_ref().map(|reaped| reaped.get(key));
         of_key.is_none_or(|reaped| reaped.is_some_and(|dots| dots.contains(&dot)))
+    }
+
+    /// Whether most clocks may have jumped at some point of the run.
+    #[must_use]
+    pub fn has_time_steps(&self) -> bool {
+        self.clocks_diverge || !self.time_steps.is_empty()
+    }
+
+    /// Whether node time ran without a jump from `from` to `to`. If not, a value may have expired early, or
+    /// returned after it had expired.
+    #[must_use]
+    pub fn is_time_steady(&self, from: Moment, to: Moment) -> bool {
+        !self.clocks_diverge
+            && self.time_steps.iter().all(|(stepped, followed)| to < *stepped || *followed < from)
     }
 
     /// Whether another write that has started may have replaced this one. The response to a retry then counts

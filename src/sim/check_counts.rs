@@ -33,6 +33,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
         Invariant::Registers => "operations on registers",
         Invariant::Inserts => "bulk insert entries",
         Invariant::SharedKeys => "operations on shared keys",
+        Invariant::Leases => "lease terms",
         _ => "runs",
     }
 }
@@ -84,6 +85,7 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     counts.insert(Invariant::Registers, operations.sum());
     let operations = history.shared_keys.iter().map(|key| key.operations.len() as u64);
     counts.insert(Invariant::SharedKeys, operations.sum());
+    counts.insert(Invariant::Leases, history.leases.len() as u64);
     counts.insert(Invariant::DeletionsForgotten, u64::from(seen.has_awaited_reaps));
     for invariant in [Invariant::ExactSiblings, Invariant::Convergence] {
         counts.insert(invariant, history.final_reads.len() as u64);

@@ -35,6 +35,11 @@ impl Clock {
         self.wall_offset_ms += by_ms;
     }
 
+    /// The sum of the skew and all jumps.
+    pub(super) fn offset_ms(&self) -> i64 {
+        self.wall_offset_ms
+    }
+
     /// Reads both clocks at virtual time `at`.
     pub(super) fn now(&self, at: Moment) -> Now {
         let elapsed = self.run(at);

@@ -101,6 +101,16 @@ pub enum Fault {
         /// How long.
         span: Duration,
     },
+    /// The one wrong clock is set to a new offset from the others.
+    WrongClock {
+        /// The offset.
+        off_ms: i64,
+    },
+    /// All wall clocks jump.
+    Step {
+        /// By how much.
+        by_ms: i64,
+    },
     /// A wall clock jumps.
     Jump {
         /// The host.
@@ -203,6 +213,13 @@ impl Swarm {
             drawn.remove(&FaultKind::CrashApplied);
             drawn.remove(&FaultKind::CrashDurable);
         }
+        // Each of these faults has its own guarantee, which holds only if the clocks are otherwise right.
+        if drawn.contains(&FaultKind::Step) {
+            drawn.remove(&FaultKind::WrongClock);
+        }
+        if drawn.contains(&FaultKind::Step) || drawn.contains(&FaultKind::WrongClock) {
+            drawn.retain(|kind| !matches!(kind, FaultKind::Skew | FaultKind::Jump));
+        }
         let kinds = only.cloned().unwrap_or(drawn);
         let interval = Duration::from_millis(one_of(rng, &[300, 1_000, 3_000, 10_000]));
         let span_max = Duration::from_millis(one_of(rng, &[500, 3_000, 10_000, 20_000]));
@@ -249,7 +266,8 @@ impl Swarm {
         swarm
     }
 
-    /// Whether any two nodes' clocks always agree to within `span_ms`, ignoring drift.
+    /// Whether any two nodes' clocks always agree to within `span_ms`, ignoring drift and the
+    /// [one wrong clock](FaultKind::WrongClock).
     #[must_use]
     pub fn clocks_agree_within(&self, span_ms: u64) -> bool {
         // Several jumps can add up, so each must be much smaller than the span.
@@ -289,6 +307,13 @@ impl Swarm {
                 let by_ms = rng.between(0, 2 * self.jump_ms) as i64 - self.jump_ms as i64;
                 Fault::Jump { host, by_ms }
             }
+            FaultKind::WrongClock => {
+                Fault::WrongClock { off_ms: if rng.chance(200) { 0 } else { clock_error(rng) } }
+            }
+            // Most opportunities pass, so that the nodes can settle between two steps.
+            FaultKind::Step if rng.chance(self.interval.as_millis() as u32 / 3) => {
+                Fault::Step { by_ms: clock_error(rng) }
+            }
             FaultKind::SlowDisk => Fault::SlowDisk { host, slowness: one_of(rng, &[10_000, 100_000]), span },
             _ if hosts < 2 || kind.is_condition() => return None,
             FaultKind::Clog => {
@@ -302,6 +327,12 @@ impl Swarm {
         };
         Some((kind, fault))
     }
+}
+
+/// A clock error in milliseconds, from less than the allowed skew up to hours, in either direction.
+pub(super) fn clock_error(rng: &mut Rng) -> i64 {
+    let most = one_of(rng, &[1_000, 15_000, 90_000, 10_800_000]);
+    rng.between(most / 3, most) as i64 * if rng.chance(500) { 1 } else { -1 }
 }
 
 fn one_of(rng: &mut Rng, choices: &[u64]) -> u64 {

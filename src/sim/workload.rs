@@ -11,6 +11,7 @@ mod crowded_slots;
 mod direct_reads;
 mod expirations;
 mod inserts;
+mod leases;
 mod listings;
 mod ordinary;
 mod profile;
@@ -99,8 +100,11 @@ impl Workload {
         if profile.lister {
             self.start_anywhere(hosts, listings::run);
         }
-        if profile.expirer && uses_expiry {
+        if profile.expirer {
             self.start_anywhere(hosts, expirations::run);
+        }
+        for _ in (0..leases::CLIENTS).filter(|_| profile.lessees) {
+            self.start_anywhere(hosts, leases::run);
         }
         if profile.adder {
             self.start_anywhere(hosts, additions::run);

@@ -13,6 +13,7 @@
 mod backups;
 mod checkers;
 mod clients;
+mod clock_faults;
 mod cluster;
 mod core_phase;
 mod dependencies;
@@ -257,6 +258,7 @@ impl World {
                 }
                 self.nemesis.schedule_next(&mut self.cluster);
             }
+            Event::StepCheck => clock_faults::check_step(cluster, &mut clients.workload.history()),
             Event::EndFault(end) => nemesis::end_fault(cluster, end),
             Event::Resume { host } if cluster.is_paused(host) => {}
             Event::Resume { host } => {
@@ -292,7 +294,9 @@ impl World {
             Fault::Pause { host, span } => cluster.pause(host, span),
             Fault::Cut { shape, links, span } => nemesis::partition(cluster, &shape, links, span),
             Fault::Clog { link, delay, span } => nemesis::clog(cluster, link, delay, span),
-            Fault::Jump { host, by_ms } => nemesis::jump_clock(cluster, host, by_ms),
+            Fault::Jump { host, by_ms } => clock_faults::jump(cluster, host, by_ms),
+            Fault::WrongClock { off_ms } => clock_faults::set_wrong_clock(cluster, off_ms),
+            Fault::Step { by_ms } => clock_faults::step(cluster, &mut self.clients.workload.history(), by_ms),
             Fault::SlowDisk { host, slowness, span } => nemesis::slow_disk(cluster, host, slowness, span),
             Fault::SyncError { host } => nemesis::fail_next_sync(cluster, host),
             Fault::FullDisk { host, span } => nemesis::fill_disk(cluster, host, span),

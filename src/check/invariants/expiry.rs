@@ -13,14 +13,15 @@ pub(super) const CLOCKS_WITHIN: Duration = Duration::from_millis(1_500);
 /// Checks every read of a value with a TTL. Each such key is written only once.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    history.expiring.iter().filter_map(first_wrong_read).collect()
+    history.expiring.iter().filter_map(|value| first_wrong_read(history, value)).collect()
 }
 
-fn first_wrong_read(value: &ExpiringValue) -> Option<Violation> {
+fn first_wrong_read(history: &History, value: &ExpiringValue) -> Option<Violation> {
     let expires = value.started + value.ttl;
     let is_wrong = |(invoked, ended, is_found): &&(Moment, Moment, bool)| {
         let is_committed = value.committed.is_some_and(|committed| committed < *invoked);
         match is_found {
+            _ if !history.is_time_steady(value.started, *ended) => false,
             true => *invoked > expires + CLOCKS_WITHIN,
             false => is_committed && *ended + CLOCKS_WITHIN < expires,
         }

@@ -37,6 +37,7 @@
 //! | 30 | [`watches`] | | the changes that a watch reported, against the final reads |
 //! | 31 | [`inserts`] | | committed entries of bulk inserts |
 //! | 32 | [`shared_keys`] | | reads, conditional writes, inserts and listings of keys that combine features |
+//! | 33 | [`leases`] | | the terms of leases |
 //!
 //! Each checker's tests include histories that violate its invariant: a checker that cannot fail is
 //! worthless.
@@ -57,6 +58,7 @@ pub mod exact_siblings;
 pub mod expiry;
 pub mod hints_drain;
 pub mod inserts;
+pub mod leases;
 pub mod listed_keys;
 pub mod liveness;
 pub mod no_lost_write;
@@ -138,6 +140,8 @@ pub enum Invariant {
     Inserts,
     /// 32: puts, TTLs, counters, CAS and bulk inserts keep their guarantees when they are mixed on one key.
     SharedKeys,
+    /// 33: a lease has one holder at a time, and its fencing tokens increase.
+    Leases,
 }
 
 impl Invariant {
@@ -177,6 +181,7 @@ impl Invariant {
             Invariant::Watches => 30,
             Invariant::Inserts => 31,
             Invariant::SharedKeys => 32,
+            Invariant::Leases => 33,
         }
     }
 
@@ -217,6 +222,7 @@ impl Invariant {
             Invariant::Watches => "a watch misses no change",
             Invariant::Inserts => "a bulk insert writes only new keys",
             Invariant::SharedKeys => "features that share a key keep their guarantees",
+            Invariant::Leases => "a lease has one holder, and its tokens increase",
         }
     }
 
@@ -257,6 +263,7 @@ impl Invariant {
             Invariant::Watches => "a watch misses no change",
             Invariant::Inserts => "an insert writes new keys only",
             Invariant::SharedKeys => "features that share a key keep their guarantees",
+            Invariant::Leases => "a lease has one holder, and its tokens increase",
         }
     }
 }
@@ -305,7 +312,7 @@ pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// The invariants that clients can observe, with their checkers. A checker normally reports only the first
 /// violation on each key.
-pub const CHECKERS: [(Invariant, Checker); 19] = [
+pub const CHECKERS: [(Invariant, Checker); 20] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
     (Invariant::NoResurrection, no_resurrection::check),
@@ -325,6 +332,7 @@ pub const CHECKERS: [(Invariant, Checker); 19] = [
     (Invariant::Watches, watches::check),
     (Invariant::Inserts, inserts::check),
     (Invariant::SharedKeys, shared_keys::check),
+    (Invariant::Leases, leases::check),
 ];
 
 /// Runs all checkers on a history.

@@ -14,9 +14,6 @@ use super::{Invariant, Violation, seconds};
 /// Checks each register independently.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    if !history.retries_are_exact {
-        return Vec::new();
-    }
     history.registers.iter().filter_map(problem).collect()
 }
 

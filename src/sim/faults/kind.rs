@@ -19,6 +19,10 @@ pub enum FaultKind {
     Clog,
     /// A wall clock jumps.
     Jump,
+    /// One node's wall clock is wrong, possibly from the start, and jumps. The others stay right.
+    WrongClock,
+    /// All wall clocks jump by the same amount.
+    Step,
     /// A disk becomes slow.
     SlowDisk,
     /// A sync fails. The node must exit, because it cannot know what reached the disk.
@@ -77,7 +81,7 @@ pub enum FaultKind {
 }
 
 /// All kinds with their command-line names.
-pub const FAULT_KINDS: [(FaultKind, &str); 31] = [
+pub const FAULT_KINDS: [(FaultKind, &str); 33] = [
     (FaultKind::Crash, "crash"),
     (FaultKind::Stop, "stop"),
     (FaultKind::Pause, "pause"),
@@ -86,6 +90,8 @@ pub const FAULT_KINDS: [(FaultKind, &str); 31] = [
     (FaultKind::Odd, "odd"),
     (FaultKind::Clog, "clog"),
     (FaultKind::Jump, "jump"),
+    (FaultKind::WrongClock, "wrong-clock"),
+    (FaultKind::Step, "step"),
     (FaultKind::SlowDisk, "slow-disk"),
     (FaultKind::SyncError, "sync-error"),
     (FaultKind::FullDisk, "full-disk"),
@@ -137,7 +143,8 @@ impl FaultKind {
             FaultKind::Delay | FaultKind::Sync | FaultKind::Skew => 750,
             FaultKind::Loss => 600,
             FaultKind::Drift => 650,
-            FaultKind::Zombie | FaultKind::Ring => 150,
+            FaultKind::WrongClock => 250,
+            FaultKind::Zombie | FaultKind::Ring | FaultKind::Step => 150,
             kind if kind.is_condition() => 500,
             _ => 400,
         }

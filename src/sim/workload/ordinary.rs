@@ -162,11 +162,7 @@ impl Ordinary {
             return true;
         }
         self.end(if written.outcome == Outcome::Unknown { Ending::Unknown } else { Ending::NotApplied });
-        // The library does not recover yet if the nodes disagree about the time.
-        let is_about_time =
-            |code| !self.profile.clocks_agree && matches!(code, Code::BadRequest | Code::OperationExpired);
-        let is_excused =
-            written.problem.is_some_and(|problem| self.is_full(problem.code) || is_about_time(problem.code));
+        let is_excused = written.problem.is_some_and(|problem| self.is_full(problem.code));
         if is_excused {
             self.sim.history().operations[index].must_succeed_by = None;
         }

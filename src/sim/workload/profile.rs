@@ -49,8 +49,11 @@ pub(crate) struct Profile {
     pub(crate) lister: bool,
     /// Whether the TTL client runs.
     pub(crate) expirer: bool,
-    /// Whether the clocks agree well enough to check expiry. If not, no client uses TTLs.
+    /// Whether all clocks but one keep agreeing. If not, expired values may return, so only the TTL client and
+    /// the lease clients use TTLs.
     pub(crate) clocks_agree: bool,
+    /// Whether the lease clients run.
+    pub(crate) lessees: bool,
     /// Whether the counter client runs.
     pub(crate) adder: bool,
     /// Whether the CAS clients run.
@@ -116,6 +119,7 @@ impl Profile {
             page_keys: None,
             lister: false,
             expirer: false,
+            lessees: false,
             clocks_agree: false,
             adder: false,
             swappers: false,
@@ -152,6 +156,7 @@ impl Profile {
             page_keys: crowded_slots::draw(seed),
             lister,
             expirer,
+            lessees: rng.chance(FEATURE_PER_MILLE),
             adder,
             swappers,
             atomic_clients: swappers && rng.chance(500),
@@ -162,6 +167,11 @@ impl Profile {
             awaits_reaps,
             ..self
         }
+    }
+
+    /// Whether any client writes values with a TTL.
+    pub(crate) fn has_ttls(&self) -> bool {
+        self.expirer || self.lessees || self.clocks_agree && (self.swappers || self.sharers)
     }
 
     /// Resets the node limits to their defaults.

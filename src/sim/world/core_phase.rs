@@ -35,9 +35,6 @@ const CORE_PHASE_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of keys to check.
 const KEYS_MAX: usize = 12;
 
-/// How far an operation's start time may be ahead of node time.
-const STARTED_AHEAD_MS: u64 = 10_000;
-
 /// The state of a node outside the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OutsideState {
@@ -57,11 +54,8 @@ enum OutsideState {
 pub(super) fn run(world: &mut World) {
     let cluster = &mut world.cluster;
     let hosts = cluster.hosts.len();
-    // Node time follows the members' clocks. If the clocks are far apart, a membership change can move
-    // node time backwards, so that operations in flight appear to start in the future.
-    let may_time_jump = cluster.swarm.changes_ring() && !cluster.swarm.clocks_agree_within(STARTED_AHEAD_MS);
     // Until bootstrap completes, the cluster legitimately waits for all its nodes.
-    if hosts < 3 || !cluster.hosts.are_bootstrapped() || may_time_jump || !cluster.is_ok() {
+    if hosts < 3 || !cluster.hosts.are_bootstrapped() || !cluster.is_ok() {
         return;
     }
     let mut order: Vec<usize> = (0..hosts).collect();

@@ -112,6 +112,8 @@ pub(super) enum Event {
     /// A client learns that its connection's process is gone.
     Reset(Arc<Connection>),
     ClientTimer,
+    /// Checks whether the nodes have followed a step of all clocks.
+    StepCheck,
     NextFault,
     EndFault(FaultEnd),
     Start {

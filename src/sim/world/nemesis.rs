@@ -166,11 +166,6 @@ pub(super) fn clog(cluster: &mut Cluster, link: (usize, usize), delay: Duration,
     cluster.queue.push_after(span, Event::EndFault(FaultEnd::Clog(link)));
 }
 
-pub(super) fn jump_clock(cluster: &mut Cluster, host: usize, by_ms: i64) {
-    cluster.note(|| format!("the wall clock of {} jumps by {by_ms} ms", host::name(host)));
-    cluster.hosts[host].clock.jump(by_ms);
-}
-
 pub(super) fn slow_disk(cluster: &mut Cluster, host: usize, slowness: u64, span: Duration) {
     cluster.note(|| format!("the disk of {} is slow for {span:?}", host::name(host)));
     cluster.hosts[host].slowness += slowness;

@@ -9,7 +9,7 @@ use starling_core::time::Moment;
 
 use super::event_queue::Event;
 use super::recorder::Recorder;
-use super::{BOOTSTRAP_MAX, RECOVERY_MAX, World, core_phase, final_checks, liveness};
+use super::{BOOTSTRAP_MAX, RECOVERY_MAX, World, clock_faults, core_phase, final_checks, liveness};
 use crate::check_counts::{self, ObserverCounts};
 use crate::faults::FaultKind;
 use crate::options::Options;
@@ -41,6 +41,7 @@ pub(crate) fn record(options: &Options, key: Bytes, mut recorder: Recorder) -> (
 }
 
 fn safety_phase(world: &mut World, duration: Duration) {
+    clock_faults::set_initial_clocks(&mut world.cluster);
     for host in 0..world.cluster.hosts.len() {
         let delay = world.cluster.random_millis((0, 300));
         world.cluster.queue.push_after(delay, Event::Start { host });
@@ -61,6 +62,10 @@ fn safety_phase(world: &mut World, duration: Duration) {
 fn liveness_phase(world: &mut World) {
     core_phase::run(world);
     world.heal();
+    // Nodes that cannot agree on the time refuse to read values with a TTL.
+    if world.clients.workload.profile.has_ttls() || world.cluster.rng.chance(500) {
+        clock_faults::correct(&mut world.cluster);
+    }
     liveness::await_service(world, RECOVERY_MAX, "after healing");
     liveness::await_ring_changes(world);
     if world.cluster.swarm.changes_ring() && liveness::is_ring_stuck(&world.cluster.hosts) {

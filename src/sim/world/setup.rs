@@ -12,6 +12,7 @@ use super::nemesis::Nemesis;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::fault_filter::FaultFilter;
+use crate::faults::FaultKind;
 use crate::faults::Swarm;
 use crate::host::{self, Host};
 use crate::hosts::Hosts;
@@ -50,7 +51,11 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         // Slow the ordinary clients down, so that the shared-key clients do not make the run more expensive.
         profile.think_max *= 2;
     }
-    profile.clocks_agree = swarm.clocks_agree_within(1_000);
+    let steps = swarm.kinds.contains(&FaultKind::Step);
+    // The one wrong clock is an exception only if the others agree closely.
+    let allowed_ms = if steps || swarm.kinds.contains(&FaultKind::WrongClock) { 100 } else { 1_000 };
+    let clocks_diverge = !swarm.clocks_agree_within(allowed_ms);
+    profile.clocks_agree = !clocks_diverge && !steps;
 
     let hosts = (0..layout.nodes()).filter_map(|index| {
         let mut config = host::config(index, layout.nodes()).ok()?;
@@ -68,7 +73,9 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     let history = History {
         owners: layout.owners(),
         owners_change: swarm.changes_ring(),
-        retries_are_exact: swarm.clocks_agree_within(40_000),
+        retries_are_exact: swarm.clocks_agree_within(40_000) && !steps,
+        clocks_diverge,
+        clocks_are_skewed: !swarm.clocks_agree_within(100),
         ..History::default()
     };
     let owners_max = swarm.replicas_min.map_or(layout.owners(), |_| hosts.len().min(Replicas::MAX.into()));
