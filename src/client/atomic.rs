@@ -15,9 +15,10 @@ use starling_core::causality::{Revision, number_in};
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Problem};
 
-use self::call::{Access, Call, CallResult, Function, lock};
+use self::call::{Access, Call, CallResult, Function};
 pub use self::entry::AtomicEntry;
 pub(crate) use self::queue::Queues;
+use crate::cluster::lock;
 use crate::{Client, ReadError, WriteError, bytes_of};
 
 /// Linearizable operations on one key. Created by [`Client::atomic`].
@@ -75,7 +76,7 @@ impl Client {
     /// Returns the client's estimate of node time, the clock by which values expire. Sends no request.
     #[must_use]
     pub fn node_time(&self) -> WallTime {
-        self.cluster.view().time_at(self.cluster.now())
+        self.cluster.time().at(self.cluster.now())
     }
 }
 

@@ -10,6 +10,7 @@ use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Top
 
 use super::connection::remaining_ms;
 use super::error::{ConnectError, SeedError};
+use super::node_time::NodeTime;
 use super::platform::{Link, Platform};
 
 /// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). It is long enough that a
@@ -20,8 +21,7 @@ const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
 pub(super) struct ContactedNode {
     pub(super) link: Link,
     pub(super) topology: Topology,
-    pub(super) asked: Moment,
-    pub(super) answered: Moment,
+    pub(super) time: NodeTime,
 }
 
 /// Asks the seeds for the topology, staggered by [`NEXT_SEED_AFTER`], and returns the first response.
@@ -62,7 +62,8 @@ async fn ask_for_topology(
     link.receiver.receive(&mut frames).await.map_err(|problem| problem.message)?;
     match frames.into_iter().next() {
         Some(AnswerFrame { id: 0, answer: Answer::Topology(topology) }) => {
-            Ok(ContactedNode { link, topology, asked, answered: platform.now() })
+            let time = NodeTime::new(topology.time, asked, platform.now(), platform.asleep());
+            Ok(ContactedNode { link, topology, time })
         }
         Some(AnswerFrame { answer: Answer::Refused(problem), .. }) => Err(problem.message),
         _ => Err("unexpected response to the topology request".to_owned()),

@@ -19,7 +19,7 @@ use starling_core::id::NodeId;
 use starling_core::ring::member::Zone;
 use starling_core::rng::Rng;
 use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
-use starling_core::time::Moment;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Code, Problem};
 
 use super::atomic::Queues;
@@ -27,6 +27,7 @@ use super::bootstrap::{self, ContactedNode};
 use super::cluster_view::ClusterView;
 use super::connection::{Attempt, Connection, ConnectionLoad};
 use super::latency::RequestKind;
+use super::node_time::{Estimator, NodeTime};
 use super::options::Settings;
 use super::platform::{Link, Platform};
 use super::routing::{Candidate, Candidates, Reachability, Refusals};
@@ -55,6 +56,7 @@ pub(super) struct Cluster {
     /// Separate from the read throttle, because reads keep working while disks reject writes.
     pub(super) write_throttle: Throttle,
     pub(super) atomic_queues: Queues,
+    pub(super) time: Mutex<Estimator>,
     /// Issues the operation ids of atomic updates.
     session: Mutex<Session>,
     /// `HOST:PORT` names to resolve when no known node responds.
@@ -119,6 +121,7 @@ impl Cluster {
         platform: Arc<dyn Platform>,
         options: Settings,
         view: ClusterView,
+        time: NodeTime,
         rng: Rng,
     ) -> Cluster {
         Cluster {
@@ -127,6 +130,7 @@ impl Cluster {
             read_throttle: Throttle::new(),
             write_throttle: Throttle::new(),
             atomic_queues: Queues::default(),
+            time: Mutex::new(Estimator { estimate: time, dissenter: None }),
             session: Mutex::default(),
             platform,
             host_names: Mutex::default(),
@@ -145,6 +149,11 @@ impl Cluster {
 
     pub(super) fn now(&self) -> Moment {
         self.platform.now()
+    }
+
+    /// The current estimate of node time.
+    pub(super) fn time(&self) -> NodeTime {
+        lock(&self.time).estimate
     }
 
     pub(super) fn view(&self) -> Arc<ClusterView> {
@@ -168,9 +177,8 @@ impl Cluster {
         draw(&mut lock(&self.rng))
     }
 
-    /// The id of a write that starts at `now`.
-    pub(super) fn next_operation(&self, in_session: bool, now: Moment) -> OperationId {
-        let started = self.view().time_at(now);
+    /// The id of a write that starts at this node time.
+    pub(super) fn next_operation(&self, in_session: bool, started: WallTime) -> OperationId {
         self.with_rng(|rng| match in_session {
             true => self.session.lock().unwrap_or_else(PoisonError::into_inner).next_operation(started, rng),
             false => OperationId { started, nonce: rng.bits() },
@@ -628,6 +636,6 @@ fn client_closed() -> Problem {
 
 /// Locks a mutex, ignoring poisoning: nothing here panics while holding a lock, and the state is consistent
 /// after every statement.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,18 +1,15 @@
-//! The client's view of the cluster: members, ring and node time, derived from one node's topology response.
+//! The client's view of the cluster: members and ring, derived from one node's topology response.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use starling_core::id::NodeId;
 use starling_core::ring::Ring;
 use starling_core::ring::entry::{Name, Stage};
 use starling_core::ring::member::RingMember;
 use starling_core::ring::slot::Slot;
-use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Health, MemberView, Topology};
 
-use super::node_time::NodeTime;
 use super::platform::Platform;
 
 /// A topology response and the ring computed from it. Immutable: each refresh creates a new view.
@@ -22,22 +19,17 @@ pub(super) struct ClusterView {
     /// The members from which the ring was computed, sorted.
     ring_members: Vec<RingMember>,
     ring: Arc<Ring>,
-    time: NodeTime,
     /// Whether the node that sent the topology can reach fewer than half of the ring's members.
     source_is_isolated: bool,
 }
 
 impl ClusterView {
-    /// Builds a view from a topology requested at `asked` and received at `answered`. Reuses the ring of
-    /// `previous` if the members are unchanged.
+    /// Builds a view. Reuses the ring of `previous` if the members are unchanged.
     pub(super) async fn new(
         platform: &dyn Platform,
         topology: Topology,
-        asked: Moment,
-        answered: Moment,
         previous: Option<&ClusterView>,
     ) -> ClusterView {
-        let time = NodeTime::new(topology.time, asked, answered, platform.asleep());
         let active = || topology.members.iter().filter(|member| member.entry.phase.stage == Stage::Active);
         let mut ring_members: Vec<RingMember> = active().map(|member| ring_member(&member.entry)).collect();
         ring_members.sort();
@@ -50,7 +42,7 @@ impl ClusterView {
         };
         let reached = active().filter(|member| member.entry.id == topology.node || is_alive(member)).count();
         let source_is_isolated = 2 * reached < active().count();
-        ClusterView { ring_members, ring, time, source_is_isolated, topology }
+        ClusterView { ring_members, ring, source_is_isolated, topology }
     }
 
     pub(super) fn topology(&self) -> &Topology {
@@ -60,16 +52,6 @@ impl ClusterView {
     /// A key's replicas in ring order. Empty until the cluster has bootstrapped.
     pub(super) fn owners(&self, key: &[u8]) -> &[NodeId] {
         self.ring.owners(Slot::of_key(key))
-    }
-
-    /// The nodes' wall clock at `moment`.
-    pub(super) fn time_at(&self, moment: Moment) -> WallTime {
-        self.time.at(moment)
-    }
-
-    /// How far `time_at` is behind the nodes' real clock as a result of this machine having been suspended.
-    pub(super) fn time_lag(&self, platform: &dyn Platform) -> Duration {
-        platform.asleep().saturating_sub(self.time.asleep)
     }
 
     pub(super) fn member(&self, node: NodeId) -> Option<&MemberView> {

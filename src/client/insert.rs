@@ -13,8 +13,9 @@ use super::cluster::Cluster;
 use super::latency::RequestKind;
 use super::operation::{self, Interpretation, Operation, Target};
 use super::options::CommonOptions;
-use super::outcome::{AttemptOutcome, OperationOutcome};
+use super::outcome::OperationOutcome;
 use super::routing::{self, Preference};
+use super::topology_refresh::resynchronise;
 use super::{Client, batch, retry};
 
 /// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
@@ -29,7 +30,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
         let nonce = self.cluster.with_rng(|rng| rng.bits());
-        let operation = OperationId { started: self.cluster.view().time_at(self.cluster.now()), nonce };
+        let operation = OperationId { started: self.cluster.time().at(self.cluster.now()), nonce };
         let groups = group_by_owner(&self.cluster, entries);
         let requests = groups.iter().map(|(node, places)| {
             let entries = places.iter().map(|place| entries[*place].clone()).collect();
@@ -85,7 +86,13 @@ async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insert
             Err(failure) if failure.problem.code == Code::Overloaded && cluster.now() < until => {
                 refusals += 1
             }
-            Err(_) => return vec![Insertion::NotApplied; count],
+            Err(failure) => {
+                // The caller falls back to single writes, but its next bulk insert should succeed.
+                if let Some(node) = failure.time_refused_by {
+                    resynchronise(cluster, node).await;
+                }
+                return vec![Insertion::NotApplied; count];
+            }
         }
         cluster.platform.sleep(cluster.with_rng(|rng| retry::backoff(refusals, rng))).await;
     }
@@ -103,7 +110,7 @@ impl Operation for &Insert {
             Answer::Inserted(inserted) if inserted.outcomes.len() == self.entries.len() => {
                 Interpretation::Success(inserted.outcomes)
             }
-            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+            Answer::Refused(problem) => Interpretation::refused_write(problem),
             _ => Interpretation::wrong_kind(),
         }
     }

@@ -53,7 +53,8 @@ struct Asked {
 impl Asked {
     fn now(client: &Client) -> Asked {
         let platform = &*client.cluster.platform;
-        Asked { at: platform.now(), asleep: platform.asleep(), lag: client.cluster.view().time_lag(platform) }
+        let asleep = platform.asleep();
+        Asked { at: platform.now(), asleep, lag: asleep.saturating_sub(client.cluster.time().asleep) }
     }
 
     /// The time left in a term of length `ttl`.

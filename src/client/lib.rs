@@ -199,14 +199,14 @@ impl Client {
     ) -> Result<Client, ConnectError> {
         let found = bootstrap::find(&*platform, &options.seeds, options.deadlines.connect).await?;
         let node = found.topology.node;
-        let view = ClusterView::new(&*platform, found.topology, found.asked, found.answered, None).await;
+        let view = ClusterView::new(&*platform, found.topology, None).await;
         if let Some(wanted) = &options.via
             && view.node_named(wanted).is_none()
         {
             let names = view.topology().members.iter().map(|member| member.entry.name.clone());
             return Err(ConnectError::NoSuchNode { wanted: wanted.clone(), known: names.collect() });
         }
-        let cluster = Arc::new(Cluster::new(platform, options, view, rng));
+        let cluster = Arc::new(Cluster::new(platform, options, view, found.time, rng));
         cluster.add_link(node, found.link);
         let refresh = topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
         cluster.platform.spawn(Box::pin(refresh));

@@ -39,8 +39,8 @@ pub(super) trait Operation {
     /// The result of a successful operation.
     type Output;
 
-    /// Builds the request for an attempt. `attempt` counts from 1. If the operation is
-    /// [pinned](Operation::stays_with_node) to a node, `attempt` counts only this attempt and the earlier
+    /// Builds the request for an attempt. `attempt` counts from 1, and usually skips attempts that were never
+    /// sent. If the operation is [pinned](Operation::stays_with_node) to a node, `attempt` counts only this attempt and the earlier
     /// ones that may have taken effect.
     fn request(&self, attempt: u32) -> Request;
 
@@ -92,6 +92,11 @@ pub(super) trait Operation {
         false
     }
 
+    /// The node for the first attempt, if routing must not choose it.
+    fn first_node(&self) -> Option<NodeId> {
+        None
+    }
+
     /// Nodes that have not yet responded to an earlier request for the same result, such as a direct read.
     /// Other nodes are tried first.
     fn slow_nodes(&self) -> &[NodeId] {
@@ -104,9 +109,19 @@ pub(super) enum Interpretation<T> {
     Success(T),
     /// The attempt failed. The fields say whether it took effect and why it failed.
     Failure(AttemptOutcome, Problem),
+    /// The attempt had no effect, because its timestamp is too far from node time.
+    WrongTime(Problem),
 }
 
 impl<T> Interpretation<T> {
+    /// The node has refused a write on arrival.
+    pub(super) fn refused_write(problem: Problem) -> Interpretation<T> {
+        match problem.code {
+            Code::OperationExpired => Interpretation::WrongTime(problem),
+            _ => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+        }
+    }
+
     /// The response has the wrong type for the request. The node is faulty, so the attempt's outcome is
     /// unknown.
     pub(super) fn wrong_kind() -> Interpretation<T> {
@@ -148,15 +163,27 @@ pub(super) struct Failure {
     pub(super) unknown_because: Option<Problem>,
     /// The number of attempts started.
     pub(super) attempts: u32,
+    /// The last node that refused an attempt because of its timestamp.
+    pub(super) time_refused_by: Option<NodeId>,
 }
 
 impl Failure {
+    /// The failure of an operation that made no attempt.
+    pub(super) fn unsent(problem: Problem) -> Failure {
+        Failure {
+            outcome: OperationOutcome::NotApplied,
+            problem,
+            unknown_because: None,
+            attempts: 0,
+            time_refused_by: None,
+        }
+    }
+
     /// The failure for an operation that the [throttle](super::throttle) rejected.
     fn throttled() -> Failure {
         let text = "the cluster cannot keep up with this client; send fewer requests at once, or give them a \
              longer deadline";
-        let problem = Problem::new(Code::Overloaded, text);
-        Failure { outcome: OperationOutcome::NotApplied, problem, unknown_because: None, attempts: 0 }
+        Failure::unsent(Problem::new(Code::Overloaded, text))
     }
 }
 
@@ -208,6 +235,7 @@ pub(super) async fn run_admitted<O: Operation>(
         sent: SmallVec::new(),
         problem: None,
         unknown_because: None,
+        time_refused_by: None,
         too_few_owners: false,
         wait_for_owners_until: None,
     };
@@ -239,10 +267,15 @@ pub(super) async fn run_admitted<O: Operation>(
         else {
             continue;
         };
+        let mut is_wrong_time = false;
         let (outcome, problem) = match reply {
             Reply::Answer(answer) => match operation.interpret(answer) {
                 Interpretation::Success(value) => return Ok(run.succeeded(value, attempt)),
                 Interpretation::Failure(outcome, problem) => (outcome, problem),
+                Interpretation::WrongTime(problem) => {
+                    (is_wrong_time, run.time_refused_by) = (true, Some(run.sent[attempt as usize - 1].0));
+                    (AttemptOutcome::NotApplied, problem)
+                }
             },
             Reply::Lost(problem) => (AttemptOutcome::Unknown, problem),
             Reply::NotSent(problem) => (AttemptOutcome::NotSent, problem),
@@ -260,8 +293,10 @@ pub(super) async fn run_admitted<O: Operation>(
                 if too_few_owners { run.wait_for_owners_until.or_else(until) } else { None };
             run.too_few_owners = too_few_owners;
         }
+        // An operation that is in doubt cannot start over, and its attempt may only have been delayed.
+        let is_worth_retrying = is_wrong_time && run.attempts.outcome() == OperationOutcome::Unknown;
         match problem.code {
-            _ if !retry::is_retryable(problem.code) => next_at = None,
+            _ if !retry::is_retryable(problem.code) && !is_worth_retrying => next_at = None,
             // A late failure of an earlier attempt does not reschedule the next one.
             _ if attempt != run.attempts.count() => {}
             // A broken connection says nothing about other nodes, so try the next node without a backoff, but
@@ -309,6 +344,8 @@ struct Run<'a> {
     problem: Option<Problem>,
     /// The error from the last attempt with an unknown outcome.
     unknown_because: Option<Problem>,
+    /// See [`Failure::time_refused_by`].
+    time_refused_by: Option<NodeId>,
     /// Whether the last node to respond reported that too few replicas are available.
     too_few_owners: bool,
     /// When to stop waiting for replicas, if that is before the deadline. Only set while `too_few_owners` is
@@ -321,7 +358,12 @@ impl Run<'_> {
     fn begin_attempt<O: Operation>(&mut self, operation: &O, now: Moment) -> Duration {
         let in_doubt = if operation.stays_with_node() { self.withdraw_unsent() } else { Vec::new() };
         let number = self.attempts.begin();
-        let known_number = if operation.stays_with_node() { in_doubt.len() as u32 + 1 } else { number };
+        let known_number = match () {
+            () if operation.stays_with_node() => in_doubt.len() as u32 + 1,
+            // Nodes forward a first attempt to the key's first replica, which this client has failed to reach.
+            () if operation.prefers_first_owner() => number,
+            () => number - self.attempts.unsent(),
+        };
         let attempt = Attempt {
             number,
             request: operation.request(known_number),
@@ -367,7 +409,8 @@ impl Run<'_> {
         if let Target::Node(node) = &self.target {
             return Some((*node, None));
         }
-        if let Some(node) = self.cluster.platform.coordinator(self.attempts.count()) {
+        let first = operation.first_node().filter(|_| self.attempts.count() == 1);
+        if let Some(node) = first.or_else(|| self.cluster.platform.coordinator(self.attempts.count())) {
             return Some((node, None));
         }
         let candidates = self.candidates(kind, operation.slow_nodes(), now);
@@ -452,6 +495,7 @@ impl Run<'_> {
             problem,
             unknown_because,
             attempts: self.attempts.count(),
+            time_refused_by: self.time_refused_by,
         }
     }
 }

@@ -44,6 +44,11 @@ impl Attempts {
         self.0.len() as u32
     }
 
+    /// The number of attempts that never left this process.
+    pub(super) fn unsent(&self) -> u32 {
+        self.0.iter().filter(|outcome| **outcome == AttemptOutcome::NotSent).count() as u32
+    }
+
     /// Whether any attempt is still awaiting a response.
     pub(super) fn any_pending(&self) -> bool {
         self.0.contains(&AttemptOutcome::Pending)

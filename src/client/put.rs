@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures_lite::future;
 use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
@@ -14,11 +15,13 @@ use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Proble
 use super::cluster::Cluster;
 use super::conditional_put::Decided;
 use super::error::{UnknownOutcome, WriteError};
+use super::node_time::NodeTime;
 use super::operation::{self, Failure, Interpretation, Operation, Success, Target};
 use super::options::WriteOptions;
 use super::outcome::{AttemptOutcome, OperationOutcome};
 use super::receipt::Receipt;
 use super::throttle::Throttle;
+use super::topology_refresh::resynchronise;
 
 /// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
 const RESTART_AFTER: Duration = Duration::from_millis(50);
@@ -49,6 +52,10 @@ pub struct Put {
     expiry: Option<Expiry>,
     /// The id of the operation that this write retries.
     repeats: Option<OperationId>,
+    /// The estimate of node time from which the caller computed the mutation.
+    computed_at: Option<NodeTime>,
+    /// The node whose time the client has just adopted for this write.
+    synchronised_with: Option<NodeId>,
     options: WriteOptions,
 }
 
@@ -76,7 +83,17 @@ impl Expiry {
 impl Put {
     pub(super) fn new(cluster: Arc<Cluster>, key: Bytes, mutation: Mutation) -> Put {
         let options = WriteOptions::new(&cluster.options.deadlines);
-        Put { cluster, key, mutation, requires_context: false, expiry: None, repeats: None, options }
+        Put {
+            cluster,
+            key,
+            mutation,
+            requires_context: false,
+            expiry: None,
+            repeats: None,
+            computed_at: None,
+            synchronised_with: None,
+            options,
+        }
     }
 
     /// Turns the write into a retry of `operation`: a bulk insert of the same value, or a request with the
@@ -194,6 +211,12 @@ impl Put {
         self
     }
 
+    /// States that the mutation was computed from this estimate of node time. If the estimate turns out to be
+    /// wrong, the write fails with [`Code::OperationExpired`], and the caller must compute it again.
+    pub(super) fn computed_at(self, time: NodeTime) -> Put {
+        Put { computed_at: Some(time), ..self }
+    }
+
     pub(super) fn options(mut self, options: WriteOptions) -> Put {
         self.options = options;
         self
@@ -232,54 +255,102 @@ impl Put {
 
     /// Runs the write and returns the key with the successful response.
     ///
-    /// If a register (a CAS key) changes very often, its replicas may be unable to tell a new write from a
-    /// late duplicate. They then reject the write as expired. Nothing was applied, so the write is retried
-    /// under a new operation id.
+    /// A node rejects a write as expired if the client's estimate of node time is wrong, or if a register (a CAS
+    /// key) changes so often that its replicas cannot tell a new write from a late duplicate. If nothing was
+    /// applied, the write starts over under a new operation id.
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
-        let until = self.cluster.now() + self.options.common.deadline;
+        let (cluster, started) = (Arc::clone(&self.cluster), self.cluster.now());
+        let (until, expiry) = (started + self.options.common.deadline, self.expiry);
         loop {
-            let result = self.clone().run_operation().await;
-            let is_too_old = matches!(&result, Err(FailedWrite { failure, found: None, .. })
-                if failure.outcome == OperationOutcome::NotApplied
-                    && failure.problem.code == Code::OperationExpired);
-            self.options.common.deadline = until.since(self.cluster.now());
-            if !is_too_old || self.options.common.deadline.is_zero() {
-                return result;
+            let failed = match self.clone().run_operation().await {
+                Err(failed @ FailedWrite { found: None, .. }) => failed,
+                result => return result,
+            };
+            let Failure { outcome, problem, time_refused_by, .. } = &failed.failure;
+            if problem.code != Code::OperationExpired {
+                return Err(failed);
             }
-            self.repeats = None;
-            // Operation ids carry our estimate of the nodes' clock, which may have fallen behind. A topology
-            // refresh updates the estimate.
-            self.cluster.request_refresh();
-            self.cluster.platform.sleep(RESTART_AFTER).await;
+            if *outcome != OperationOutcome::NotApplied {
+                cluster.request_refresh();
+                return Err(failed);
+            }
+            if time_refused_by.is_none() || self.synchronised_with.is_some() {
+                cluster.request_refresh();
+                cluster.platform.sleep(RESTART_AFTER).await;
+            }
+            self.synchronised_with = None;
+            match *time_refused_by {
+                Some(node) => {
+                    let timeout = async {
+                        cluster.platform.sleep_until(until).await;
+                        false
+                    };
+                    let is_done = Box::pin(future::or(resynchronise(&cluster, node), timeout)).await;
+                    self.synchronised_with = is_done.then_some(node);
+                }
+                None => self.repeats = None,
+            }
+            let now = cluster.now();
+            if now >= until || self.computed_at.is_some_and(|time| !time.agrees_with(cluster.time())) {
+                return Err(failed);
+            }
+            self.options.common.deadline = until.since(now);
+            if let Some(Expiry::After(ttl)) = expiry {
+                self.expiry = Some(Expiry::After(ttl.saturating_sub(now.since(started))));
+            }
         }
     }
 
     /// Runs all attempts of one operation.
     async fn run_operation(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
-        let Put { cluster, key, mutation, requires_context, expiry, repeats, options } = self;
+        let Put {
+            cluster,
+            key,
+            mutation,
+            requires_context,
+            expiry,
+            repeats,
+            computed_at,
+            synchronised_with,
+            options,
+        } = self;
         let mut reported = ReportedCopies::default();
         if requires_context && mutation.is_blind_delete() {
             let problem = Problem::new(
                 Code::BadRequest,
                 "the context is empty (the read found no value), so there is nothing to delete",
             );
-            let outcome = OperationOutcome::NotApplied;
-            let failure = Failure { outcome, problem, unknown_because: None, attempts: 0 };
-            return Err(FailedWrite { failure, reported, found: None });
+            return Err(FailedWrite { failure: Failure::unsent(problem), reported, found: None });
         }
         let started = cluster.now();
         let in_session = mutation.as_replace().is_some();
-        let operation = repeats.unwrap_or_else(|| cluster.next_operation(in_session, started));
-        let now = if repeats.is_some() { cluster.view().time_at(started) } else { operation.started };
+        let time = cluster.time();
+        let operation = repeats.unwrap_or_else(|| cluster.next_operation(in_session, time.at(started)));
+        let now = if repeats.is_some() { time.at(started) } else { operation.started };
         let mutation = mutation.with_ttl(expiry.map(|expiry| expiry.ttl(operation.started, now)));
         let WriteOptions { w, sloppy, .. } = options;
         // Increments commute, so by default they stay available on both sides of a partition.
         let sloppy = sloppy.unwrap_or_else(|| mutation.is_increment() && !asks_for_all_replicas(w, &cluster));
-        let write = Write { key, mutation, operation, attempt: 1 + u32::from(repeats.is_some()), w, sloppy };
-        let patience = cluster.options.deadlines.patience;
+        let write = Write {
+            key,
+            mutation,
+            operation,
+            attempt: 1 + u32::from(repeats.is_some()),
+            w,
+            sloppy,
+            sent: None,
+        };
+        // After resynchronising, the estimate is right, and only a slow network could fail the check again.
+        let is_checked = write.depends_on_time() && synchronised_with.is_none();
         let mut found = None;
-        let operation =
-            WriteOperation { write: &write, reported: &mut reported, found: &mut found, patience };
+        let operation = WriteOperation {
+            write: &write,
+            reported: &mut reported,
+            found: &mut found,
+            cluster: &cluster,
+            time: is_checked.then(|| computed_at.unwrap_or(time)),
+            synchronised_with,
+        };
         let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
         let last_start = started + OPERATION_LIFETIME;
         let result = operation::run(&cluster, target, options.common, Some(last_start), operation).await;
@@ -359,7 +430,10 @@ struct WriteOperation<'a> {
     write: &'a Write,
     reported: &'a mut ReportedCopies,
     found: &'a mut Option<Written>,
-    patience: Duration,
+    cluster: &'a Cluster,
+    /// The estimate of node time that nodes must verify.
+    time: Option<NodeTime>,
+    synchronised_with: Option<NodeId>,
 }
 
 impl Operation for WriteOperation<'_> {
@@ -370,7 +444,8 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn request(&self, attempt: u32) -> Request {
-        Request::Write(Write { attempt: self.write.attempt - 1 + attempt, ..self.write.clone() })
+        let sent = self.time.map(|time| time.at(self.cluster.now()));
+        Request::Write(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {
@@ -400,13 +475,17 @@ impl Operation for WriteOperation<'_> {
                 }
                 Interpretation::Failure(outcome, problem)
             }
-            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+            Answer::Refused(problem) => Interpretation::refused_write(problem),
             _ => Interpretation::wrong_kind(),
         }
     }
 
     fn patience(&self) -> Duration {
-        self.patience
+        self.cluster.options.deadlines.patience
+    }
+
+    fn first_node(&self) -> Option<NodeId> {
+        self.synchronised_with
     }
 
     fn is_write(&self) -> bool {

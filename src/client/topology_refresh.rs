@@ -3,12 +3,14 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use starling_core::time::Moment;
+use starling_core::config::CLOCK_SKEW_MAX;
+use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Problem, Request, Topology};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, lock};
 use super::cluster_view::ClusterView;
-use super::operation::{self, Interpretation, Operation, Target};
+use super::node_time::NodeTime;
+use super::operation::{self, Interpretation, Operation, Success, Target};
 use super::options::CommonOptions;
 use super::outcome::AttemptOutcome;
 use super::platform::Platform;
@@ -44,42 +46,68 @@ pub(super) async fn run(cluster: Weak<Cluster>, platform: Arc<dyn Platform>) {
 pub(super) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     let deadlines = &cluster.options.deadlines;
     let common = CommonOptions { deadline: deadlines.dial * 2, attempts: 4, ..CommonOptions::new(deadlines) };
-    let asked = cluster.now();
-    match operation::run(cluster, Target::Any, common, None, GetTopology::new(cluster)).await {
-        Ok(success) => {
-            let answered = cluster.now();
-            replace_view(cluster, success.value, answered - success.latency, answered).await
-        }
+    let dissenter = lock(&cluster.time).dissenter;
+    let query = GetTopology { avoid: dissenter, ..GetTopology::new(cluster) };
+    match operation::run(cluster, Target::Any, common, None, query).await {
+        Ok(success) => adopt_response(cluster, success, false).await,
         Err(failure) if cluster.is_closed() => Err(failure.problem),
         Err(failure) => {
             let Some(found) = cluster.contact_any_node().await else { return Err(failure.problem) };
             let node = found.topology.node;
-            replace_view(cluster, found.topology, asked.max(found.asked), found.answered).await?;
+            adopt(cluster, found.topology, found.time, false).await?;
             cluster.add_link(node, found.link);
             Ok(())
         }
     }
 }
 
-async fn replace_view(
-    cluster: &Arc<Cluster>,
-    topology: Topology,
-    asked: Moment,
-    answered: Moment,
+/// Adopts the time of a node that has refused a write because of its timestamp. Only a node that knows node
+/// time does that. Returns whether the node responded.
+pub(super) async fn resynchronise(cluster: &Arc<Cluster>, node: NodeId) -> bool {
+    let deadlines = &cluster.options.deadlines;
+    let once = CommonOptions { deadline: deadlines.patience, attempts: 1, ..CommonOptions::new(deadlines) };
+    match operation::run(cluster, Target::Node(node), once, None, GetTopology::new(cluster)).await {
+        Ok(success) => adopt_response(cluster, success, true).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+async fn adopt_response(
+    cluster: &Cluster,
+    success: Success<Topology>,
+    is_authority: bool,
 ) -> Result<(), Problem> {
-    let previous = cluster.view();
-    cluster
-        .replace_view(ClusterView::new(&*cluster.platform, topology, asked, answered, Some(&previous)).await)
+    let answered = cluster.now();
+    // A node that was paused read its clock just before it responded, and not halfway through.
+    let asked = answered - success.latency.min(CLOCK_SKEW_MAX);
+    let time = NodeTime::new(success.value.time, asked, answered, cluster.platform.asleep());
+    adopt(cluster, success.value, time, is_authority).await
+}
+
+async fn adopt(
+    cluster: &Cluster,
+    topology: Topology,
+    time: NodeTime,
+    is_authority: bool,
+) -> Result<(), Problem> {
+    let (node, is_alone) = (topology.node, topology.members.len() == 1 && topology.cluster.is_some());
+    cluster.replace_view(ClusterView::new(&*cluster.platform, topology, Some(&cluster.view())).await)?;
+    if lock(&cluster.time).report(node, time, is_authority || is_alone) {
+        cluster.request_refresh();
+    }
+    Ok(())
 }
 
 /// Asks a node for its topology.
 pub(super) struct GetTopology {
     patience: Duration,
+    /// A node to ask only if no other responds.
+    avoid: Option<NodeId>,
 }
 
 impl GetTopology {
     pub(super) fn new(cluster: &Cluster) -> GetTopology {
-        GetTopology { patience: cluster.options.deadlines.patience }
+        GetTopology { patience: cluster.options.deadlines.patience, avoid: None }
     }
 }
 
@@ -100,5 +128,9 @@ impl Operation for GetTopology {
 
     fn patience(&self) -> Duration {
         self.patience
+    }
+
+    fn slow_nodes(&self) -> &[NodeId] {
+        self.avoid.as_slice()
     }
 }

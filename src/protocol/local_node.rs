@@ -12,6 +12,7 @@ use starling_core::wire::boot::LogProgress;
 use starling_core::wire::peer::PeerMessage;
 
 use crate::disk_tracker::{DiskPurpose, DiskTracker, Reply};
+use crate::membership::NodeTime;
 use crate::output::{Destination, Output};
 use crate::peers::Peers;
 use crate::slots::reap::ReapTable;
@@ -137,10 +138,16 @@ impl LocalNode<'_> {
         self.slots.view.is_holder(self.id, slot)
     }
 
-    /// See [`node_time`].
+    /// Node time, and how far it can be trusted.
+    #[must_use]
+    pub fn time(&self) -> NodeTime {
+        self.peers.time(self.now)
+    }
+
+    /// Node time, or the local wall clock if node time is unknown.
     #[must_use]
     pub fn node_time(&self) -> WallTime {
-        node_time(self.now.wall, self.peers.clock_offset())
+        self.time().now
     }
 
     /// Sends a message to another node.
@@ -197,11 +204,4 @@ impl LocalNode<'_> {
         let age = self.slots.age(key, epoch);
         self.update(purpose, key, Change::Merge { record, own: self.actor, age });
     }
-}
-
-/// Returns *node time*: the wall clock, corrected by its offset in milliseconds from the median of all nodes'
-/// clocks. Operation ids use node time, so that one node's wrong clock cannot make an operation look too old.
-#[must_use]
-pub fn node_time(wall: WallTime, clock_offset: i64) -> WallTime {
-    WallTime(wall.0.saturating_add_signed(clock_offset.saturating_neg()))
 }

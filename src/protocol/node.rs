@@ -47,6 +47,7 @@ use crate::hints::store::HintStore;
 use crate::input::Input;
 use crate::local_node::{LocalNode, LocalSlots, PeerReports};
 use crate::membership::Membership;
+use crate::membership::NodeTime;
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::reaper::Reaper;
@@ -442,6 +443,10 @@ impl Peers for Membership {
 
     fn clock_offset(&self) -> i64 {
         Membership::clock_offset(self)
+    }
+
+    fn time(&self, now: Now) -> NodeTime {
+        Membership::time(self, now)
     }
 }
 

@@ -4,6 +4,9 @@ use std::net::SocketAddr;
 
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::ring::entry::Entry;
+use starling_core::time::Now;
+
+use crate::membership::NodeTime;
 
 /// This node's current view of the other members.
 pub trait Peers {
@@ -15,8 +18,10 @@ pub trait Peers {
     fn name(&self, node: NodeId) -> String;
     /// The node's gossip entry.
     fn entry(&self, node: NodeId) -> Option<Entry>;
-    /// How far this node's wall clock is ahead of the median of all nodes' clocks, in milliseconds.
+    /// How far this node's wall clock is ahead of node time, in milliseconds.
     fn clock_offset(&self) -> i64;
+    /// The node time when the local clocks read `now`.
+    fn time(&self, now: Now) -> NodeTime;
 
     /// The node's incarnation, if it is reachable.
     fn reachable_incarnation(&self, node: NodeId) -> Option<Incarnation> {

@@ -77,7 +77,7 @@ fn check_clock(alert: &mut Alert, ahead_ms: i64) {
     let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
     match alert.record_result(offset > limit) {
         Some(AlertChange::Raised) => tracing::warn!(
-            "this node's clock is {:.1} s {direction} the cluster median: correct it, or enable NTP. While \
+            "this node's clock is {:.1} s {direction} the majority of the clocks: correct it, or enable NTP. While \
              it is off by more than {:.1} s, the node forwards writes to other replicas",
             offset.as_secs_f64(),
             CLOCK_SKEW_MAX.as_secs_f64()

@@ -9,7 +9,6 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::Topology;
-use starling_protocol::local_node::node_time;
 use starling_protocol::node::Node;
 
 use super::clock::Clock;
@@ -157,11 +156,8 @@ impl Host {
     /// The node time, which clients use for their operation ids. Falls back to the wall clock if no process
     /// is running.
     pub(super) fn client_time(&self, now: Moment) -> WallTime {
-        let wall = self.clock.now(now).wall;
-        match &self.process {
-            Some(process) => node_time(wall, process.node.membership().clock_offset()),
-            None => wall,
-        }
+        let now = self.clock.now(now);
+        self.node().map_or(now.wall, |node| node.membership().time(now).now)
     }
 
     /// The running node's response to a client that connects.

@@ -193,6 +193,9 @@ fn undecided_state(history: &History, watch: &Watched, register: &Register) -> O
             // The report proves that the write took effect, so the other operations must be consistent with
             // it.
             (operation.result, operation.ended) = (RegisterResult::Done(dot.at.0), report.at);
+        } else if operation.result == RegisterResult::Done(0) {
+            // The writer could not see the version.
+            operation.result = RegisterResult::Done(dot.at.0);
         } else if operation.result != RegisterResult::Done(dot.at.0) {
             let evidence = format!(
                 "at {} the watch reported {value:?} with version {}, but that write ended as {:?}",

@@ -1,6 +1,6 @@
 //! One queued call, and the caller's handle to it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -10,6 +10,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
 use super::AtomicEntry;
+use crate::cluster::lock;
 use crate::platform::Platform;
 use crate::{UnknownOutcome, WriteError};
 
@@ -132,8 +133,4 @@ impl Drop for Caller {
     fn drop(&mut self) {
         self.abandon();
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

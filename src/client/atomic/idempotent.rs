@@ -39,14 +39,19 @@ impl AtomicKey {
                 updater.on_response(Replace::FETCH, &fetched);
                 continue;
             };
-            let mut entry = AtomicEntry::of(snapshot, self.client.node_time());
+            let (cluster, time) = (&self.client.cluster, self.client.cluster.time());
+            let mut entry = AtomicEntry::of(snapshot, time.at(cluster.now()));
             let sum = add(&mut entry, amount, ttl);
             let request = match sum {
                 Ok(_) => updater.replace(entry.value().cloned(), entry.expires()).repeatable(),
                 // An earlier attempt may have counted before the key got this value.
                 Err(_) => Replace::PROBE,
             };
-            let response = put(request.clone()).repeating(operation).final_response().await?;
+            let response =
+                match put(request.clone()).repeating(operation).computed_at(time).final_response().await {
+                    Err(WriteError::NotApplied { .. }) if !time.agrees_with(cluster.time()) => continue,
+                    response => response?,
+                };
             if updater.on_response(request, &response) {
                 return Ok(updater.snapshot().and_then(|snapshot| number_in(snapshot.value.as_ref()?)));
             }

@@ -15,8 +15,9 @@ use starling_core::atomic::Updater;
 use starling_core::wire::client::{Code, Mutation, Replace};
 
 use super::AtomicEntry;
-use super::call::{Access, Call, CallResult, lock};
-use crate::cluster::Cluster;
+use super::call::{Access, Call, CallResult};
+use crate::cluster::{Cluster, lock};
+use crate::node_time::NodeTime;
 use crate::{Put, WriteError};
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
@@ -105,7 +106,8 @@ impl KeyTask {
     }
 
     async fn run_batch(&mut self) {
-        let now = self.cluster.view().time_at(self.cluster.now());
+        let time = self.cluster.time();
+        let now = time.at(self.cluster.now());
         let is_overwrite = self.calls[0].call.access == Access::Overwrite;
         let mut entry = match self.updater.snapshot() {
             _ if is_overwrite => AtomicEntry::new(None, None, now),
@@ -116,8 +118,8 @@ impl KeyTask {
         let (value, expires) = (entry.value().cloned(), entry.expires());
         match size {
             0 => {}
-            _ if is_overwrite => self.write(size, Replace::overwrite(value, expires)).await,
-            _ if entry.is_changed => self.write(size, self.updater.replace(value, expires)).await,
+            _ if is_overwrite => self.write(size, Replace::overwrite(value, expires), time).await,
+            _ if entry.is_changed => self.write(size, self.updater.replace(value, expires), time).await,
             _ => self.finish_reads(size).await,
         }
     }
@@ -136,8 +138,8 @@ impl KeyTask {
         size
     }
 
-    async fn write(&mut self, size: usize, request: Replace) {
-        match self.send(size, request).await {
+    async fn write(&mut self, size: usize, request: Replace, time: NodeTime) {
+        match self.send(size, request, Some(time)).await {
             Ok(true) => {
                 self.batch_max = self.batch_max.saturating_mul(2);
                 self.finish_successfully(size);
@@ -146,6 +148,10 @@ impl KeyTask {
             Err(WriteError::NotApplied { problem }) if problem.code == Code::ValueTooLarge && size > 1 => {
                 self.batch_max = size / 2;
                 self.dissolve(size);
+            }
+            // The functions have used a wrong estimate of node time.
+            Err(WriteError::NotApplied { .. }) if !time.agrees_with(self.cluster.time()) => {
+                self.dissolve(size)
             }
             // After an unknown outcome, running the functions again could apply them twice.
             Err(error) => self.finish(size, &Err(error)),
@@ -165,20 +171,26 @@ impl KeyTask {
 
     async fn fetch(&mut self) {
         let size = self.calls.len();
-        if let Err(error) = self.send(size, Replace::FETCH).await {
+        if let Err(error) = self.send(size, Replace::FETCH, None).await {
             self.finish(size, &Err(WriteError::NotApplied { problem: error.problem().clone() }));
         }
     }
 
     /// Sends a request on behalf of the first `size` calls, and retries for as long as any of them waits.
-    /// Returns whether the request was applied.
-    async fn send(&mut self, size: usize, request: Replace) -> Result<bool, WriteError> {
+    /// `time` is the estimate that their functions have used. Returns whether the request was applied.
+    async fn send(
+        &mut self,
+        size: usize,
+        request: Replace,
+        time: Option<NodeTime>,
+    ) -> Result<bool, WriteError> {
         let (now, batch) = (self.cluster.now(), &self.calls.make_contiguous()[..size]);
         let deadline = batch.iter().map(|queued| queued.call.deadline.since(now)).max();
         let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
         let put = Put::new(Arc::clone(&self.cluster), self.key.clone(), Mutation::Replace(request.clone()))
             .deadline(deadline.unwrap_or_default())
             .wait_for_owners(wait_for_owners.unwrap_or_default());
+        let put = time.into_iter().fold(put, Put::computed_at);
         let response = put.final_response().await.inspect_err(|_| self.updater = Updater::default())?;
         self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);
         Ok(self.updater.on_response(request, &response))

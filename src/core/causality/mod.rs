@@ -45,7 +45,9 @@ pub use age::RecordAge;
 pub use context::{ClusterSecret, ContextError, ContextToken, Keyring};
 pub use dot::Dot;
 pub use key_state::KeyState;
-pub use operation::{OPERATION_LIFETIME, OPERATIONS_MAX, OperationId, OperationMark, Operations};
+pub use operation::{
+    OPERATION_LIFETIME, OPERATIONS_MAX, OperationId, OperationMark, Operations, START_ERROR_MAX,
+};
 pub use record::{
     Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, Guard, Put, Record,
     RecordHash, Refusal, Revision, Sibling, number_in,

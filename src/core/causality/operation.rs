@@ -16,13 +16,17 @@ use crate::time::WallTime;
 /// How long an operation can be retried. A later attempt is refused with the outcome *unknown*.
 pub const OPERATION_LIFETIME: Duration = Duration::from_secs(60);
 
+/// How far an operation's start may be from node time when its first attempt arrives. An operation from the
+/// future would push the others out of a record's window, and one from the past would not fit into it.
+pub const START_ERROR_MAX: Duration = Duration::from_secs(10);
+
 /// The maximum number of operations that a record remembers. Exactly-once semantics are guaranteed only for
 /// this many of a key's most recent operations.
 pub const OPERATIONS_MAX: usize = 64;
 
 /// Identifies a client's operation across all its attempts.
 ///
-/// The start time is in *node time*, the median of the nodes' wall clocks. Clients learn it during the
+/// The start time is in *node time*, the time that the nodes agree on. Clients learn it during the
 /// handshake, so a client's own clock does not matter. Nodes refuse an id whose start time is too far in the
 /// future: a record remembers only the operations that started shortly before its newest one, so such an id
 /// would evict all the others.
@@ -178,6 +182,14 @@ impl Operations {
         let is_full = self.by_operation().count() == OPERATIONS_MAX;
         let floor = newest.operation.started.0.saturating_sub(OPERATION_LIFETIME.as_millis() as u64);
         (is_full && operation < oldest.operation) || operation.started.0 < floor
+    }
+
+    /// Whether the marks are so far in the future that an operation that starts at `now` would be forgotten at
+    /// once. This happens when clocks that were ahead are corrected.
+    #[must_use]
+    pub fn are_ahead_of(&self, now: WallTime) -> bool {
+        let started = now.plus(START_ERROR_MAX);
+        self.newest() > Some(started) && self.may_have_forgotten(OperationId { started, nonce: u64::MAX })
     }
 
     /// All marks, oldest operation first.

@@ -357,7 +357,7 @@ pub struct Topology {
     pub replicas: Replicas,
     /// All known members, including the responding node.
     pub members: Vec<MemberView>,
-    /// The node time: the node's wall clock, corrected by its offset from the median of the nodes' clocks.
+    /// The node time, which a majority of the nodes' clocks agree on, or else the node's own wall clock.
     /// Clients use it to timestamp operation ids.
     pub time: WallTime,
     /// Changes whenever any field other than `time` does. Compare it to detect a topology change.

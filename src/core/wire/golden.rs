@@ -63,7 +63,7 @@ fn problem() -> Problem {
 
 fn write(mutation: Mutation) -> Request {
     let (operation, w) = (OPERATION, Level::Count(3));
-    Request::Write(Write { key: key(), mutation, operation, attempt: 2, w, sloppy: true })
+    Request::Write(Write { key: key(), mutation, operation, attempt: 2, w, sloppy: true, sent: None })
 }
 
 /// Encodes a write in protocol version 1, wraps it in a version 2 extension frame of type `kind`, and decodes

@@ -75,7 +75,7 @@ pub enum Reap {
         /// The current actors of all replicas.
         writing: Vec<Actor>,
         /// Compaction drops the retry-deduplication ids of operations that started before this time. It is in
-        /// *node time*, the median of the nodes' wall clocks.
+        /// node time.
         marks_before: WallTime,
     },
     /// The commit is durable on the sender.

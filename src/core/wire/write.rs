@@ -24,9 +24,21 @@ pub struct Write {
     pub w: Level,
     /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
     pub sloppy: bool,
+    /// The client's estimate of node time when it sent this attempt, so that the node can refuse a write that
+    /// [depends](Write::depends_on_time) on a wrong estimate. Other writes do not carry it, and nodes before
+    /// 0.4.0 ignore it.
+    pub sent: Option<WallTime>,
 }
 
 impl Write {
+    /// Whether a wrong estimate of node time could make the value disappear early. An atomic update deletes a
+    /// value whose new expiry time seems to have passed.
+    #[must_use]
+    pub fn depends_on_time(&self) -> bool {
+        let deletes = |replace: &Replace| replace.value.is_none() && !replace.is_fetch();
+        self.expires().is_some() || self.mutation.as_replace().is_some_and(deletes)
+    }
+
     /// When the written value expires. The TTL counts from the start of the operation, so that all attempts
     /// get the same expiry time.
     #[must_use]

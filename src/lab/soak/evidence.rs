@@ -399,24 +399,13 @@ mod tests {
         let owners =
             vec![(NodeId(1), None), (NodeId(2), Some(None)), (NodeId(3), Some(Some(Record::default())))];
         let history = History {
-            hints: Vec::new(),
             owners: 3,
-            owner_counts: Vec::new(),
             operations: (0..).zip(told).map(operation).collect(),
             lost_disks: vec![(Moment(7), 2)],
-            downgraded_dots: BTreeMap::new(),
             owners_change: true,
             retries_are_exact: true,
-            reaped: None,
             final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, owners })]),
-            inserts: Vec::new(),
-            listings: Vec::new(),
-            owes_listing: false,
-            watch: None,
-            expiring: Vec::new(),
-            counters: Vec::new(),
-            registers: Vec::new(),
-            shared_keys: Vec::new(),
+            ..History::default()
         };
         let event = |at, what: &str| ClusterEvent { at: Moment(at), what: what.to_owned() };
         let events = vec![event(3, "kill n1"), event(900, "n1 answers again\nafter a while")];

@@ -306,26 +306,15 @@ impl HistoryRecorder {
             (key, FinalReads { read: place[final_reads.read], ..final_reads })
         };
         let history = History {
-            hints: Vec::new(),
             owners: self.owners,
-            owner_counts: Vec::new(),
             lost_disks,
-            downgraded_dots: Default::default(),
             // Retries are deduplicated exactly, because all nodes run on one machine and share a clock. The
             // caller sets `owners_change`.
             owners_change: false,
             retries_are_exact: true,
-            reaped: None,
             final_reads: final_reads.into_iter().map(moved).collect(),
             operations: order.into_iter().map(|(_, operation)| operation).collect(),
-            inserts: Vec::new(),
-            listings: Vec::new(),
-            owes_listing: false,
-            watch: None,
-            expiring: Vec::new(),
-            counters: Vec::new(),
-            registers: Vec::new(),
-            shared_keys: Vec::new(),
+            ..History::default()
         };
         (history, events)
     }

@@ -27,7 +27,6 @@
 
 mod boot_records;
 mod bootstrap;
-mod clock_offsets;
 mod detector;
 mod dissemination;
 mod founding;
@@ -36,6 +35,7 @@ mod founding_messages;
 mod member_index;
 mod member_table;
 mod name_check;
+mod node_clock;
 mod packing;
 mod persistence;
 mod prober;
@@ -66,13 +66,14 @@ pub use starling_core::wire::gossip::{Cluster, Founders};
 use self::boot_records::BootRecords;
 pub use self::boot_records::OwnBootRecord;
 use self::bootstrap::Bootstrap;
-use self::clock_offsets::ClockOffsets;
 use self::detector::DetectorAction;
 use self::dissemination::Dissemination;
 use self::founding::{Founding, FoundingAction};
 pub use self::founding::{FoundingPromise, FoundingVote};
 use self::founding_messages as messages;
 use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
+use self::node_clock::NodeClock;
+pub use self::node_clock::NodeTime;
 use self::persistence::{MetadataWriter, WritePurpose};
 use self::prober::Prober;
 pub use self::recovered::{RecoverError, Recovered};
@@ -179,7 +180,7 @@ pub struct Membership {
     writer: MetadataWriter,
     prober: Prober,
     dissemination: Dissemination,
-    clocks: ClockOffsets,
+    clocks: NodeClock,
     /// See [`take_acked_ping`](Membership::take_acked_ping).
     acked_ping: Option<(NodeId, Moment)>,
     warnings: Warnings,
@@ -251,7 +252,7 @@ impl Membership {
             writer: MetadataWriter::new(&own, settings.period),
             prober: Prober::new(settings, rng.bits()),
             dissemination: Dissemination::default(),
-            clocks: ClockOffsets::default(),
+            clocks: NodeClock::default(),
             acked_ping: None,
             warnings: Warnings::default(),
             rng,
@@ -693,11 +694,21 @@ impl Membership {
         Some(Gossip { cluster: Some(cluster), body: Body::Correction { updates: vec![update] } })
     }
 
-    /// This node's wall clock minus the median of all the clocks that it has sampled, in milliseconds:
-    /// positive if this clock is ahead.
+    /// This node's wall clock minus node time, in milliseconds: positive if this clock is ahead.
     #[must_use]
     pub fn clock_offset(&self) -> i64 {
         self.clocks.offset()
+    }
+
+    /// The node time when the local clocks read `now`.
+    #[must_use]
+    pub fn time(&self, now: Now) -> NodeTime {
+        self.clocks.time(now)
+    }
+
+    /// Sets the number of ring members, which determines how many clocks must agree.
+    pub fn set_ring_size(&mut self, members: usize, now: Now) {
+        self.clocks.set_members(members, now);
     }
 
     /// The other members whose clocks count towards [`clock_offset`](Membership::clock_offset).
@@ -776,7 +787,7 @@ impl Membership {
                 }
                 let has_left = self.entry(from).is_some_and(|entry| entry.phase >= Phase::RETIRED);
                 if let Some(answer) = self.prober.links.on_ack(now, from, number).filter(|_| !has_left) {
-                    self.clocks.sample(self.now, answer.sent, from, wall);
+                    self.clocks.sample(self.now.monotonic, answer.sent, from, wall);
                     self.acked_ping = Some((from, answer.sent));
                 }
                 if let Some(requester) = self.prober.take_requester(from, number) {

@@ -84,6 +84,7 @@ impl Node {
             self.antientropy.on_ring_change(now.monotonic, &view);
             self.reaper.begin(now.monotonic);
         }
+        self.membership.set_ring_size(view.ring().members().len(), now);
         let before = self.view.replace(view);
         self.on_new_owners(now, before.as_ref(), out);
         self.notify_recovery(now, Event::RingChanged, out);

@@ -8,7 +8,6 @@ use starling_core::wire::reap::{Obstacle, Reap, ReapState, ReapWait};
 
 use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
-use crate::local_node::node_time;
 use crate::output::Output;
 use crate::reaper::{Effect, Reaper, ReaperEnv};
 use crate::replication::coordinator::Event;
@@ -97,9 +96,10 @@ impl Node {
         let mut effects = Vec::new();
         let available_at = self.antientropy.budget_mut().available_at(now.monotonic);
         let (hint_holders, slots) = (&self.handoff.holders, self.recovery.slots());
+        let time = self.membership.time(now);
         let obstacle = |slot: Slot| {
             planted!(ReapsDuringChanges if view.is_changing() => return None);
-            if view.is_changing() {
+            if view.is_changing() || !time.is_known {
                 return Some(Obstacle::Busy);
             }
             if slots.status(slot) != SlotStatus::Readable {
@@ -115,7 +115,7 @@ impl Node {
         };
         let mut env = ReaperEnv {
             now: now.monotonic,
-            node_time: node_time(now.wall, self.membership.clock_offset()),
+            node_time: time.now,
             view,
             epochs: &mut self.reap_table,
             peers: &self.membership,

@@ -152,7 +152,7 @@ impl Node {
         }
         let unreadable = |error: codec::DecodeError| StartError::Unreadable(error.to_string());
         let handoff = HintedHandoff::parse(meta).map_err(unreadable)?;
-        let reap_table = ReapTable::parse(meta).map_err(unreadable)?;
+        let reap_table = ReapTable::parse(meta, now.monotonic).map_err(unreadable)?;
         let synchronisation = Synchronisation::parse(meta).map_err(unreadable)?;
         let is_newcomer = recovered.cluster.is_none() || meta.contains_key(&MetaKey::Newcomer);
         let wants_to_join = config.joins && is_newcomer;

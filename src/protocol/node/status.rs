@@ -11,7 +11,6 @@ use starling_core::wire::client::{Status, Topology};
 
 use super::{Node, RunState};
 use crate::antientropy::Counts;
-use crate::local_node::node_time;
 use crate::recovery::RING_VOTE_LOST;
 
 /// A node's current memory usage. Each figure must stay below a cap.
@@ -108,7 +107,7 @@ impl Node {
             cluster: self.cluster(),
             replicas: self.ring().map_or(initial, |ring| ring.replicas(initial)),
             members,
-            time: node_time(now.wall, self.membership.clock_offset()),
+            time: self.membership.time(now).now,
             version,
         }
     }
@@ -126,6 +125,7 @@ impl Node {
         let pending =
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
         let counts = [
+            ("time_unknown", u64::from(!self.membership.time(now).is_known)),
             ("actor_changes", self.counts.actor_changes),
             ("exchange_bytes_received", exchange.bytes_received),
             ("exchange_bytes_sent", exchange.bytes_sent),

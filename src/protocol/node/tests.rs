@@ -166,6 +166,7 @@ fn put(nonce: u64) -> Request {
         attempt: 1,
         w: Level::Majority,
         sloppy: false,
+        sent: None,
     })
 }
 

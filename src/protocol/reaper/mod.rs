@@ -85,7 +85,7 @@ fn read(keys: Vec<Bytes>) -> DiskRequest {
 pub struct ReaperEnv<'a> {
     /// The monotonic time.
     pub now: Moment,
-    /// The time that operation ids are compared with: the median of the nodes' clocks.
+    /// The time that operation ids are compared with.
     pub node_time: WallTime,
     /// The replicas of every slot.
     pub view: &'a RingView,
@@ -248,18 +248,20 @@ impl Reaper {
     /// to collect.
     pub fn note(&mut self, slot: Slot, record: &Record, env: &ReaperEnv<'_>) {
         let will_be_gone = record.gone_from().is_some();
-        if !will_be_gone && record.context().len() <= SPARE_ENTRIES {
+        let is_ahead = round::has_marks_ahead(record, env.node_time);
+        if !will_be_gone && !is_ahead && record.context().len() <= SPARE_ENTRIES {
             return;
         }
         let spared = SPARE_ENTRIES + env.view.slot(slot).read_set().len();
         let is_long = !record.is_register() && record.context().len() > spared;
-        if !(will_be_gone || is_long) || !self.is_driver(slot, env) {
+        if !(will_be_gone || is_long || is_ahead) || !self.is_driver(slot, env) {
             return;
         }
         // Compact a long context even while its key is still being written. If compaction waited for the key
         // to become idle, a driver that restarts often would never get to it.
-        let is_due =
-            !record.is_tombstone() && record.compactable(&[], env.node_time.minus(self.config.rest)) > spared;
+        let is_due = is_ahead
+            || !record.is_tombstone()
+                && record.compactable(&[], env.node_time.minus(self.config.rest)) > spared;
         let wait = if is_due {
             Duration::ZERO
         } else {
@@ -267,8 +269,9 @@ impl Reaper {
         };
         // A value that expires far in the future must not delay tombstones that can be collected sooner.
         let due = env.now + wait;
-        let is_sooner =
-            |known: &Candidate| matches!(known.why, ReapCause::Young) && known.due > due + self.config.rest;
+        let is_sooner = |known: &Candidate| {
+            matches!(known.why, ReapCause::Young) && (is_ahead || known.due > due + self.config.rest)
+        };
         if self.candidates.get(&slot).is_none_or(is_sooner) && !self.rounds.contains_key(&slot) {
             self.schedule(slot, env.now + wait, RETRY_MIN, ReapCause::Young);
         }
@@ -512,7 +515,7 @@ impl Reaper {
     }
 
     fn set_state(&mut self, slot: Slot, state: ReapState, env: &mut ReaperEnv<'_>) {
-        let entry = env.epochs.set(slot, state);
+        let entry = env.epochs.set(slot, state, env.now);
         self.ask(RequestPurpose::ReapState(slot, state), DiskRequest::Meta { entries: vec![entry] }, env.out);
     }
 
@@ -541,7 +544,7 @@ impl Reaper {
             }
             (RequestPurpose::Read(slot), DiskReply::ReadMany { found, .. }) => {
                 let Some(round) = self.rounds.get_mut(&slot) else { return };
-                let step = round.on_read(found, env.node_time);
+                let step = round.on_read(found);
                 self.step(slot, step, env);
             }
             (RequestPurpose::Compare(slot), DiskReply::ReadMany { found, .. }) => {

@@ -36,6 +36,9 @@ pub(super) struct Round {
     slot: Slot,
     owners: Vec<NodeId>,
     digest: SlotDigest,
+    /// When the round began, in node time. All ages count up to this time, so that `marks_before` is later than
+    /// every ballot that the round removes.
+    started: WallTime,
     /// The minimum age of operations that may be forgotten.
     min_age: Duration,
     /// Operations that started before this node time may be forgotten, along with their *marks*, the entries
@@ -111,6 +114,7 @@ impl Round {
             owners,
             digest,
             min_age,
+            started: env.node_time,
             marks_before: env.node_time.minus(min_age),
             keys: Vec::new(),
             next_ready_in: None,
@@ -159,11 +163,11 @@ impl Round {
     }
 
     /// Handles the records read for the first unread keys.
-    pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>, node_time: WallTime) -> Step {
+    pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>) -> Step {
         let Stage::Reading { unread, .. } = &mut self.stage else { return Step::Wait };
         unread.drain(..found.len().min(unread.len()));
         for (key, stored) in found {
-            self.consider(key, &stored, node_time);
+            self.consider(key, &stored);
         }
         if self.keys.len() >= KEYS_MAX {
             self.has_more = true;
@@ -172,12 +176,16 @@ impl Round {
         self.read_next()
     }
 
-    fn consider(&mut self, key: Bytes, stored: &Stored, node_time: WallTime) {
+    fn consider(&mut self, key: Bytes, stored: &Stored) {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
         // Each replica may have one live actor, whose context entry must be kept.
         let spared = SPARE_ENTRIES + self.owners.len();
-        let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, node_time));
-        let kind = if wait == Some(Duration::ZERO) && record.is_register() {
+        let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, self.started));
+        let kind = if has_marks_ahead(record, self.started) {
+            let newest = record.operations().newest().unwrap_or_default();
+            self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
+            Kind::LongContext
+        } else if wait == Some(Duration::ZERO) && record.is_register() {
             // A deleted register (a key written with CAS) takes two rounds. This round only closes the
             // register, and the next round removes the record.
             self.next_ready_in = Some(Duration::ZERO);
@@ -348,6 +356,12 @@ impl Round {
             }
         }
     }
+}
+
+/// Whether a plain record cannot deduplicate new operations, because it was written while the clocks were ahead.
+/// Marks merge by union, so only a round of all replicas can drop them.
+pub(super) fn has_marks_ahead(record: &Record, node_time: WallTime) -> bool {
+    !record.is_register() && record.operations().are_ahead_of(node_time)
 }
 
 /// How long until all operations on the record are old enough to be forgotten.

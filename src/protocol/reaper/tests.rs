@@ -403,7 +403,7 @@ fn agreement_is_sent_once_durable_and_a_repeated_proposal_changes_nothing() {
     let agreed = Reap::Agreed { slot, epoch, proposal, equal: vec![true], writing };
     assert_eq!(owners.network.pop_front(), Some((other, driver, agreed)));
     // After a restart the node refuses an older round.
-    owners.owners[other].epochs = ReapTable::parse(owners.owners[other].engine.meta()).unwrap();
+    owners.owners[other].epochs = ReapTable::parse(owners.owners[other].engine.meta(), Moment(0)).unwrap();
     owners.with(other, |reaper, env| reaper.handle(from, propose, env));
     assert!(matches!(owners.network.pop_front(), Some((_, _, Reap::Declined { .. }))));
     // A replica that did not agree to a round does not execute it.

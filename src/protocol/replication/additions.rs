@@ -9,15 +9,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
+use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId, START_ERROR_MAX};
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Now, WallTime};
 
-use super::receiver::STARTED_AHEAD_MAX;
-
 /// How long an increment is remembered: [`OPERATION_LIFETIME`], plus a margin for clock skew.
-const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(STARTED_AHEAD_MAX);
+const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(START_ERROR_MAX);
 
 /// The maximum number of increments remembered. A full table takes about 20 MB.
 const REMEMBERED_MAX: usize = 1 << 18;
@@ -79,8 +77,8 @@ impl RecentAdditions {
     }
 
     /// Whether the increment is old enough that a peer may have forwarded it to this node before the last
-    /// restart. This compares the operation's start time with the process's start time, both in node time
-    /// (the median of the nodes' clocks). A process does not yet know node time when it starts, so its start
+    /// restart. This compares the operation's start time with the process's start time, both in node time.
+    /// A process does not yet know node time when it starts, so its start
     /// time is computed as the current node time minus its uptime.
     pub(super) fn may_be_older(&self, operation: OperationId, now: Moment, node_time: WallTime) -> bool {
         operation.started < node_time.minus(now.since(self.started)).plus(CLOCK_SKEW_MAX)

@@ -27,6 +27,7 @@ use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::rereads::{REREADS_MAX, Rereads};
 use super::reservation::Reservation;
+use super::time;
 use super::turns::ChosenState;
 use crate::local_node::RecordAtEpoch;
 
@@ -245,6 +246,11 @@ impl ConditionalPut {
     /// proposes it in a Paxos round.
     fn on_read(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
         let record = replies.record.unwrap_or_default();
+        if self.change.guard.depends_on_values()
+            && let Err(problem) = time::check_expiry(&record, &env.node)
+        {
+            return self.give_up(problem, env);
+        }
         let shown = record.shown_at(env.node.node_time());
         if !record.is_register() && !self.write.mutation.is_conditional() {
             let problem = Problem::new(Code::NotReady, "the key is no longer a CAS register; try again");

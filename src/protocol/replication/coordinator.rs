@@ -33,7 +33,8 @@ use super::listing::Listing;
 use super::local_read::LocalRead;
 use super::put::addition::forgotten;
 use super::put::{Put, uncommitted};
-use super::receiver::{self, IdempotentReceiver};
+use super::receiver::IdempotentReceiver;
+use super::time;
 use super::turns::{ChosenState, Turns};
 use super::watch::Poll;
 use crate::disk_tracker::{EqualReply, Reply};
@@ -295,9 +296,9 @@ impl Coordinator {
             return env.answer(origin, operation.refusal(problem));
         }
         if let (Origin::Client { .. }, Some(write)) = (origin, write)
-            && let Err(problem) = receiver::check_start(write.operation, env.node.node_time())
+            && let Err(problem) = time::check_write(write, &env.node)
         {
-            return env.answer(origin, operation.refusal(problem));
+            return env.answer(origin, Answer::Refused(problem));
         }
         let work = write.map_or(1, work_of_write);
         if let Err(problem) = self.check_load(work, env) {

@@ -19,6 +19,7 @@ use starling_core::wire::direct_read::{DirectRead, DirectReply, Shown};
 
 use super::env::ReplicationEnv;
 use super::get::{check_key, shown};
+use super::time;
 use crate::disk_tracker::{DiskPurpose, PendingDirectRead, SyncWaiter};
 use crate::local_node::LocalNode;
 use crate::output::Output;
@@ -62,18 +63,20 @@ pub fn on_read(
 /// can no longer serve reads for it.
 pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut ReplicationEnv<'_>) {
     let PendingDirectRead { session, id, key, slot, digest, wants_values } = pending;
-    let reply = countable(slot, &env.node).filter(|slot| slot.digest == digest).map(|slot| DirectReply {
-        node: env.node.id,
-        digest,
-        majority: u8::try_from(Level::Majority.of(slot.quorum_sets().next().map_or(0, <[_]>::len)))
-            .unwrap_or(u8::MAX),
-        hash: found.hash,
-        shown: wants_values.then(|| {
-            let ReadAnswer { values, deleted, context, expires, others_expire, .. } =
-                shown(found.record.as_ref(), &key, Vec::new(), env);
-            Shown { values, deleted, context, expires, others_expire }
-        }),
-    });
+    let can_show = found.record.as_ref().is_none_or(|record| time::check_expiry(record, &env.node).is_ok());
+    let reply =
+        countable(slot, &env.node).filter(|slot| slot.digest == digest && can_show).map(|slot| DirectReply {
+            node: env.node.id,
+            digest,
+            majority: u8::try_from(Level::Majority.of(slot.quorum_sets().next().map_or(0, <[_]>::len)))
+                .unwrap_or(u8::MAX),
+            hash: found.hash,
+            shown: wants_values.then(|| {
+                let ReadAnswer { values, deleted, context, expires, others_expire, .. } =
+                    shown(found.record.as_ref(), &key, Vec::new(), env);
+                Shown { values, deleted, context, expires, others_expire }
+            }),
+        });
     respond(session, id, reply, env);
 }
 

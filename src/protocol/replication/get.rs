@@ -16,6 +16,7 @@ use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
 use super::rereads::Rereads;
 use super::staleness::StalenessCheck;
+use super::time;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::RecordAtEpoch;
 use crate::slots::table::SlotStatus;
@@ -238,6 +239,9 @@ impl Get {
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
+        if let Some(Err(problem)) = record.map(|record| time::check_expiry(record, &env.node)) {
+            return self.fail(problem, env);
+        }
         let is_of_one_owner = replies.len() == 1 && !self.is_majority_read(env);
         let answer = shown(record, &self.read.key, replies, env);
         env.answer(self.origin, Answer::Read(answer));

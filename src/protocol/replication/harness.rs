@@ -39,6 +39,7 @@ use crate::hints::holders::HintHolders;
 use crate::hints::store::{self, HintStore, IncomingHint};
 use crate::hints::{comparison, replay, scan};
 use crate::local_node::{LocalNode, LocalSlots, PeerReports, RecordAtEpoch};
+use crate::membership::NodeTime;
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
@@ -75,8 +76,9 @@ pub(super) fn key() -> Bytes {
 #[derive(Debug, Default)]
 pub(super) struct TestPeers {
     pub(super) unreachable: Vec<NodeId>,
-    /// How far the local wall clock is ahead of the median, in milliseconds.
+    /// How far the local wall clock is ahead of node time, in milliseconds.
     pub(super) clock_offset: i64,
+    pub(super) is_time_unknown: bool,
 }
 
 impl Peers for TestPeers {
@@ -98,6 +100,12 @@ impl Peers for TestPeers {
 
     fn clock_offset(&self) -> i64 {
         self.clock_offset
+    }
+
+    fn time(&self, now: Now) -> NodeTime {
+        let (now, is_known) =
+            (WallTime(now.wall.0.saturating_add_signed(-self.clock_offset)), !self.is_time_unknown);
+        NodeTime { now, is_known, is_settled: is_known && self.clock_offset == 0 }
     }
 }
 

@@ -27,7 +27,7 @@ use starling_core::wire::peer::PeerMessage;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
-use super::{put, receiver};
+use super::{put, time};
 
 pub mod replica;
 
@@ -81,7 +81,7 @@ pub(super) fn check(insert: &Insert, env: &ReplicationEnv<'_>) -> Result<(), Pro
         let message = format!("the request has {count} entries; at most {INSERT_ENTRIES_MAX} are allowed");
         return Err(Problem::new(Code::BadRequest, message));
     }
-    receiver::check_start(insert.operation, env.node.node_time())
+    time::check_start(insert.operation, 1, &env.node)
 }
 
 impl BulkInsert {
@@ -97,7 +97,7 @@ impl BulkInsert {
         let mut admitted = Vec::with_capacity(entries.len());
         admitted.extend(entries.into_iter().enumerate().filter_map(|(place, (key, value))| {
             let mutation = Mutation::Put { value, context: None, ttl: None };
-            let write = Write { key, mutation, operation, attempt: 1, w, sloppy: false };
+            let write = Write { key, mutation, operation, attempt: 1, w, sloppy: false, sent: None };
             Entry::admit(place, write, env)
         }));
         let (entries, asked, state) = (admitted, BTreeMap::new(), State::Probing);

@@ -50,5 +50,6 @@ pub mod staleness;
 pub mod state;
 #[cfg(test)]
 mod tests;
+mod time;
 mod turns;
 pub mod watch;

@@ -1,33 +1,8 @@
-//! Checks on incoming writes: rejects operation ids from the future, and drops duplicates of forwarded
-//! attempts.
+//! Drops duplicates of forwarded attempts.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
-use starling_core::causality::OperationId;
 use starling_core::id::{NodeId, RequestId};
-use starling_core::time::WallTime;
-use starling_core::wire::client::{Code, Problem};
-
-/// How far ahead of node time an operation's start may be. A record forgets an operation once it contains
-/// another that started more than one [operation lifetime](starling_core::causality::OPERATION_LIFETIME)
-/// later, so an operation from the future would evict all the others. Clients learn node time when they
-/// connect, so their start times are accurate to far better than this limit.
-pub(super) const STARTED_AHEAD_MAX: Duration = Duration::from_secs(10);
-
-/// Refuses an operation that starts too far in the future.
-///
-/// Only the node that the client is connected to checks this, because the client learned node time from that
-/// node. A replica that receives the forwarded write may have a different estimate of node time, so if it ran
-/// the check too, it might refuse every attempt.
-pub(super) fn check_start(operation: OperationId, node_time: WallTime) -> Result<(), Problem> {
-    if operation.started <= node_time.plus(STARTED_AHEAD_MAX) {
-        return Ok(());
-    }
-    let message = "the operation id has a start time in the future; operation ids must use the time \
-                   reported by the nodes";
-    Err(Problem::new(Code::BadRequest, message))
-}
 
 /// The number of forwarded attempts to remember. A duplicate that arrives after this many other attempts is
 /// executed again. If the original was applied, the record remembers the operation, so the duplicate adds no

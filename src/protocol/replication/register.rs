@@ -19,8 +19,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, QuorumStatus};
+use super::time;
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
+use crate::membership::NodeTime;
 
 /// The initial limit on the random backoff after a ballot is pre-empted. The limit doubles with each further
 /// pre-empted ballot.
@@ -180,7 +182,10 @@ impl RegisterProposer {
     /// remembers.
     fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
         self.started = env.node.node_time();
-        let round = Timestamp::at(self.started).0;
+        // If the clocks have jumped back since GC removed the register, only this limit keeps its fencing tokens
+        // increasing.
+        let collected = env.node.slots.reap_epochs.newest(Slot::of_key(&self.key)).forgotten;
+        let round = Timestamp::at(self.started.max(collected)).0;
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
         self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
@@ -311,7 +316,17 @@ impl RegisterProposer {
                     self.begin_ballot(env);
                     return Step::Pending;
                 }
-                let now = env.node.node_time();
+                let judges = |write: &ConditionalWrite| write.guard.depends_on_values();
+                if self.write.as_ref().is_some_and(judges)
+                    && let Err(problem) = time::check_expiry(&merged, &env.node)
+                {
+                    return Step::Failed(problem);
+                }
+                let NodeTime { now, is_settled, .. } = env.node.time();
+                // While the nodes may disagree about the time, the marks may be right and this node wrong.
+                if is_settled {
+                    merged.drop_marks_ahead_of(now, self.ballot);
+                }
                 let (state, decision) = merged.next_state(self.ballot, self.write.as_ref(), now);
                 self.may_be_done |= matches!(decision, Some(Decision::Done(_)));
                 self.begin_phase(Phase::Accepting { state, epoch, decision }, env);

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_core::codec;
+use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::ring::slot::Slot;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::reap::ReapState;
 
 use crate::storage::op::MetaKey;
@@ -25,18 +27,22 @@ pub struct ReapTable {
     durable: BTreeMap<Slot, ReapState>,
     /// The states as of the latest disk request, which may not be synced yet.
     newest: BTreeMap<Slot, ReapState>,
+    /// When this process last learned of a completed round, for each slot.
+    committed_at: BTreeMap<Slot, Moment>,
+    /// When this process started. All other rounds completed before then.
+    started: Moment,
 }
 
 impl ReapTable {
     /// Loads the table from the disk's metadata.
-    pub fn parse(meta: &BTreeMap<MetaKey, Bytes>) -> Result<ReapTable, codec::DecodeError> {
+    pub fn parse(meta: &BTreeMap<MetaKey, Bytes>, now: Moment) -> Result<ReapTable, codec::DecodeError> {
         let mut durable = BTreeMap::new();
         for (key, bytes) in meta {
             if let MetaKey::Reaping(slot) = key {
                 durable.insert(*slot, codec::decode(bytes)?);
             }
         }
-        Ok(ReapTable { newest: durable.clone(), durable })
+        Ok(ReapTable { newest: durable.clone(), durable, committed_at: BTreeMap::new(), started: now })
     }
 
     /// The durable state of a slot, which is safe to send to other nodes.
@@ -51,9 +57,24 @@ impl ReapTable {
         self.newest.get(&slot).copied().unwrap_or_default()
     }
 
+    /// The node time before which an operation must have started to have lost its mark in a GC round.
+    ///
+    /// This is normally [`ReapState::forgotten`]. But that time is in the future if the clocks were ahead during
+    /// the round, or if the round dropped marks from the future. No round can have dropped the mark of an
+    /// operation that started after it, and the monotonic clock says when that was.
+    #[must_use]
+    pub fn forgotten_before(&self, slot: Slot, now: Moment, node_time: WallTime) -> WallTime {
+        let Some(state) = self.newest.get(&slot) else { return WallTime::default() };
+        let since_round = now.since(self.committed_at.get(&slot).copied().unwrap_or(self.started));
+        state.forgotten.min(node_time.minus(since_round).plus(CLOCK_SKEW_MAX))
+    }
+
     /// Updates the state of a slot. Returns the metadata entry to write.
     #[must_use]
-    pub fn set(&mut self, slot: Slot, state: ReapState) -> (MetaKey, Option<Bytes>) {
+    pub fn set(&mut self, slot: Slot, state: ReapState, now: Moment) -> (MetaKey, Option<Bytes>) {
+        if state.committed > self.newest(slot).committed {
+            self.committed_at.insert(slot, now);
+        }
         self.newest.insert(slot, state);
         (MetaKey::Reaping(slot), Some(codec::encode(&state).into()))
     }
@@ -72,16 +93,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn round_from_the_future_affects_only_operations_that_started_before_it() {
+        let (mut table, slot) = (ReapTable::default(), Slot::new(5).unwrap());
+        let state =
+            ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), forgotten: WallTime(3_600_000) };
+        let _ = table.set(slot, state, Moment(1_000_000));
+        assert_eq!(table.forgotten_before(slot, Moment(9_000_000), WallTime(20_000)), WallTime(12_500));
+        assert_eq!(table.forgotten_before(slot, Moment(9_000_000), WallTime(3_700_000)), state.forgotten);
+    }
+
+    #[test]
     fn durable_state_changes_when_the_entry_is_synced() {
         let mut table = ReapTable::default();
         let state = ReapState { raised: ReapEpoch(1), ..ReapState::default() };
         let slot = Slot::new(5).unwrap();
-        let (key, value) = table.set(slot, state);
+        let (key, value) = table.set(slot, state, Moment(0));
         assert_eq!((table.newest(slot), table.durable(slot)), (state, ReapState::default()));
         table.became_durable(slot, state);
         assert_eq!(table.durable(slot), state);
         let meta = BTreeMap::from([(key, value.unwrap())]);
-        let read = ReapTable::parse(&meta).unwrap();
+        let read = ReapTable::parse(&meta, Moment(0)).unwrap();
         assert_eq!((read.durable(slot), read.newest(slot)), (state, state));
     }
 }

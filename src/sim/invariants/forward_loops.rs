@@ -52,6 +52,7 @@ mod tests {
             attempt,
             w: Level::Majority,
             sloppy: false,
+            sent: None,
         };
         let mut forward_counts = ForwardCounts::default();
         // Neither many attempts nor a few repeats count as a loop.

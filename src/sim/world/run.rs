@@ -62,8 +62,9 @@ fn safety_phase(world: &mut World, duration: Duration) {
 fn liveness_phase(world: &mut World) {
     core_phase::run(world);
     world.heal();
-    // Nodes that cannot agree on the time refuse to read values with a TTL.
-    if world.clients.workload.profile.has_ttls() || world.cluster.rng.chance(500) {
+    // Nodes that cannot agree on the time neither read values with a TTL nor collect tombstones.
+    let profile = &world.clients.workload.profile;
+    if profile.has_ttls() || profile.awaits_reaps || world.cluster.rng.chance(500) {
         clock_faults::correct(&mut world.cluster);
     }
     liveness::await_service(world, RECOVERY_MAX, "after healing");

@@ -10,6 +10,7 @@ use super::health::SlotCounts;
 use super::settings::SettingsReport;
 use crate::cluster::owners::Owners;
 use crate::cluster::status::Answers;
+use crate::cluster::status::counter;
 
 /// The state of the cluster in a word, and the reason.
 #[derive(Debug, Serialize)]
@@ -30,6 +31,12 @@ impl Verdict {
             if u128::from(status.clock_offset_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
                 problems
                     .push(format!("the clock of {} is off by {} ms", status.name, status.clock_offset_ms));
+            }
+            if counter(status, "time_unknown") == Some(1) && status.waiting_for.is_none() {
+                problems.push(format!(
+                    "{} cannot serve values with a TTL: it has not heard a majority of clocks that agree",
+                    status.name
+                ));
             }
             if days_until_expiry(status).is_some() {
                 problems.push(format!("the certificate of {} needs renewal", status.name));

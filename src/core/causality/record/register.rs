@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Expected, Expiry, Parts, Record, Sibling};
 use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
+use crate::causality::{OPERATION_LIFETIME, Operations};
 use crate::consensus::Ballot;
 use crate::id::{Actor, ReapEpoch};
 use crate::time::{Timestamp, WallTime};
@@ -138,6 +139,12 @@ impl Guard {
         matches!(self, Guard::Atomic(Expected::Repeatable(_) | Expected::AlreadyApplied))
     }
 
+    /// Whether the precondition, or the response to it, depends on which values have expired.
+    #[must_use]
+    pub fn depends_on_values(&self) -> bool {
+        !matches!(self, Guard::Nothing | Guard::Atomic(Expected::Anything))
+    }
+
     /// Evaluates the precondition against the client's view of the record.
     #[must_use]
     pub fn holds(&self, shown: &Record) -> bool {
@@ -203,6 +210,24 @@ impl Record {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.accepted().is_some() && self.accepted() == self.promised()
+    }
+
+    /// Makes the register writable again if its marks [are ahead](Operations::are_ahead_of) of node time. Only
+    /// a proposer may do this, as part of computing the [next state](Record::next_state).
+    ///
+    /// The marks are replaced by one that is exactly an operation lifetime ahead. Its window begins `now`, so
+    /// every operation that may have had a mark counts as forgotten and is not applied again. The operations
+    /// from the future are the exception, but nodes refuse their retries.
+    pub fn drop_marks_ahead_of(&mut self, now: WallTime, ballot: Ballot) {
+        if self.operations().are_ahead_of(now) {
+            let operation = OperationId { started: now.plus(OPERATION_LIFETIME), nonce: ballot.actor.0 };
+            let operations = &mut Arc::make_mut(&mut self.parts).operations;
+            *operations = Operations::default();
+            operations.insert(OperationMark {
+                operation,
+                dot: Dot { at: Timestamp::default(), actor: ballot.actor },
+            });
+        }
     }
 
     /// Computes the state to propose at `ballot`. `self` must be the result of merging the records of a

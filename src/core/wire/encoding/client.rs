@@ -29,7 +29,10 @@ struct WithDeadline<T> {
 impl<H: Serialize> Encoder<'_, H> {
     pub(super) fn request(self, request: &Request, deadline_ms: u32) {
         match request {
-            Request::Write(write) => self.extended(0, &WriteV1::of(write), extension_of(&write.mutation)),
+            Request::Write(write) => {
+                let extension = extension_of(&write.mutation).map(|extension| extension.sent_at(write.sent));
+                self.extended(0, &WriteV1::of(write), extension);
+            }
             Request::InvalidWrite(write) => self.extended(0, &write.fields, Some(write.extension.clone())),
             Request::Read(read) => self.v1(1, read),
             Request::Explain { key } => self.v1(2, key),

@@ -27,6 +27,8 @@ pub(super) enum Extension {
     Replace { expected: Expected, expires: Option<WallTime>, reserve_ms: u64 },
     /// On a put or delete with an idempotency key, the TTL in milliseconds.
     Once(Option<u64>),
+    /// On a write, [`Write::sent`](crate::wire::client::Write::sent) and another extension.
+    Sent(WallTime, Box<Extension>),
 }
 
 /// The body of [`Kind::EXPIRING`].
@@ -38,6 +40,8 @@ struct Expiring {
     ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     others: Vec<Option<WallTime>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sent: Option<WallTime>,
 }
 
 /// The body of [`Kind::ADDING`].
@@ -64,6 +68,8 @@ struct Conditional {
     found_others: Vec<Option<WallTime>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     found_revision: Option<Revision>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sent: Option<WallTime>,
 }
 
 /// The body of [`Kind::REPLACING`].
@@ -73,6 +79,8 @@ struct Replacing {
     expected: Expected,
     expires: Option<WallTime>,
     reserve_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sent: Option<WallTime>,
 }
 
 /// The body of [`Kind::ONCE`].
@@ -80,32 +88,49 @@ struct Replacing {
 struct Once {
     message: Bytes,
     ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sent: Option<WallTime>,
 }
 
 impl Extension {
+    pub(super) fn sent_at(self, sent: Option<WallTime>) -> Extension {
+        match sent {
+            Some(sent) => Extension::Sent(sent, Box::new(self)),
+            None => self,
+        }
+    }
+
     /// Appends a frame that holds the version 1 `message` and this extension.
     pub(super) fn wrap(self, message: Bytes, number: u64, out: &mut Vec<u8>) {
+        self.wrap_sent(message, number, None, out);
+    }
+
+    fn wrap_sent(self, message: Bytes, number: u64, sent: Option<WallTime>, out: &mut Vec<u8>) {
         match self {
+            Extension::Sent(sent, extension) => extension.wrap_sent(message, number, Some(sent), out),
             Extension::Expiry(ms) => {
-                let body = Expiring { message, ms, others: Vec::new() };
+                let body = Expiring { message, ms, others: Vec::new(), sent };
                 envelope::encode_added(Kind::EXPIRING, number, &body, out);
             }
             Extension::Expiries(newest, others) => {
-                let body = Expiring { message, ms: newest.map_or(u64::MAX, |at| at.0), others };
+                let body = Expiring { message, ms: newest.map_or(u64::MAX, |at| at.0), others, sent };
                 envelope::encode_added(Kind::EXPIRING, number, &body, out);
             }
             Extension::Increment(by) => {
                 envelope::encode_added(Kind::ADDING, number, &Adding { message, number: by }, out);
             }
             Extension::Condition(condition, ms) => {
-                let body = Conditional { message, condition: Some(condition), ms, ..Conditional::default() };
+                let body =
+                    Conditional { message, condition: Some(condition), ms, sent, ..Conditional::default() };
                 envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
             }
             Extension::Replace { expected, expires, reserve_ms } => {
-                let body = Replacing { message, expected, expires, reserve_ms };
+                let body = Replacing { message, expected, expires, reserve_ms, sent };
                 envelope::encode_added(Kind::REPLACING, number, &body, out);
             }
-            Extension::Once(ms) => envelope::encode_added(Kind::ONCE, number, &Once { message, ms }, out),
+            Extension::Once(ms) => {
+                envelope::encode_added(Kind::ONCE, number, &Once { message, ms, sent }, out)
+            }
             Extension::Found(read) => {
                 let (found, found_expires) = (Some(codec::encode(&read).into()), read.expires.map(|at| at.0));
                 let (found_others, found_revision) = (read.others_expire, read.revision);
@@ -127,8 +152,10 @@ impl Extension {
     pub(super) fn split(kind: Kind, body: &[u8]) -> Result<Option<(Bytes, Extension)>, DecodeError> {
         Ok(Some(match kind {
             Kind::EXPIRING => match codec::decode_named(body)? {
-                Expiring { message, ms, others } if others.is_empty() => (message, Extension::Expiry(ms)),
-                Expiring { message, ms, others } => {
+                Expiring { message, ms, others, sent } if others.is_empty() => {
+                    (message, Extension::Expiry(ms).sent_at(sent))
+                }
+                Expiring { message, ms, others, .. } => {
                     (message, Extension::Expiries((ms < u64::MAX).then_some(WallTime(ms)), others))
                 }
             },
@@ -137,8 +164,8 @@ impl Extension {
                 (message, Extension::Increment(number))
             }
             Kind::CONDITIONAL => match codec::decode_named(body)? {
-                Conditional { message, condition: Some(condition), ms, .. } => {
-                    (message, Extension::Condition(condition, ms))
+                Conditional { message, condition: Some(condition), ms, sent, .. } => {
+                    (message, Extension::Condition(condition, ms).sent_at(sent))
                 }
                 Conditional {
                     message,
@@ -155,12 +182,12 @@ impl Extension {
                 Conditional { .. } => return Err(DecodeError::new("a conditional message has no condition")),
             },
             Kind::REPLACING => {
-                let Replacing { message, expected, expires, reserve_ms } = codec::decode_named(body)?;
-                (message, Extension::Replace { expected, expires, reserve_ms })
+                let Replacing { message, expected, expires, reserve_ms, sent } = codec::decode_named(body)?;
+                (message, Extension::Replace { expected, expires, reserve_ms }.sent_at(sent))
             }
             Kind::ONCE => {
-                let Once { message, ms } = codec::decode_named(body)?;
-                (message, Extension::Once(ms))
+                let Once { message, ms, sent } = codec::decode_named(body)?;
+                (message, Extension::Once(ms).sent_at(sent))
             }
             _ => return Ok(None),
         }))

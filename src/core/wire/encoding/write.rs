@@ -51,7 +51,7 @@ impl InvalidWrite {
 
 impl WriteV1 {
     pub(super) fn of(write: &Write) -> WriteV1 {
-        let &Write { ref key, ref mutation, operation, attempt, w, sloppy } = write;
+        let &Write { ref key, ref mutation, operation, attempt, w, sloppy, .. } = write;
         let (value, context) = (mutation.value().cloned(), mutation.context().cloned());
         WriteV1 { key: key.clone(), value, context, operation, attempt, w, sloppy }
     }
@@ -59,11 +59,19 @@ impl WriteV1 {
     /// Combines the fields with their extension. A TTL on a delete is ignored, and so is an extension that is
     /// meant for responses.
     pub(super) fn into_request(self, extension: Option<Extension>) -> Request {
+        let (sent, extension) = match extension {
+            Some(Extension::Sent(sent, extension)) => (Some(sent), Some(*extension)),
+            extension => (None, extension),
+        };
         let is_valid = match extension {
             Some(Extension::Increment(_)) => self.value.is_none() && self.context.is_none(),
             Some(Extension::Condition(..) | Extension::Replace { .. }) => self.context.is_none(),
             Some(
-                Extension::Expiry(_) | Extension::Once(_) | Extension::Expiries(..) | Extension::Found(_),
+                Extension::Expiry(_)
+                | Extension::Once(_)
+                | Extension::Expiries(..)
+                | Extension::Found(_)
+                | Extension::Sent(..),
             )
             | None => true,
         };
@@ -86,9 +94,11 @@ impl WriteV1 {
             Some(Extension::Condition(condition, ms)) => {
                 Mutation::conditional(value, condition).with_ttl(ms.map(Duration::from_millis))
             }
-            Some(Extension::Expiries(..) | Extension::Found(_)) | None => Mutation::plain(value, context),
+            Some(Extension::Expiries(..) | Extension::Found(_) | Extension::Sent(..)) | None => {
+                Mutation::plain(value, context)
+            }
         };
-        Request::Write(Write { key, mutation, operation, attempt, w, sloppy })
+        Request::Write(Write { key, mutation, operation, attempt, w, sloppy, sent })
     }
 }
 

@@ -163,7 +163,15 @@ pub(crate) fn operation(nonce: u64) -> OperationId {
 
 /// The first attempt of a majority write.
 pub(crate) fn write_of(mutation: Mutation) -> Write {
-    Write { key: key(), mutation, operation: operation(1), attempt: 1, w: Level::Majority, sloppy: false }
+    Write {
+        key: key(),
+        mutation,
+        operation: operation(1),
+        attempt: 1,
+        w: Level::Majority,
+        sloppy: false,
+        sent: None,
+    }
 }
 
 /// A put without a context.

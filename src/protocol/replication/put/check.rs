@@ -79,13 +79,20 @@ pub(super) fn check_operation_is_remembered(
     env: &ReplicationEnv<'_>,
 ) -> Result<(), (Outcome, Problem)> {
     planted!(AttemptsAfterTheReap => return Ok(()));
-    let started = write.operation.started;
-    let is_expired = env.node.node_time() > started.plus(OPERATION_LIFETIME);
-    let is_reaped = started < env.node.slots.reap_epochs.newest(Slot::of_key(&write.key)).forgotten;
+    let (started, time) = (write.operation.started, env.node.time());
+    let is_expired = time.is_known && time.now > started.plus(OPERATION_LIFETIME);
+    let epochs = env.node.slots.reap_epochs;
+    let is_reaped =
+        started < epochs.forgotten_before(Slot::of_key(&write.key), env.node.now.monotonic, time.now);
     if write.attempt > 1 && (is_expired || is_reaped) {
         let message = "the operation started more than 60 s ago, so its retries can no longer be \
                        deduplicated; read the key to find out whether it was applied";
         return Err((Outcome::Unknown, Problem::new(Code::OperationExpired, message)));
+    }
+    // A first attempt can be overtaken by its retry.
+    if is_reaped {
+        let message = "the operation is too old to be deduplicated; start a new operation";
+        return Err((Outcome::NotApplied, Problem::new(Code::OperationExpired, message)));
     }
     Ok(())
 }

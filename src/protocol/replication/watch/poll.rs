@@ -20,6 +20,7 @@ use starling_core::wire::peer::PeerMessage;
 use super::super::coordinator::{Event, Operation, Progress};
 use super::super::env::{Origin, ReplicationEnv};
 use super::super::get::{check_key, shown};
+use super::super::time;
 use super::cursor::{self, Pages};
 use super::read_history;
 use super::versions::{KeyVersions, written_at};
@@ -241,7 +242,7 @@ impl Poll {
             let mut at = Timestamp::default();
             for state in report.states {
                 bytes += key.len() as u64 + state.encoded_len();
-                if bytes > ANSWER_BYTES_MAX {
+                if bytes > ANSWER_BYTES_MAX || time::check_expiry(&state, &env.node).is_err() {
                     report.is_undecided = true;
                     break;
                 }
