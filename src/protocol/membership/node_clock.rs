@@ -84,7 +84,7 @@ impl NodeClock {
     /// Records the wall clock in a peer's reply to a ping sent at `sent`.
     pub(super) fn sample(&mut self, now: Moment, sent: Moment, from: NodeId, wall: WallTime) {
         if now.since(sent) <= ROUND_TRIP_MAX {
-            self.samples.insert(from, (offset_of(wall, now)..=offset_of(wall, sent), now));
+            self.samples.insert(from, (offset_of(wall, now)..=offset_of(wall, sent.min(now)), now));
             if self.samples.len() > SAMPLES_MAX
                 && let Some((&oldest, _)) = self.samples.iter().min_by_key(|(_, (_, at))| *at)
             {

@@ -55,7 +55,8 @@ impl Scene {
             operation: put.operation,
             attempt: 1,
             w: Level::Majority,
-            sloppy: false, sent: None,
+            sloppy: false,
+            sent: None,
         };
         let (session, id) = (SessionId(1), put.operation.nonce);
         self.happens(host, Input::Client { session, id, deadline_ms: 1, request: Request::Write(write) });
@@ -190,7 +191,8 @@ fn reports_write_both_coordinated_and_forwarded() {
         operation: write.operation,
         attempt: 1,
         w: Level::Majority,
-        sloppy: false, sent: None,
+        sloppy: false,
+        sent: None,
     };
     let message = PeerMessage::Forward { request: RequestId(7), deadline_ms: 1, ask: Request::Write(ask) };
     scene.observer.sent(0, NodeId(2), Moment(1), &message, None);

@@ -42,7 +42,7 @@ impl EventQueue {
     /// deadline instead.
     pub(super) fn pop(&mut self, deadline: Moment) -> Option<Event> {
         if self.heap.peek().is_none_or(|Reverse(next)| next.at > deadline) {
-            self.now = deadline;
+            self.now = self.now.max(deadline);
             return None;
         }
         let Reverse(QueuedEvent { at, event, .. }) = self.heap.pop()?;

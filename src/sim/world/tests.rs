@@ -116,10 +116,6 @@ fn record_is_not_corrupted_while_only_hints_could_restore_it() {
     }
 }
 
-fn is_write(operation: &Operation) -> bool {
-    matches!(operation.action, Action::Write { .. })
-}
-
 fn is_committed(operation: &Operation) -> bool {
     matches!(operation.ending, Ending::Committed(_))
 }
@@ -360,9 +356,11 @@ fn full_disks_refuse_writes_but_serve_reads() {
     }
     // Let operations that started earlier finish.
     world.run_for(Duration::from_secs(3));
-    let span = Duration::from_secs(10);
+    let span = Duration::from_secs(5);
     world.run_for(span);
-    let writes: Vec<Operation> = within(&world, span).filter(is_write).collect();
+    // Deletes free space, so a full disk accepts them.
+    let is_put = |operation: &Operation| matches!(operation.action, Action::Write { deletes: false, .. });
+    let writes: Vec<Operation> = within(&world, span).filter(is_put).collect();
     assert!(writes.len() > 5 && !writes.iter().any(is_committed), "{writes:?}");
     assert!(writes.iter().any(|write| write.ending == Ending::NotApplied));
     assert!(within(&world, span).any(|operation| matches!(operation.ending, Ending::Answered(_))));
@@ -370,7 +368,7 @@ fn full_disks_refuse_writes_but_serve_reads() {
         world.cluster.queue.push_after(Duration::ZERO, Event::EndFault(FaultEnd::FullDisk { host }));
     }
     world.run_for(span);
-    assert!(within(&world, span).filter(is_write).any(|write| is_committed(&write)));
+    assert!(within(&world, span).filter(is_put).any(|write| is_committed(&write)));
     assert!(world.cluster.hosts.iter().all(|host| host.boot == 1), "a full disk must not stop a node");
     assert_eq!(violations_at_the_end(world), []);
 }

@@ -5,6 +5,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
 use starling_core::wire::peer::PeerRefusal;
 
+use crate::output::Output;
 use crate::replication::harness::*;
 use crate::replication::put::uncommitted;
 
@@ -102,7 +103,8 @@ fn operation_start_time_is_checked_only_by_the_node_that_the_client_contacted() 
     // The node that receives the client's request checks the start time, whether or not it is a replica.
     for mut harness in [non_owner().0, Harness::new()] {
         let out = harness.send_request(starting_in_an_hour(1));
-        assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::BadRequest)));
+        let [Output::Respond { answer: Answer::Refused(problem), .. }] = &out[..] else { panic!("{out:?}") };
+        assert_eq!(problem.code, Code::OperationExpired);
         assert!(harness.coordinator.is_empty());
     }
 }
