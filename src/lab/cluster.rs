@@ -416,6 +416,15 @@ impl Lab {
         })
     }
 
+    /// Sets the wall clocks of these nodes forward, or back if `by_ms` is negative. They stay shifted across
+    /// restarts.
+    pub fn shift_clocks(&mut self, names: &[String], by_ms: i64) -> Result<Vec<String>, String> {
+        let (direction, by) =
+            (if by_ms < 0 { "back" } else { "forward" }, Duration::from_millis(by_ms.unsigned_abs()));
+        let done = format!("clock set {direction} by {by:?}");
+        self.each_or_fail(names, |node| node.shift_clock(by_ms), &done)
+    }
+
     /// Sends SIGCONT to these nodes, and applies any link faults that changed while they were paused.
     pub fn resume(&mut self, names: &[String]) -> Result<Vec<String>, String> {
         let mut resumed = Vec::new();

@@ -16,6 +16,9 @@ use super::program;
 use super::record::{LabError, LabRecord};
 use super::supervisor::{Identity, Supervisor};
 
+/// The environment variable that names the file with the offset of a lab node's wall clock.
+pub const CLOCK_FILE_VARIABLE: &str = "STARLING_LAB_CLOCK_FILE";
+
 /// How long a node gets to shut down gracefully before it is killed.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
@@ -174,6 +177,20 @@ impl NodeProcess {
         self.lost_marker().exists()
     }
 
+    /// Holds the offset of the node's wall clock, in milliseconds. The node polls this file.
+    fn clock_file(&self) -> PathBuf {
+        self.directory.join("clock")
+    }
+
+    /// Adds to the offset of the node's wall clock.
+    pub fn shift_clock(&self, by_ms: i64) -> Result<(), LabError> {
+        let (file, next) = (self.clock_file(), self.directory.join("clock.next"));
+        let offset: i64 = std::fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+        std::fs::write(&next, offset.saturating_add(by_ms).to_string())
+            .and_then(|()| std::fs::rename(&next, &file))
+            .map_err(|error| LabError::Process(format!("cannot set the clock of {}: {error}", self.name)))
+    }
+
     fn lost_marker(&self) -> PathBuf {
         self.directory.join("lost-its-disk")
     }
@@ -217,6 +234,7 @@ impl NodeProcess {
         let (socket, stdin) = UnixStream::pair().map_err(failed)?;
         let child = command
             .env(variable, config_dir)
+            .env(CLOCK_FILE_VARIABLE, self.clock_file())
             .stdin(OwnedFd::from(stdin))
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)

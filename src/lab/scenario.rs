@@ -129,6 +129,9 @@ impl ScenarioTarget for LabTarget<'_> {
             Command::Resume(names) => {
                 self.lab.resume(names)?;
             }
+            Command::Clock(names, by_ms) => {
+                self.lab.shift_clocks(names, *by_ms)?;
+            }
             Command::Add(name, zone) => {
                 self.lab.add(name.as_deref(), zone.clone())?;
             }

@@ -60,6 +60,7 @@ pub mod signals;
 use starling_store::{Disk, DiskOptions, OpenError, Poisoned};
 
 use clock::Clock;
+pub use clock::follow_clock_offset;
 use cluster_name::ClusterNameError;
 pub use dialling::PROGRAM_VERSION;
 use driver::Driver;

@@ -86,7 +86,7 @@ impl Clients {
             };
             keys.insert(key_name.to_owned(), key);
         }
-        let jumps = |step: &Step| matches!(step.action, StepAction::SimFault(SimFault::Clock(..)));
+        let jumps = |step: &Step| matches!(step.action, StepAction::Command(Command::Clock(..)));
         let wiped = scenario.steps.iter().filter_map(|step| match &step.action {
             StepAction::Command(Command::Wipe(names) | Command::Restore(names)) => Some(names),
             _ => None,

@@ -52,6 +52,8 @@ pub enum Command {
     Pause(Vec<String>),
     /// SIGCONT.
     Resume(Vec<String>),
+    /// Shifts the wall clocks of these nodes by this many milliseconds.
+    Clock(Vec<String>, i64),
     /// Start a new node, which joins the cluster. It gets the next number unless a name is given.
     Add(Option<String>, Option<Zone>),
     /// Make running members hand over their data and exit.
@@ -119,6 +121,7 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("restart", "restart n2", "start the node, stopping it gracefully first if it is running"),
     ("pause", "pause n2", "send SIGSTOP"),
     ("resume", "resume n2", "send SIGCONT"),
+    ("clock", "clock n2 +1h", "set the node's wall clock forward (+) or back (-)"),
     ("add", "add [n6] [zone=east]", "start a new node, which joins the cluster"),
     ("leave", "leave n2", "make the node hand over its data and exit"),
     (
@@ -131,6 +134,8 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("wait", "wait [30s]", "wait until all running nodes see each other and membership changes are done"),
     ("stop", "stop", "stop the nodes and exit the lab"),
 ];
+
+const CLOCK_SHIFT_MAX: Duration = Duration::from_secs(35 * 24 * 3_600);
 
 /// The default timeout of `wait`.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(60);
@@ -225,6 +230,7 @@ impl Parser<'_> {
             "restart" => Command::Restart(self.some_names(rest)?),
             "pause" => Command::Pause(self.some_names(rest)?),
             "resume" => Command::Resume(self.some_names(rest)?),
+            "clock" => self.clock(rest)?,
             "add" => self.add(rest)?,
             "leave" => Command::Leave(self.names(&rest.join(" "))?),
             "remove" => {
@@ -264,6 +270,24 @@ impl Parser<'_> {
         let span = units::span(text, bare)?;
         self.assumed.extend(units::assumed(text, bare));
         Ok(span)
+    }
+
+    fn clock(&mut self, words: &[String]) -> Result<Command, String> {
+        let at = words
+            .iter()
+            .position(|word| word.starts_with(|first: char| "+-".contains(first) || first.is_ascii_digit()));
+        let (nodes, offset) = words.split_at(at.ok_or("missing an offset such as +1h or -300ms")?);
+        let offset = offset.concat();
+        let (sign, rest) = match offset.split_at_checked(1) {
+            Some(("+", rest)) => (1, rest),
+            Some(("-", rest)) => (-1, rest),
+            _ => return Err(format!("{offset:?} has no sign: write +1h or -300ms")),
+        };
+        let by = self.span(rest, Bare::Refused)?;
+        if by > CLOCK_SHIFT_MAX {
+            return Err(format!("{offset:?} is too far: the maximum is 35d"));
+        }
+        Ok(Command::Clock(self.some_names(nodes)?, sign * by.as_millis() as i64))
     }
 
     /// Parses a delay in milliseconds and returns it with the remaining words.

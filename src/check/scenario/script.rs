@@ -79,8 +79,6 @@ pub enum StepAction {
 /// A fault that occurs on real machines, but that the lab cannot inject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SimFault {
-    /// Shifts the wall clocks of these nodes by this many milliseconds.
-    Clock(Vec<String>, i64),
     /// Changes the state of these nodes' disks.
     Disk(Vec<String>, DiskState),
     /// Flips a bit in this key's record in these nodes' stores.

@@ -277,6 +277,11 @@ impl ScenarioTarget for SimTarget {
                 }
             }
             Command::Resume(names) => self.hosts(names).into_iter().for_each(|host| self.resume(host)),
+            Command::Clock(names, by_ms) => {
+                for host in self.hosts(names) {
+                    self.world.cluster.hosts[host].clock.jump(*by_ms);
+                }
+            }
             Command::Wait(span) => self.wait(*span)?,
             Command::Add(..)
             | Command::Replicas(_)
@@ -294,11 +299,6 @@ impl ScenarioTarget for SimTarget {
 
     fn sim_fault(&mut self, sim_fault: &SimFault, key: &[u8]) -> Result<(), String> {
         match sim_fault {
-            SimFault::Clock(names, by_ms) => {
-                for host in self.hosts(names) {
-                    self.world.cluster.hosts[host].clock.jump(*by_ms);
-                }
-            }
             SimFault::Disk(names, state) => {
                 for host in self.hosts(names) {
                     match state {

@@ -5,22 +5,11 @@ use starling_core::units::Kind;
 use super::super::script::{DiskState, SimFault};
 use super::{Parsed, Word, Words, span};
 
-pub(super) const VERBS: [&str; 5] = ["clock", "disk", "rot", "lose", "echo"];
+pub(super) const VERBS: [&str; 4] = ["disk", "rot", "lose", "echo"];
 
 /// Parses the rest of a step whose verb is in `VERBS`.
 pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<SimFault> {
     match verb.text.as_str() {
-        "clock" => {
-            let nodes = words.node_list(names)?.0;
-            let word = words.word("an offset such as +1h or -300ms")?;
-            let (sign, rest) = match word.text.split_at_checked(1) {
-                Some(("+", rest)) => (1, rest),
-                Some(("-", rest)) => (-1, rest),
-                _ => return Err(words.wrong(&word, "has no sign: write +1h or -300ms")),
-            };
-            let by = span(rest).map_err(|message| words.error(word.column, &message))?;
-            Ok(SimFault::Clock(nodes, sign * i64::try_from(by.as_millis()).unwrap_or(i64::MAX)))
-        }
         "disk" => {
             let nodes = words.node_list(names)?.0;
             let word = words.word("slow, lagging, healthy or corrupt")?.lowercase();

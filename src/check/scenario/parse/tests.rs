@@ -108,7 +108,7 @@ fn parses_every_element_of_the_language() {
     );
     assert_eq!(
         steps[5].action,
-        StepAction::SimFault(SimFault::Clock(vec!["n1".into(), "n2".into()], -3_600_000))
+        StepAction::Command(Command::Clock(vec!["n1".into(), "n2".into()], -3_600_000))
     );
     assert_eq!(steps[6].action, StepAction::SimFault(SimFault::Disk(vec!["n3".into()], DiskState::Slow)));
     assert_eq!(steps[8].action, StepAction::SimFault(SimFault::Rot(vec!["n2".into()], "cart".into())));
@@ -177,8 +177,8 @@ fn errors_give_the_position_and_a_fix() {
         ("at 1s put k 'open", "line 1, column 13: unclosed quote"),
         ("at 1s put k v with alice context", "\"alice\" must end in 's"),
         ("at 1s put k v\nthen put k v", "line 2, column 6: \"v\" was already written to k on line 1"),
-        ("at 1s clock n1 +1h", "add `only in sim` at the top"),
-        ("only in sim\nat 1s clock n1 1h", "\"1h\" has no sign"),
+        ("at 1s disk n1 slow", "add `only in sim` at the top"),
+        ("at 1s clock n1 1h", "\"1h\" has no sign"),
         ("only in sim\nat 1s echo soon n1 > n2", "\"soon\" is not a valid duration"),
         ("only in sim\nat 1s echo 5s n1 n2", "expected the word >"),
         ("only in sim\nat 1s rot n1", "expected a key"),

@@ -53,6 +53,7 @@ pub(super) const WORDS: &[&str] = &[
     "rolling-restart",
     "pause",
     "resume",
+    "clock",
     "add",
     "leave",
     "remove",
@@ -357,6 +358,7 @@ impl Interpreter {
             Command::Restore(names) => self.lab.restore(&names)?,
             Command::Pause(names) => self.lab.pause(&names),
             Command::Resume(names) => self.lab.resume(&names)?,
+            Command::Clock(names, by_ms) => self.lab.shift_clocks(&names, by_ms)?,
             Command::Restart(names) => {
                 let addresses = self.lab.record().addresses();
                 let mut said = self.lab.restart(&names)?;

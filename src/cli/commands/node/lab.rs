@@ -5,11 +5,15 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 
 use async_std::channel::Sender;
+use starling_lab::process::CLOCK_FILE_VARIABLE;
 use starling_server::LabTap;
 
 /// Closes `ended` when stdin reaches EOF. A lab passes a socket as stdin, and the node then also reports its
-/// messages there.
+/// messages there. The lab may also shift the node's clock.
 pub(super) fn watch_stdin(ended: Sender<()>) -> Option<LabTap> {
+    if let Some(file) = std::env::var_os(CLOCK_FILE_VARIABLE) {
+        starling_server::follow_clock_offset(file.into());
+    }
     let close = move || {
         ended.close();
     };
