@@ -292,5 +292,5 @@ impl Limits {
 /// The maximum combined size of a key and its value. The rest of a request is reserved for the context.
 const PUT_BYTES_MAX: usize = CLIENT_REQUEST_BYTES_MAX - (256 << 10);
 
-/// How far a node's wall clock may be from the cluster's median: 500 ms.
+/// How far a node's wall clock may be from node time: 500 ms.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);

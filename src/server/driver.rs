@@ -178,8 +178,8 @@ impl Driver {
         self.lock_unless_poisoned()?.node.hello()
     }
 
-    /// The offset of the node's clock from the median of all members' clocks, in milliseconds (positive:
-    /// ahead), and the node's advertised addresses.
+    /// The offset of the node's clock from node time, in milliseconds (positive: ahead), and the node's
+    /// advertised addresses.
     pub(super) fn clock_and_addresses(&self) -> Option<(i64, Vec<SocketAddr>)> {
         let state = self.lock_unless_poisoned()?;
         let membership = state.node.membership();

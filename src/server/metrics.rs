@@ -113,7 +113,7 @@ pub(super) fn of_status(
         ),
         (
             "clock_offset_seconds",
-            "The node's clock minus the cluster median.",
+            "The node's clock minus node time, on which a majority of the clocks agree.",
             status.clock_offset_ms as f64 / 1e3,
         ),
         ("members_unreachable", "Members that this node cannot reach.", status.unreachable.len() as f64),

@@ -155,6 +155,25 @@ fn faults_survive_restarts_and_pauses() {
 }
 
 #[test]
+fn value_outlives_one_wrong_clock_and_one_dead_node() {
+    let place = Place::new();
+    let lab = Detached::start(&place, "3");
+    let offset_of_n3 = || {
+        let nodes = place.run(&["status", "--json", "--lab", &lab.dir]).json_lines();
+        nodes.iter().find(|node| node["node"] == "n3").and_then(|node| node["clock_offset_ms"].as_i64())
+    };
+    place.run(&["put", "k", "v", "--ttl", "30m", "--w", "all", "--lab", &lab.dir]).ok();
+    lab.command("clock n3 +3h").ok();
+    eventually("n3 knows that it is ahead", || offset_of_n3().is_some_and(|ms| ms > 10_000_000));
+    lab.command("kill n1").ok();
+    for via in ["n2", "n3"] {
+        assert_eq!(lab.get("k", &["--via", via]).ok().json()["values"], serde_json::json!(["v"]));
+    }
+    place.run(&["lab", "--dir", &lab.dir, "clock", "n3", "-3h"]).ok();
+    eventually("n3's clock is right again", || offset_of_n3().is_some_and(|ms| ms.abs() < 500));
+}
+
+#[test]
 fn put_resolves_its_file_against_the_callers_directory() {
     let place = Place::new();
     let lab = Detached::start(&place, "1");

@@ -122,7 +122,7 @@ pub enum Invariant {
     HonestAnswers,
     /// 23: a key's replicas are spread across zones.
     ZonesSpread,
-    /// 24: node time is the median of the clocks, so one wrong clock cannot shift it.
+    /// 24: node time follows the majority of the clocks, so one wrong clock cannot shift it.
     CommonTime,
     /// 25: a process exits when its node has been recovered elsewhere.
     OneProcess,

@@ -13,7 +13,7 @@ use starling_core::wire::insert::Insertion;
 use super::super::history::{Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
 use super::command::Command;
 use super::expectation::StepResult;
-use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, SimFault, Step, StepAction};
+use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, Step, StepAction};
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest, names};
 
 /// The maximum number of keys to try when searching for one with the requested replicas. With five nodes, one

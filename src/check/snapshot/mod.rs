@@ -64,7 +64,7 @@ pub struct NodeSnapshot {
     pub hints: u64,
     /// The number of lost slots that it is rebuilding from the other replicas.
     pub slots_refilling: u64,
-    /// Its clock's offset from the median of the other clocks, in whole seconds.
+    /// Its clock's offset from node time, in whole seconds.
     pub clock_offset_s: i64,
 }
 

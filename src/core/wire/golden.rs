@@ -82,6 +82,10 @@ fn writes() -> Vec<(&'static str, Request)> {
     let delete = |context| Mutation::Delete { context };
     let overwrite = Replace::overwrite(Some("value".into()), Some(WallTime(9)));
     let (expected, reserve) = (Expected::Revision(revision()), Duration::from_millis(16));
+    let timed = |mutation| {
+        let Request::Write(write) = write(mutation) else { unreachable!() };
+        Request::Write(Write { sent: Some(WallTime(8)), ..write })
+    };
     let as_increment = |mutation| extended(Kind::ADDING, mutation, |message| (message, -7));
     let as_conditional = |mutation, ttl_ms: Option<u64>| {
         extended(Kind::CONDITIONAL, mutation, |message| (message, Some(Condition::Absent), ttl_ms))
@@ -90,6 +94,8 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("put", write(put(context()))),
         ("blind-put", write(put(None))),
         ("put-with-ttl", write(put(context()).with_ttl(TTL))),
+        ("put-with-ttl-and-time", timed(put(context()).with_ttl(TTL))),
+        ("overwrite-with-time", timed(Mutation::Replace(overwrite.clone()))),
         ("delete", write(delete(context()))),
         ("blind-delete", write(delete(None))),
         ("put-once-with-ttl", write(put(context()).at_most_once().with_ttl(TTL))),

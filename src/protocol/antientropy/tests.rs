@@ -26,11 +26,13 @@ use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::exchange::Exchange;
 
 use super::{AntiEntropy, Effect};
+use crate::membership::NodeTime;
 use crate::peers::Peers;
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
 use crate::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 use crate::storage::store::MemoryStore;
+use starling_core::time::Now;
 
 fn entry(id: NodeId, incarnation: u64) -> Entry {
     Entry {
@@ -162,6 +164,10 @@ impl Peers for Neighbours<'_> {
 
     fn clock_offset(&self) -> i64 {
         0
+    }
+
+    fn time(&self, now: Now) -> NodeTime {
+        NodeTime { now: now.wall, is_known: true, is_settled: true }
     }
 }
 

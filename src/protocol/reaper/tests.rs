@@ -12,10 +12,12 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::time::Timestamp;
 
 use super::*;
+use crate::membership::NodeTime;
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
 use crate::storage::op::{DiskRequest, Ticket};
 use crate::storage::store::MemoryStore;
+use starling_core::time::Now;
 
 /// The time when a test begins, in milliseconds. All operations started some time before.
 const BEGIN: u64 = 10_000_000;
@@ -52,6 +54,10 @@ impl Peers for Up {
 
     fn clock_offset(&self) -> i64 {
         0
+    }
+
+    fn time(&self, now: Now) -> NodeTime {
+        NodeTime { now: now.wall, is_known: true, is_settled: true }
     }
 }
 

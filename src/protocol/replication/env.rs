@@ -72,8 +72,8 @@ pub struct ReplicationEnv<'a> {
 }
 
 impl ReplicationEnv<'_> {
-    /// Whether this node's clock is so far from the median of the nodes' clocks that another replica should
-    /// coordinate its clients' writes.
+    /// Whether this node's clock is so far from node time that another replica should coordinate its clients'
+    /// writes.
     #[must_use]
     pub fn is_clock_off(&self) -> bool {
         u128::from(self.node.peers.clock_offset().unsigned_abs()) > CLOCK_SKEW_MAX.as_millis()

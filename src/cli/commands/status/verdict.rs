@@ -9,8 +9,7 @@ use super::days_until_expiry;
 use super::health::SlotCounts;
 use super::settings::SettingsReport;
 use crate::cluster::owners::Owners;
-use crate::cluster::status::Answers;
-use crate::cluster::status::counter;
+use crate::cluster::status::{Answers, counter};
 
 /// The state of the cluster in a word, and the reason.
 #[derive(Debug, Serialize)]

@@ -62,7 +62,7 @@ fn hash_reply_older_than_a_completed_gc_round_does_not_count() {
     let (mut harness, mine) = (Harness::new(), written(5, Some("v1")));
     harness.records.insert(key(), mine.clone());
     let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), ..ReapState::default() };
-    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state);
+    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
     harness.reap_epochs.became_durable(Slot::of_key(&key()), state);
     harness.send_request(Request::Read(get()));
     harness.run_disk();
@@ -135,7 +135,7 @@ fn replica_that_replies_with_a_stale_gc_epoch_is_asked_once_more() {
     let (old, new) = (written(5, Some("reaped long ago")), written(9, Some("v2")));
     harness.records.insert(key(), new.clone());
     let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), ..ReapState::default() };
-    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state);
+    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
     harness.reap_epochs.became_durable(Slot::of_key(&key()), state);
     harness.send_request(Request::Read(get()));
     harness.run_disk();

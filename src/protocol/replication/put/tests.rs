@@ -1,5 +1,6 @@
 mod additions;
 mod retries;
+mod time;
 
 use std::time::Duration;
 

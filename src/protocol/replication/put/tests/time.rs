@@ -1,0 +1,47 @@
+//! Tests for writes whose client or node has the wrong time.
+
+use starling_core::causality::OperationId;
+
+use super::*;
+
+fn expiring() -> Write {
+    let write = put("v1");
+    Write { mutation: write.mutation.clone().with_ttl(Some(Duration::from_secs(30))), ..write }
+}
+
+/// The code with which a node refuses the write, if it does.
+fn refusal(mut harness: Harness, write: Write) -> Option<Code> {
+    let out = harness.send_request(Request::Write(write));
+    if harness.coordinator.len() == 1 {
+        return None;
+    }
+    let (outcome, code) = outcome(&out);
+    assert_eq!((outcome, harness.disk_requests.len()), (Outcome::NotApplied, 0));
+    code
+}
+
+#[test]
+fn write_with_a_wrong_estimate_of_node_time_is_refused() {
+    let refusals = [-501, -500, 500, 501].map(|error_ms| {
+        let sent = Some(WallTime(WALL.0.saturating_add_signed(error_ms)));
+        refusal(Harness::new(), Write { sent, ..expiring() })
+    });
+    assert_eq!(refusals, [Some(Code::OperationExpired), None, None, Some(Code::OperationExpired)]);
+}
+
+#[test]
+fn only_a_retry_may_have_started_long_ago() {
+    let operation = OperationId { started: WallTime(WALL.0 - 11_000), nonce: 3 };
+    let refusals = [1, 2].map(|attempt| refusal(Harness::new(), Write { operation, attempt, ..put("v1") }));
+    assert_eq!(refusals, [Some(Code::OperationExpired), None]);
+}
+
+#[test]
+fn node_without_node_time_refuses_only_writes_that_expire() {
+    let refusals = [put("v1"), expiring()].map(|write| {
+        let mut harness = Harness::new();
+        harness.peers.is_time_unknown = true;
+        refusal(harness, write)
+    });
+    assert_eq!(refusals, [None, Some(Code::NotReady)]);
+}
