@@ -142,6 +142,10 @@ pub enum Planted {
     CacheKeepsRemoved,
     /// Not in the catalogue: it only delays repair. Found by the `antientropy` tests.
     RequestedExchangeForgotten,
+    /// Not in the catalogue: found by the simulator's bandwidth test.
+    LargeFramesDelayPings,
+    /// Not in the catalogue: found by the simulator's failover test.
+    StallsUnnoticed,
     /// Not in the catalogue: found by the record tests.
     ClosedSubtotalsReturn,
     /// Not in the catalogue: found by the `consensus` tests.

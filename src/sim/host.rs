@@ -48,6 +48,9 @@ pub(super) struct Host {
     pub(super) started_at: Moment,
     /// Whether the next sync fails.
     pub(super) sync_fails: bool,
+    /// Whether the next sync never returns.
+    #[cfg(test)]
+    pub(super) has_hung_disk: bool,
 }
 
 /// Whether a machine runs from a stale copy, and how that can be detected.
@@ -130,6 +133,8 @@ impl Host {
             copied: CopyState::Original,
             started_at: Moment::default(),
             sync_fails: false,
+            #[cfg(test)]
+            has_hung_disk: false,
         }
     }
 

@@ -47,6 +47,9 @@ pub(super) const DELAY_MAX: Duration = Duration::from_secs(4);
 /// Messages that take longer than this count as failed for [`Network::is_prompt_since`].
 const PROMPT_MAX: Duration = Duration::from_millis(200);
 
+/// The default bandwidth of a link: 1 Gbit/s.
+const BYTES_PER_SECOND: u64 = 125_000_000;
+
 /// One directed link.
 #[derive(Clone, Debug, Default)]
 struct Link {
@@ -60,6 +63,10 @@ struct Link {
     fault: Fault,
     /// The latest arrival time so far. Without reordering, later messages cannot arrive before it.
     latest: Moment,
+    /// When the link has transmitted all messages on its main stream.
+    main_idle_at: Moment,
+    /// The same for its bulk stream, which gets only the bandwidth that the main stream leaves.
+    bulk_idle_at: Moment,
     /// The send time of the last message that was lost or took longer than [`PROMPT_MAX`].
     failed: Option<Moment>,
 }
@@ -72,6 +79,8 @@ pub(super) struct Network {
     conditions: NetworkConditions,
     /// The conditions on healed links: no faults, except that messages may still be reordered.
     healed: NetworkConditions,
+    /// The bandwidth of each link.
+    pub(super) bytes_per_second: u64,
     /// Messages that were lost.
     pub(super) lost: u64,
     /// Messages that were delivered twice.
@@ -86,9 +95,27 @@ impl Network {
             links: vec![Link::default(); hosts * hosts],
             conditions,
             healed,
+            bytes_per_second: BYTES_PER_SECOND,
             lost: 0,
             duplicated: 0,
         }
+    }
+
+    /// Queues a message for transmission, and returns when its last byte leaves.
+    pub(super) fn transmit(
+        &mut self,
+        (from, to): (usize, usize),
+        now: Moment,
+        bytes: usize,
+        is_bulk: bool,
+    ) -> Moment {
+        let link = &mut self.links[from * self.hosts + to];
+        let span = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second);
+        link.bulk_idle_at = link.bulk_idle_at.max(now) + span;
+        if !is_bulk {
+            link.main_idle_at = link.main_idle_at.max(now) + span;
+        }
+        if is_bulk { link.bulk_idle_at } else { link.main_idle_at }
     }
 
     /// Decides when a message sent now arrives. It may be lost or duplicated.

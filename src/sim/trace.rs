@@ -65,10 +65,13 @@ impl Trace {
     }
 
     /// Adds the bytes that `encode` produces to the hash.
-    pub(super) fn content(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
+    ///
+    /// Returns its size in bytes.
+    pub(super) fn content(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
         self.scratch.clear();
         encode(&mut self.scratch);
         self.hasher.update(&self.scratch);
+        self.scratch.len()
     }
 
     /// Sets the fault number to attach to the next cluster-wide line.

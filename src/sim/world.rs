@@ -213,6 +213,8 @@ impl World {
             | Event::PowerLoss { host, boot, .. }
             | Event::StopTimeout { host, boot, .. }
                 if !cluster.hosts[host].runs(boot) => {}
+            #[cfg(test)]
+            Event::DiskSynced { host, .. } if cluster.hosts[host].has_hung_disk => {}
             // All faults end at once when the safety phase ends.
             Event::NextFault | Event::EndFault(_) | Event::PowerLoss { .. } | Event::ZombieStart
                 if !cluster.in_safety_phase => {}

@@ -206,6 +206,18 @@ pub enum Answer {
 }
 
 impl Answer {
+    /// The total size of the values in a response about one key.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        let values: &[Sibling] = match self {
+            Answer::Read(read) => &read.values,
+            Answer::Written(Written { found: Some(found), .. }) => &found.values,
+            Answer::Direct(Some(reply)) => reply.shown.as_ref().map_or(&[], |shown| &shown.values),
+            _ => &[],
+        };
+        values.iter().filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len).sum()
+    }
+
     /// Why the request failed, if it did. A write that failed may still have been applied.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
@@ -385,7 +397,7 @@ pub struct Status {
     pub slots_owned: u32,
     /// The number of client requests in flight.
     pub requests: u32,
-    /// The offset of the node's clock from the median of the clocks that it has sampled, in milliseconds.
+    /// The offset of the node's clock from node time, in milliseconds.
     pub clock_offset_ms: i64,
     /// The node's metrics, sorted by name: gauges, and counters since startup. Includes both the protocol's
     /// metrics and the server's.

@@ -19,6 +19,9 @@ use crate::codec::DECODED_BYTES_MAX;
 /// The size of the length prefix.
 pub const HEADER_BYTES: usize = 4;
 
+/// A message with more data than this is *large*: it must not delay small requests or failure detection.
+pub const LARGE_BYTES: usize = 32 << 10;
+
 /// The size limit of a client request: a 1 MiB value, its key and its context, with room to spare.
 pub const CLIENT_REQUEST_BYTES_MAX: usize = 2 << 20;
 

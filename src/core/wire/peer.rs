@@ -38,6 +38,7 @@ use super::client::{Answer, Request};
 use super::digest_read::Equal;
 use super::envelope::Kind;
 use super::exchange::Exchange;
+use super::frame::LARGE_BYTES;
 use super::gossip::Gossip;
 use super::insert::InsertMessage;
 use super::keys::KeysMessage;
@@ -197,11 +198,21 @@ impl PeerMessage {
         }
     }
 
-    /// Whether the message carries records for anti-entropy or a rebuild. Such bulk traffic is sent
-    /// separately, so that requests never queue behind it.
+    /// Whether the message is [large](LARGE_BYTES), or carries records for anti-entropy or a rebuild. Such bulk
+    /// traffic is sent separately, so that pings and small requests never queue behind it.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
-        matches!(self, PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. }))
+        let bytes = match self {
+            PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. }) => return true,
+            PeerMessage::Replicate { record, .. }
+            | PeerMessage::Hint { record, .. }
+            | PeerMessage::Fetched { record: Some(record), .. } => record.encoded_len() as usize,
+            PeerMessage::Forward { ask, .. } => ask.field_lengths().1,
+            PeerMessage::Forwarded { answer, .. } => answer.value_bytes(),
+            _ => 0,
+        };
+        planted!(LargeFramesDelayPings => let bytes = 0);
+        bytes > LARGE_BYTES
     }
 }
 

@@ -17,6 +17,9 @@ use crate::trace::{About, SendOutcome, key_of};
 /// The delay of a late duplicate. Often long enough for a tombstone to be garbage-collected.
 const ECHO_MS: (u64, u64) = (2_000, 90_000);
 
+/// Shorter waits for a link's bandwidth are ignored.
+const QUEUEING_MIN: Duration = Duration::from_millis(1);
+
 /// One message in this many is encoded and decoded as a check.
 const DECODED_EVERY: u64 = 64;
 
@@ -41,9 +44,12 @@ impl Connections {
         let now = cluster.now();
         cluster.counts.messages += 1;
         let arrivals = cluster.network.route(from, to, now, &mut cluster.rng);
-        let [first, second] = if is_dropped { [None, None] } else { arrivals.0 };
         cluster.hash_event(b'm', from, to as u64);
-        cluster.trace.content(|out| message.encode_payload(out));
+        let bytes = cluster.trace.content(|out| message.encode_payload(out));
+        let queued = cluster.network.transmit((from, to), now, bytes, message.is_bulk()).since(now);
+        // The network's usual delay already includes this much.
+        let queued = if queued < QUEUEING_MIN { Duration::ZERO } else { queued };
+        let [first, second] = arrivals.0.map(|at| at.filter(|_| !is_dropped).map(|at| at + queued));
         if cluster.counts.messages.is_multiple_of(DECODED_EVERY) {
             let bytes = message_encoding::encode(&message);
             cluster.checkers.report(message_encoding::check_message(&message, &bytes));
