@@ -58,6 +58,8 @@ impl Error {
             | Code::Overloaded
             | Code::NotReady
             | Code::RingChanged
+            | Code::RecordLost
+            | Code::OperationExpired
             | Code::Connection => "TRYAGAIN",
             Code::Forbidden => "NOPERM",
             _ => "ERR",
