@@ -1,11 +1,46 @@
 //! Runs requests with bounded concurrency.
+//!
+//! The size of a response is unknown until it arrives. A batch therefore starts with a few requests, and adds
+//! more only while the client's responses are small.
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Mutex;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-/// Enough to keep every node of a small cluster busy, while bounding the number of values held in memory.
+use starling_core::time::Moment;
+use starling_core::wire::frame::LARGE_BYTES;
+
+use super::cluster::{Cluster, lock};
+
+/// The number of requests that a batch starts with. Each result allows one more.
+const IN_FLIGHT_INITIAL: usize = 16;
+
 const IN_FLIGHT_MAX: usize = 64;
+
+/// The limit on the expected size of the responses that a batch waits for.
+const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
+
+/// How long a large response makes batches expect more of them.
+const REMEMBERED_FOR: Duration = Duration::from_secs(2);
+
+/// The size of a client's largest recent response, and when it arrived.
+#[derive(Debug, Default)]
+pub(super) struct ResponseSizes(Mutex<(usize, Moment)>);
+
+impl ResponseSizes {
+    pub(super) fn record(&self, bytes: usize, now: Moment) {
+        if bytes > LARGE_BYTES && bytes >= self.largest(now) {
+            *lock(&self.0) = (bytes, now);
+        }
+    }
+
+    fn largest(&self, now: Moment) -> usize {
+        let (bytes, at) = *lock(&self.0);
+        if now.since(at) < REMEMBERED_FOR { bytes } else { 0 }
+    }
+}
 
 struct Batch<I, R: IntoFuture> {
     /// Requests not started yet.
@@ -16,18 +51,31 @@ struct Batch<I, R: IntoFuture> {
 }
 
 /// Runs all requests and returns their results in the same order.
-pub(super) async fn run<R: IntoFuture>(requests: impl IntoIterator<Item = R>) -> Vec<R::Output> {
+pub(super) async fn run<R: IntoFuture>(
+    cluster: &Cluster,
+    requests: impl IntoIterator<Item = R>,
+) -> Vec<R::Output> {
+    run_expecting(|| cluster.response_sizes.largest(cluster.now()), requests).await
+}
+
+/// `response_bytes` returns the size that the next responses may have.
+async fn run_expecting<R: IntoFuture>(
+    response_bytes: impl Fn() -> usize,
+    requests: impl IntoIterator<Item = R>,
+) -> Vec<R::Output> {
     let requests = requests.into_iter().fuse();
     let mut batch = Batch { requests, in_flight: Vec::new(), results: Vec::new() };
-    poll_fn(|context| batch.poll(context)).await;
+    poll_fn(|context| batch.poll(response_bytes(), context)).await;
     batch.results.into_iter().flatten().collect()
 }
 
 impl<I: Iterator<Item = R>, R: IntoFuture> Batch<I, R> {
     /// Starts new requests and polls the running ones. Ready once all have finished.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(&mut self, response_bytes: usize, context: &mut Context<'_>) -> Poll<()> {
+        let most = (IN_FLIGHT_BYTES_MAX / response_bytes.max(1)).clamp(1, IN_FLIGHT_MAX);
         loop {
-            while self.in_flight.len() < IN_FLIGHT_MAX
+            let finished = self.results.len() - self.in_flight.len();
+            while self.in_flight.len() < most.min(IN_FLIGHT_INITIAL + finished)
                 && let Some(request) = self.requests.next()
             {
                 self.in_flight.push((self.results.len(), Box::pin(request.into_future())));
@@ -76,8 +124,11 @@ mod tests {
                 number
             }
         };
-        assert_eq!(block_on(run((0..1_000).map(request))), (0..1_000).collect::<Vec<_>>());
+        assert_eq!(block_on(run_expecting(|| 0, (0..1_000).map(request))), (0..1_000).collect::<Vec<_>>());
         assert_eq!((running.get(), most.get()), (0, IN_FLIGHT_MAX));
-        assert_eq!(block_on(run((0..0).map(request))), [0; 0]);
+        most.set(0);
+        block_on(run_expecting(|| 1 << 20, (0..100).map(request)));
+        assert_eq!(most.get(), 4);
+        assert_eq!(block_on(run_expecting(|| 0, (0..0).map(request))), [0; 0]);
     }
 }

@@ -23,6 +23,7 @@ use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Code, Problem};
 
 use super::atomic::Queues;
+use super::batch::ResponseSizes;
 use super::bootstrap::{self, ContactedNode};
 use super::cluster_view::ClusterView;
 use super::connection::{Attempt, Connection, ConnectionLoad};
@@ -55,6 +56,8 @@ pub(super) struct Cluster {
     pub(super) read_throttle: Throttle,
     /// Separate from the read throttle, because reads keep working while disks reject writes.
     pub(super) write_throttle: Throttle,
+    pub(super) large_write_throttle: Throttle,
+    pub(super) response_sizes: Arc<ResponseSizes>,
     pub(super) atomic_queues: Queues,
     pub(super) time: Mutex<Estimator>,
     /// Issues the operation ids of atomic updates.
@@ -129,6 +132,8 @@ impl Cluster {
             options,
             read_throttle: Throttle::new(),
             write_throttle: Throttle::new(),
+            large_write_throttle: Throttle::for_large_writes(),
+            response_sizes: Arc::default(),
             atomic_queues: Queues::default(),
             time: Mutex::new(Estimator { estimate: time, dissenter: None }),
             session: Mutex::default(),
@@ -226,13 +231,13 @@ impl Cluster {
                 distance,
                 response_time,
                 late_after,
-                is_silent,
+                is_stalled,
                 takes_direct_reads,
             } = entry.map(|entry| entry.connection.load(kind, now)).unwrap_or_default();
             Candidate {
                 node,
                 is_owner: owners.contains(&node),
-                reachability: if is_silent { Reachability::Doubtful } else { state.reachability(node, now) },
+                reachability: if is_stalled { Reachability::Doubtful } else { state.reachability(node, now) },
                 is_connected: state.connection(node).is_some(),
                 distance: distance.or_else(|| entry?.last_distance).or_else(|| guess_distance(node)),
                 response_time,
@@ -250,6 +255,30 @@ impl Cluster {
             return from_owners;
         }
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
+    }
+
+    /// When an attempt that was sent to `node` at `sent` should be repeated on another node, unless the node
+    /// makes progress before then.
+    pub(super) fn check_progress(
+        &self,
+        node: NodeId,
+        kind: RequestKind,
+        sent: Moment,
+        patience: Duration,
+    ) -> Moment {
+        let state = self.state();
+        match state.nodes.get(&node).map(|entry| &entry.connection) {
+            Some(NodeConnection::Open(connection)) => {
+                connection.check_progress(kind, sent, patience, self.now())
+            }
+            // A handshake takes two round trips, and the nearest node shows how long those are at least.
+            Some(NodeConnection::Dialling { since, .. }) => {
+                *since
+                    + DIAL_DOUBTFUL_AFTER
+                    + state.nearest_zone().map_or(Duration::ZERO, |(_, distance)| distance * 3)
+            }
+            Some(NodeConnection::None) | None => Moment::NEVER,
+        }
     }
 
     /// Dials a node in the background, unless it is connected or has failed.
@@ -450,11 +479,12 @@ impl Cluster {
         let (cluster, generation): (Weak<Cluster>, _) = (Arc::downgrade(self), entry.generation);
         // Start the connection under the lock, so that its close callback cannot run before it is stored in
         // `entry`.
-        let connection = Connection::start(&self.platform, link, is_probably_near, move || {
-            if let Some(cluster) = cluster.upgrade() {
-                cluster.connection_lost(node, generation);
-            }
-        });
+        let connection =
+            Connection::start(&self.platform, &self.response_sizes, link, is_probably_near, move || {
+                if let Some(cluster) = cluster.upgrade() {
+                    cluster.connection_lost(node, generation);
+                }
+            });
         let waiting = std::mem::replace(&mut entry.connection, NodeConnection::Open(Arc::clone(&connection)))
             .end_dial();
         drop(state);

@@ -6,27 +6,21 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use starling_core::latency::Stall;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
 use starling_core::wire::client_frame::unsupported;
 use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
+use super::batch::ResponseSizes;
 use super::latency::{Distance, RequestKind, ResponseTimes};
 use super::platform::{AnswerReceiver, Link, Platform, RequestSender};
 use super::replies::{AttemptReply, Reply, ReplySender};
+use super::retry::is_retryable;
 
 /// An upper bound on the size of a request, excluding its key, value and context.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
-
-/// A connection is *silent* once a request has waited this long without any response arriving on the
-/// connection, or twice the node's usual response time if that is longer.
-const SILENT_AFTER: Duration = Duration::from_millis(300);
-
-/// A connection stops counting as silent after this long, so that it gets tried again. Only a response ends
-/// the silence, so without this limit a connection whose requests have all been abandoned could stay silent
-/// for ever.
-const SILENCE_EXPIRES_AFTER: Duration = Duration::from_secs(3);
 
 /// A connection is *stale* if no datagram, not even an acknowledgement, has arrived for this long after a
 /// request was sent. We replace a stale connection, because the node may have lost the connection state, for
@@ -53,8 +47,7 @@ struct State {
     pending: BTreeMap<u64, PendingRequest>,
     /// Why the connection closed; `None` while it is open.
     ended: Option<Problem>,
-    /// Since when requests have been waiting without any response arriving.
-    unanswered_since: Option<Moment>,
+    stall: Stall,
     /// The time at which we began to wait for any datagram from the node, and the link's count of received
     /// datagrams at that time. Set when a request is sent, and cleared when a response arrives. See
     /// [`Connection::is_stale`].
@@ -82,8 +75,8 @@ pub(super) struct ConnectionLoad {
     pub(super) response_time: Duration,
     /// See [`ResponseTimes::late_after`].
     pub(super) late_after: Option<Duration>,
-    /// Whether requests have waited longer than [`SILENT_AFTER`] without any response.
-    pub(super) is_silent: bool,
+    /// See [`Stall`].
+    pub(super) is_stalled: bool,
     /// Whether the protocol version supports direct reads and the node has not declined one recently.
     pub(super) takes_direct_reads: bool,
 }
@@ -91,7 +84,7 @@ pub(super) struct ConnectionLoad {
 struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
-    is_direct_read: bool,
+    kind: RequestKind,
 }
 
 impl PendingRequest {
@@ -122,6 +115,7 @@ impl Connection {
     /// connection closes.
     pub(super) fn start(
         platform: &Arc<dyn Platform>,
+        sizes: &Arc<ResponseSizes>,
         link: Link,
         is_probably_near: bool,
         on_end: impl FnOnce() + Send + 'static,
@@ -131,7 +125,7 @@ impl Connection {
             next: 1,
             pending: BTreeMap::new(),
             ended: None,
-            unanswered_since: None,
+            stall: Stall::default(),
             unacknowledged_since: None,
             used_at: now,
             is_draining: false,
@@ -142,9 +136,9 @@ impl Connection {
         };
         let connection =
             Arc::new(Connection { sender: link.sender, version: link.version, state: Mutex::new(state) });
-        let (reader, clock) = (Arc::clone(&connection), Arc::clone(platform));
+        let (reader, clock, sizes) = (Arc::clone(&connection), Arc::clone(platform), Arc::clone(sizes));
         platform.spawn(Box::pin(async move {
-            let problem = reader.read(link.receiver, &*clock).await;
+            let problem = reader.read(link.receiver, &*clock, &sizes).await;
             let pending = reader.end(&problem);
             // Call `on_end` before failing the pending requests, so that an operation that retries
             // immediately cannot pick this connection again.
@@ -185,15 +179,12 @@ impl Connection {
             }
             let id = state.next;
             state.next += 1;
-            state.unanswered_since.get_or_insert(now);
             state.unacknowledged_since.get_or_insert_with(|| (now, self.sender.datagrams_received()));
             state.used_at = now;
-            state.response_times.on_sent(RequestKind::of(&attempt.request), id, now);
-            let request = PendingRequest {
-                replies: Arc::clone(&attempt.replies),
-                attempt: attempt.number,
-                is_direct_read: matches!(attempt.request, Request::DirectRead(_)),
-            };
+            let kind = RequestKind::of(&attempt.request);
+            state.response_times.on_sent(kind, id, now);
+            let request =
+                PendingRequest { replies: Arc::clone(&attempt.replies), attempt: attempt.number, kind };
             state.pending.insert(id, request);
             id
         };
@@ -242,9 +233,6 @@ impl Connection {
     /// The figures that routing uses to choose a node for a request of this kind.
     pub(super) fn load(&self, kind: RequestKind, now: Moment) -> ConnectionLoad {
         let mut state = self.state();
-        state.unanswered_since.take_if(|since| now.since(*since) > SILENCE_EXPIRES_AFTER);
-        let silence = state.unanswered_since.map(|since| now.since(since)).unwrap_or_default();
-        let is_silent = silence > SILENT_AFTER && silence > state.response_times.slowest() * 2;
         if now.since(state.distance_at) >= DISTANCE_INTERVAL {
             (state.distance.measured, state.distance_at) = (self.sender.shortest_round_trip(), now);
         }
@@ -255,9 +243,28 @@ impl Connection {
             distance: Some(state.distance.get()),
             response_time: state.response_times.expected(kind, now),
             late_after: state.response_times.late_after(kind),
-            is_silent,
+            is_stalled: state.stall.is_active(now),
             takes_direct_reads,
         }
+    }
+
+    /// When the node counts as [stalled](Stall) if it does not respond to the request that was sent at `sent`, or
+    /// to another of its kind. If that time has come, marks the node as stalled.
+    pub(super) fn check_progress(
+        &self,
+        kind: RequestKind,
+        sent: Moment,
+        patience: Duration,
+        now: Moment,
+    ) -> Moment {
+        let mut state = self.state();
+        let late_after = state.response_times.late_after(kind).filter(|_| kind != RequestKind::Other);
+        let limit = late_after.map_or(patience, Stall::limit).min(patience);
+        let stalled_at = sent.max(state.response_times.answered_at(kind)) + limit;
+        if now >= stalled_at {
+            state.stall.begin(now);
+        }
+        stalled_at
     }
 
     /// The shortest network round trip.
@@ -294,11 +301,18 @@ impl Connection {
     }
 
     /// Reads responses until the link closes, and returns the reason.
-    async fn read(&self, mut receiver: Box<dyn AnswerReceiver>, platform: &dyn Platform) -> Problem {
+    async fn read(
+        &self,
+        mut receiver: Box<dyn AnswerReceiver>,
+        platform: &dyn Platform,
+        sizes: &ResponseSizes,
+    ) -> Problem {
         let mut frames = Vec::new();
         loop {
             let result = receiver.receive(&mut frames).await;
-            self.dispatch(&mut frames, platform.now());
+            let now = platform.now();
+            frames.iter().for_each(|frame| sizes.record(frame.answer.value_bytes(), now));
+            self.dispatch(&mut frames, now);
             if let Err(problem) = result {
                 return problem;
             }
@@ -310,18 +324,21 @@ impl Connection {
         let mut answered = Vec::with_capacity(frames.len());
         {
             let mut state = self.state();
-            (state.unanswered_since, state.unacknowledged_since) = (None, None);
+            state.unacknowledged_since = None;
+            state.stall.end();
             state.distance.on_round_trip();
             for frame in frames.drain(..) {
-                state.response_times.on_response(frame.id, now);
-                let Some(request) = state.pending.remove(&frame.id) else { continue };
-                if request.is_direct_read && !matches!(frame.answer, Answer::Direct(Some(_))) {
+                let request = state.pending.remove(&frame.id);
+                // A node that is cut off refuses new requests at once, while its earlier ones still hang.
+                let is_progress = frame.answer.problem().is_none_or(|problem| !is_retryable(problem.code));
+                let kind = request.as_ref().filter(|_| is_progress).map(|request| request.kind);
+                state.response_times.on_response(frame.id, kind, now);
+                let Some(request) = request else { continue };
+                if request.kind == RequestKind::DirectRead && !matches!(frame.answer, Answer::Direct(Some(_)))
+                {
                     state.declined_at = Some(now);
                 }
                 answered.push((request, frame.answer));
-            }
-            if !state.pending.is_empty() {
-                state.unanswered_since = Some(now);
             }
             self.close_if_drained(&state);
         }

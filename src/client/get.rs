@@ -90,7 +90,8 @@ impl Get {
 
     pub(super) async fn run(self) -> Result<Reading, ReadError> {
         let (started, options) = (self.cluster.now(), self.options.common);
-        let admitted = operation::admit(&self.cluster, &self.cluster.read_throttle, options.deadline).await;
+        let admitted =
+            operation::admit(&self.cluster, &self.cluster.read_throttle, 1, options.deadline).await;
         let permit = admitted.map_err(ReadError::new)?;
         let (answer, node) = match self.start_directly(started) {
             Some(direct) => self.finish_directly(started, direct).await?,

@@ -36,7 +36,7 @@ impl Client {
             let entries = places.iter().map(|place| entries[*place].clone()).collect();
             run(&self.cluster, *node, Insert { entries, operation, w })
         });
-        let answers = batch::run(Vec::from_iter(requests)).await;
+        let answers = batch::run(&self.cluster, Vec::from_iter(requests)).await;
         let mut outcomes = vec![Insertion::NotApplied; entries.len()];
         for (place, outcome) in groups.into_iter().flat_map(|(_, places)| places).zip(answers.concat()) {
             outcomes[place] = outcome;

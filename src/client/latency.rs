@@ -5,6 +5,7 @@ use std::time::Duration;
 use starling_core::latency::Latency;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Request};
+use starling_core::wire::frame::LARGE_BYTES;
 
 /// An unanswered request stops counting against its node after this long, so that the node is tried again.
 const UNANSWERED_MAX: Duration = Duration::from_secs(3);
@@ -52,6 +53,8 @@ pub(super) enum RequestKind {
     Read(Level),
     Write(Level),
     ConditionalWrite,
+    /// Its time depends on its size, so other requests say nothing about it.
+    LargeWrite,
     /// These requests are not timed.
     Other,
 }
@@ -61,6 +64,7 @@ impl RequestKind {
         match request {
             Request::DirectRead(_) => RequestKind::DirectRead,
             Request::Read(read) => RequestKind::Read(read.r),
+            Request::Write(_) if request.field_lengths().1 > LARGE_BYTES => RequestKind::LargeWrite,
             Request::Write(write) if write.mutation.is_conditional() => RequestKind::ConditionalWrite,
             Request::Write(write) => RequestKind::Write(write.w),
             _ => RequestKind::Other,
@@ -81,6 +85,8 @@ struct Timing {
     /// The request that is being timed, and when it was sent. Its response counts even if a hedged request
     /// has won by then.
     timed: Option<(u64, Moment)>,
+    /// When the last response arrived.
+    answered_at: Moment,
 }
 
 impl Timing {
@@ -96,14 +102,24 @@ impl ResponseTimes {
         match self.0.iter_mut().find(|timing| timing.kind == kind) {
             Some(timing) if timing.waited(now).is_none() => timing.timed = timed,
             None if kind != RequestKind::Other => {
-                self.0.push(Timing { kind, latency: Latency::default(), valid_until: now, timed });
+                self.0.push(Timing {
+                    kind,
+                    latency: Latency::default(),
+                    valid_until: now,
+                    timed,
+                    answered_at: now,
+                });
             }
             _ => {}
         }
     }
 
-    pub(super) fn on_response(&mut self, id: u64, now: Moment) {
+    /// `kind` is `None` if the response is no sign of progress, because the request has failed or was abandoned.
+    pub(super) fn on_response(&mut self, id: u64, kind: Option<RequestKind>, now: Moment) {
         for timing in &mut self.0 {
+            if kind == Some(timing.kind) {
+                timing.answered_at = now;
+            }
             if let Some((_, sent)) = timing.timed.take_if(|(timed, _)| *timed == id) {
                 timing.latency.record(now.since(sent));
                 timing.valid_until = now + VALID_FOR_MAX.min(now.since(sent) * VALID_FOR_FACTOR);
@@ -118,15 +134,17 @@ impl ResponseTimes {
         usual.max(timing.waited(now)).unwrap_or_default()
     }
 
-    /// When a response counts as late. A kind without samples is judged by the slowest kind.
+    /// When a response counts as late. A small request of a kind without samples is judged by the slowest kind.
     pub(super) fn late_after(&self, kind: RequestKind) -> Option<Duration> {
         let late_after = |timing: &Timing| timing.latency.late_after();
-        self.of(kind).and_then(late_after).or_else(|| self.0.iter().filter_map(late_after).max())
+        let slowest =
+            || self.0.iter().filter_map(late_after).max().filter(|_| kind != RequestKind::LargeWrite);
+        self.of(kind).and_then(late_after).or_else(slowest)
     }
 
-    /// The usual response time of the slowest kind.
-    pub(super) fn slowest(&self) -> Duration {
-        self.0.iter().filter_map(|timing| timing.latency.usual()).max().unwrap_or_default()
+    /// When the node last responded to a request of this kind.
+    pub(super) fn answered_at(&self, kind: RequestKind) -> Moment {
+        self.of(kind).map_or(Moment::default(), |timing| timing.answered_at)
     }
 
     fn of(&self, kind: RequestKind) -> Option<&Timing> {
@@ -160,8 +178,8 @@ mod tests {
         assert_eq!(times.late_after(LOCAL), None);
         times.on_sent(MAJORITY, 1, start);
         times.on_sent(LOCAL, 2, start);
-        times.on_response(2, start + millis(1));
-        times.on_response(1, start + millis(40));
+        times.on_response(2, None, start + millis(1));
+        times.on_response(1, None, start + millis(40));
         let late_after = [LOCAL, MAJORITY, RequestKind::DirectRead].map(|kind| times.late_after(kind));
         assert_eq!(late_after, [2, 80, 80].map(millis).map(Some));
     }
@@ -173,7 +191,7 @@ mod tests {
         times.on_sent(MAJORITY, 2, start + millis(20));
         assert_eq!(times.expected(MAJORITY, start + millis(30)), millis(30));
         assert_eq!(times.expected(MAJORITY, start + UNANSWERED_MAX), Duration::ZERO);
-        times.on_response(1, start + millis(40));
+        times.on_response(1, None, start + millis(40));
         assert_eq!(times.expected(MAJORITY, start + millis(4_000)), millis(40));
         assert_eq!(times.expected(MAJORITY, start + millis(4_040)), Duration::ZERO);
     }

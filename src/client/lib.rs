@@ -483,7 +483,8 @@ impl Client {
         Put::new(Arc::clone(&self.cluster), key, mutation)
     }
 
-    /// Runs many requests concurrently, up to 64 at a time, and returns their results in request order.
+    /// Runs many requests concurrently, and returns their results in request order. Up to 64 are in flight at a
+    /// time, and fewer if the values are large.
     ///
     /// Each request is routed to a replica of its own key. A batch is not atomic: some requests may fail
     /// while others take effect.
@@ -501,7 +502,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn batch<R: IntoFuture>(&self, requests: impl IntoIterator<Item = R>) -> Vec<R::Output> {
-        batch::run(requests).await
+        batch::run(&self.cluster, requests).await
     }
 
     /// Returns the cluster's members from the client's cached topology. Sends no request.

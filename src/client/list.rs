@@ -149,7 +149,7 @@ impl List {
             // Drop the values right away: there may be many large ones.
             async move { get.await.map(|reading| reading.is_absent().then_some(key)) }
         };
-        let results = batch::run(undecided.into_iter().map(read)).await;
+        let results = batch::run(&self.cluster, undecided.into_iter().map(read)).await;
         let absent: BTreeSet<Bytes> =
             results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
         keys.retain(|key| !absent.contains(key));

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins. Hedged
-//! reads use the same mechanism.
+//! reads use the same mechanism. If the node has [stalled](starling_core::latency::Stall) and another replica
+//! has not, the next attempt does not wait for `patience`.
 //!
 //! When a node reports that too few replicas are available for the key, the operation keeps trying other
 //! nodes for at most [`CommonOptions::wait_for_owners`], which may be shorter than the deadline.
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
-use starling_core::latency::is_as_near;
+use starling_core::latency::{STALLED_AFTER_MIN, is_as_near};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
 
@@ -66,6 +67,11 @@ pub(super) trait Operation {
     /// because cluster queries are needed most when the cluster is overloaded.
     fn throttle<'a>(&self, _cluster: &'a Cluster) -> Option<&'a Throttle> {
         None
+    }
+
+    /// How much of its throttle's limit the operation takes.
+    fn weight(&self) -> usize {
+        1
     }
 
     /// Whether retries must go to the node that may have executed an earlier attempt, because only that node
@@ -198,7 +204,7 @@ pub(super) async fn run<O: Operation>(
     let started = cluster.now();
     let time = last_start.map_or(options.deadline, |last| options.deadline.min(last.since(started)));
     let permit = match operation.throttle(cluster) {
-        Some(throttle) => Some(admit(cluster, throttle, time).await?),
+        Some(throttle) => Some(admit(cluster, throttle, operation.weight(), time).await?),
         None => None,
     };
     let success = run_admitted(cluster, target, options, started, last_start, operation).await?;
@@ -210,9 +216,10 @@ pub(super) async fn run<O: Operation>(
 pub(super) async fn admit<'a>(
     cluster: &Cluster,
     throttle: &'a Throttle,
+    weight: usize,
     time: Duration,
 ) -> Result<Permit<'a>, Failure> {
-    throttle.admit(&*cluster.platform, time).await.ok_or_else(Failure::throttled)
+    throttle.admit(&*cluster.platform, weight, time).await.ok_or_else(Failure::throttled)
 }
 
 /// Like [`run`], for an operation that has already been [admitted](admit). The deadline counts from
@@ -233,6 +240,8 @@ pub(super) async fn run_admitted<O: Operation>(
         replies: ReplyReceiver::new(),
         attempts: Attempts::default(),
         sent: SmallVec::new(),
+        kind: RequestKind::Other,
+        check_at: Moment::NEVER,
         problem: None,
         unknown_because: None,
         time_refused_by: None,
@@ -248,6 +257,9 @@ pub(super) async fn run_admitted<O: Operation>(
         if now >= run.deadline || run.gave_up_on_owners(&operation, now) {
             break;
         }
+        if now >= run.check_at && run.has_stalled(&operation, now) {
+            next_at = next_at.map(|_| now);
+        }
         if next_at.is_some_and(|at| now >= at) {
             let too_late = last_start.is_some_and(|last| now >= last);
             next_at = if run.attempts.count() < attempts_max && !too_late {
@@ -260,7 +272,12 @@ pub(super) async fn run_admitted<O: Operation>(
             break;
         }
         let owners_until = run.wait_for_owners_until;
-        let wake_times = [next_at, owners_until, owners_until.map(|until| until + operation.patience())];
+        let wake_times = [
+            next_at,
+            Some(run.check_at),
+            owners_until,
+            owners_until.map(|until| until + operation.patience()),
+        ];
         let until = wake_times.into_iter().flatten().filter(|at| *at > now).fold(run.deadline, Moment::min);
         let Some(AttemptReply { attempt, reply }) =
             run.replies.next(cluster.platform.sleep_until(until)).await
@@ -340,6 +357,9 @@ struct Run<'a> {
     attempts: Attempts,
     /// The node and the start time of each attempt.
     sent: SmallVec<[(NodeId, Moment); 1]>,
+    kind: RequestKind,
+    /// When to check whether the latest attempt's node has stalled.
+    check_at: Moment,
     /// See [`Failure::problem`].
     problem: Option<Problem>,
     /// The error from the last attempt with an unknown outcome.
@@ -372,6 +392,7 @@ impl Run<'_> {
         };
         let former = in_doubt.first().map(|attempt| self.sent[*attempt as usize - 1].0);
         let kind = RequestKind::of(&attempt.request);
+        (self.kind, self.check_at) = (kind, now + STALLED_AFTER_MIN);
         let mut hedge_after = None;
         match former.map(|node| (node, None)).or_else(|| self.choose_node(operation, kind, now)) {
             Some((node, late_after)) => {
@@ -386,6 +407,33 @@ impl Run<'_> {
             }
         }
         hedge_after.unwrap_or_else(|| operation.patience())
+    }
+
+    /// Whether the latest attempt's node has stalled, and the operation can move to another replica. Each replica
+    /// gets only one such early attempt, so a stall of the whole cluster adds little load.
+    fn has_stalled<O: Operation>(&mut self, operation: &O, now: Moment) -> bool {
+        self.check_at = Moment::NEVER;
+        let latest = [self.attempts.count()];
+        let Some(&(node, sent)) = self.sent.last().filter(|_| self.attempts.any_pending_of(&latest)) else {
+            return false;
+        };
+        let stalled_at = self.cluster.check_progress(node, self.kind, sent, operation.patience());
+        if now < stalled_at {
+            self.check_at = stalled_at;
+            return false;
+        }
+        let sent = self.replies.sent_attempts();
+        let must_stay = operation.stays_with_node()
+            && self.attempts.in_doubt().iter().any(|attempt| sent.contains(attempt));
+        !must_stay && self.has_untried_owner(now)
+    }
+
+    fn has_untried_owner(&self, now: Moment) -> bool {
+        let is_untried_owner = |candidate: &Candidate| {
+            candidate.is_owner && candidate.reachability == Reachability::Good && candidate.attempts == 0
+        };
+        !matches!(self.target, Target::Node(_))
+            && self.candidates(RequestKind::Other, &[], now).iter().any(is_untried_owner)
     }
 
     /// Withdraws the attempts that are still waiting for a connection. Returns the attempts that may have
@@ -455,12 +503,8 @@ impl Run<'_> {
         if awaits_sent_write && now < until + operation.patience() {
             return false;
         }
-        let is_untried_owner = |candidate: &Candidate| {
-            candidate.is_owner && candidate.reachability == Reachability::Good && candidate.attempts == 0
-        };
-        let has_one_node = matches!(self.target, Target::Node(_))
-            || (operation.stays_with_node() && !self.attempts.in_doubt().is_empty());
-        has_one_node || !self.candidates(RequestKind::Other, &[], now).iter().any(is_untried_owner)
+        let must_stay = operation.stays_with_node() && !self.attempts.in_doubt().is_empty();
+        must_stay || !self.has_untried_owner(now)
     }
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {

@@ -25,8 +25,8 @@ pub struct Deadlines {
     pub dial: Duration,
     /// The time limit for [`Client::connect`](super::Client::connect) as a whole. Default: 5 s.
     pub connect: Duration,
-    /// How long to wait for a response before retrying through another node. The first attempt stays in
-    /// flight and may still succeed. Default: 1.5 s.
+    /// The longest wait for a response before retrying through another node. The wait is much shorter if the
+    /// node has stopped responding altogether. The first attempt stays in flight and may still succeed. Default: 1.5 s.
     pub patience: Duration,
     /// How often to refresh the topology when there is no sign of a change. Default: 10 s.
     pub refresh: Duration,

@@ -11,6 +11,7 @@ use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::frame::LARGE_BYTES;
 
 use super::cluster::Cluster;
 use super::conditional_put::Decided;
@@ -440,7 +441,14 @@ impl Operation for WriteOperation<'_> {
     type Output = Written;
 
     fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
+        if self.weight() > 1 {
+            return Some(&cluster.large_write_throttle);
+        }
         (!self.write.mutation.is_urgent()).then_some(&cluster.write_throttle)
+    }
+
+    fn weight(&self) -> usize {
+        self.write.mutation.value().map(Bytes::len).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(1)
     }
 
     fn request(&self, attempt: u32) -> Request {

@@ -13,7 +13,7 @@ use starling_core::time::Moment;
 pub(super) enum Reachability {
     /// Connected and responding, or not tried yet.
     Good,
-    /// The node is connected but has not responded for a while, or dialling it is slow, or the node that sent
+    /// The node is connected but [stalled](starling_core::latency::Stall), or dialling it is slow, or the node that sent
     /// the topology cannot reach it.
     Doubtful,
     /// The last dial failed or the connection was lost, and no dial has succeeded since.

@@ -4,6 +4,9 @@
 //! The limit follows AIMD (additive increase, multiplicative decrease): it shrinks by a fraction when nodes
 //! reject requests, and grows in small steps as requests succeed. Operations over the limit wait in a FIFO
 //! queue. Once that queue is both long and slow, new operations are rejected.
+//!
+//! Large writes have a throttle of their own, whose limit counts bytes and never rises. They would otherwise fill
+//! the connections, and small requests would wait behind them.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -21,6 +24,9 @@ use super::platform::Platform;
 const LIMIT_INITIAL: usize = 1_024;
 
 const LIMIT_MIN: usize = 64;
+
+/// The most data that the large writes of a client have in flight.
+const LARGE_WRITES_BYTES: usize = 4 << 20;
 
 /// The queue may always grow to this length, so that a batch or a worker pool can ride out a short stall.
 const QUEUE_MIN: usize = 1_024;
@@ -43,14 +49,17 @@ pub(super) struct Throttle(Mutex<State>);
 #[derive(Debug)]
 struct State {
     limit: usize,
+    /// Whether the limit follows the cluster's capacity.
+    adapts: bool,
+    /// The total weight of the admitted operations.
     running: usize,
     /// Successes since the limit last rose.
     successes: u32,
     decreased_at: Option<Moment>,
     last_number: u64,
-    /// Queued operations by number, with the time each was queued and its waker. Empty while fewer than
-    /// `limit` are running.
-    waiting: BTreeMap<u64, (Moment, Waker)>,
+    /// Queued operations by number, with the time each was queued, its weight and its waker. Empty while
+    /// `running` is below `limit`.
+    waiting: BTreeMap<u64, (Moment, usize, Waker)>,
 }
 
 /// An operation's place in the queue or among the running operations. Released on drop.
@@ -58,14 +67,26 @@ struct State {
 pub(super) struct Permit<'a> {
     throttle: &'a Throttle,
     number: u64,
+    weight: usize,
     has_succeeded: bool,
 }
 
 impl Throttle {
+    /// A throttle for operations of weight 1.
     pub(super) fn new() -> Throttle {
-        let (limit, waiting) = (LIMIT_INITIAL, BTreeMap::new());
+        Throttle::with_limit(LIMIT_INITIAL, true)
+    }
+
+    /// A throttle for writes whose weight is their size in bytes.
+    pub(super) fn for_large_writes() -> Throttle {
+        Throttle::with_limit(LARGE_WRITES_BYTES, false)
+    }
+
+    fn with_limit(limit: usize, adapts: bool) -> Throttle {
+        let waiting = BTreeMap::new();
         Throttle(Mutex::new(State {
             limit,
+            adapts,
             running: 0,
             successes: 0,
             decreased_at: None,
@@ -77,9 +98,14 @@ impl Throttle {
     /// Waits to admit an operation whose time limit is `time`. Returns `None` if the queue is long and its
     /// oldest operation has already waited a tenth of `time`, or if this operation is not admitted within
     /// four fifths of `time`.
-    pub(super) async fn admit(&self, platform: &dyn Platform, time: Duration) -> Option<Permit<'_>> {
+    pub(super) async fn admit(
+        &self,
+        platform: &dyn Platform,
+        weight: usize,
+        time: Duration,
+    ) -> Option<Permit<'_>> {
         let now = platform.now();
-        let Some((permit, is_running)) = self.enter(now, time / 10) else {
+        let Some((permit, is_running)) = self.enter(now, weight, time / 10) else {
             platform.sleep(REFUSAL_PAUSE.min(time)).await;
             return None;
         };
@@ -88,7 +114,7 @@ impl Throttle {
         }
         let admitted = poll_fn(|context| {
             let mut state = self.state();
-            let Some((_, waker)) = state.waiting.get_mut(&permit.number) else { return Poll::Ready(true) };
+            let Some((.., waker)) = state.waiting.get_mut(&permit.number) else { return Poll::Ready(true) };
             waker.clone_from(context.waker());
             Poll::Pending
         });
@@ -100,21 +126,21 @@ impl Throttle {
     }
 
     /// Takes a permit, and returns whether the operation may run now or was queued.
-    fn enter(&self, now: Moment, wait_max: Duration) -> Option<(Permit<'_>, bool)> {
+    fn enter(&self, now: Moment, weight: usize, wait_max: Duration) -> Option<(Permit<'_>, bool)> {
         let mut state = self.state();
         if state.waiting.len() >= QUEUE_MIN
-            && state.waiting.values().next().is_some_and(|(since, _)| now > *since + wait_max)
+            && state.waiting.values().next().is_some_and(|(since, ..)| now > *since + wait_max)
         {
             return None;
         }
         state.last_number += 1;
         let (number, is_running) = (state.last_number, state.running < state.limit);
         if is_running {
-            state.running += 1;
+            state.running += weight;
         } else {
-            state.waiting.insert(number, (now, Waker::noop().clone()));
+            state.waiting.insert(number, (now, weight, Waker::noop().clone()));
         }
-        Some((Permit { throttle: self, number, has_succeeded: false }, is_running))
+        Some((Permit { throttle: self, number, weight, has_succeeded: false }, is_running))
     }
 
     /// The number of operations that were admitted and have not ended.
@@ -125,7 +151,7 @@ impl Throttle {
     /// Shrinks the limit after nodes have rejected an operation as overloaded.
     pub(super) fn on_overload(&self, now: Moment) {
         let mut state = self.state();
-        if state.decreased_at.is_none_or(|at| now >= at + DECREASE_INTERVAL) {
+        if state.adapts && state.decreased_at.is_none_or(|at| now >= at + DECREASE_INTERVAL) {
             state.decreased_at = Some(now);
             state.limit = (state.limit.min(state.running) * 3 / 4).max(LIMIT_MIN);
         }
@@ -150,19 +176,19 @@ impl Drop for Permit<'_> {
         if state.waiting.remove(&self.number).is_some() {
             return;
         }
-        state.running -= 1;
-        if self.has_succeeded && (!state.waiting.is_empty() || state.limit < LIMIT_INITIAL) {
+        state.running -= self.weight;
+        if state.adapts && self.has_succeeded && (!state.waiting.is_empty() || state.limit < LIMIT_INITIAL) {
             state.successes = (state.successes + 1) % SUCCESSES_PER_STEP;
             state.limit += usize::from(state.successes == 0);
         }
-        if state.running == 0 {
+        if state.adapts && state.running == 0 {
             state.limit = LIMIT_INITIAL;
         }
         let mut admitted = Vec::new();
         while state.running < state.limit
-            && let Some((_, (_, waker))) = state.waiting.pop_first()
+            && let Some((_, (_, weight, waker))) = state.waiting.pop_first()
         {
-            state.running += 1;
+            state.running += weight;
             admitted.push(waker);
         }
         drop(state);
@@ -183,7 +209,7 @@ mod tests {
 
     /// Takes every free permit.
     fn fill(throttle: &Throttle) -> Vec<Permit<'_>> {
-        std::iter::from_fn(|| block_on(poll_once(throttle.admit(&*SYSTEM, TIME)))?).collect()
+        std::iter::from_fn(|| block_on(poll_once(throttle.admit(&*SYSTEM, 1, TIME)))?).collect()
     }
 
     #[test]
@@ -201,11 +227,22 @@ mod tests {
     }
 
     #[test]
+    fn large_writes_are_limited_by_bytes_however_many_succeed() {
+        let throttle = Throttle::for_large_writes();
+        let admit = || block_on(poll_once(throttle.admit(&*SYSTEM, 1 << 20, TIME)))?;
+        for _ in 0..100 {
+            let permits = Vec::from_iter(std::iter::from_fn(admit));
+            assert_eq!(permits.len(), 4);
+            permits.into_iter().for_each(Permit::succeed);
+        }
+    }
+
+    #[test]
     fn operations_start_in_order_and_cancellation_admits_the_next() {
         let throttle = Throttle::new();
         let mut running = fill(&throttle);
         let [first, mut second, mut third] = [(); 3].map(|()| {
-            let mut waiting = Box::pin(throttle.admit(&*SYSTEM, TIME));
+            let mut waiting = Box::pin(throttle.admit(&*SYSTEM, 1, TIME));
             assert!(block_on(poll_once(&mut waiting)).is_none());
             waiting
         });
@@ -220,10 +257,10 @@ mod tests {
     fn operation_is_rejected_if_the_queue_is_slow_or_its_deadline_is_near() {
         let (throttle, now) = (Throttle::new(), Moment(0));
         let _running = fill(&throttle);
-        assert!(block_on(throttle.admit(&*SYSTEM, Duration::from_millis(5))).is_none());
-        let _first = throttle.enter(now, TIME / 10);
+        assert!(block_on(throttle.admit(&*SYSTEM, 1, Duration::from_millis(5))).is_none());
+        let _first = throttle.enter(now, 1, TIME / 10);
         let _others: Vec<_> =
-            (1..QUEUE_MIN).map(|_| throttle.enter(now + TIME / 9, TIME / 10).unwrap()).collect();
-        assert!(throttle.enter(now + TIME / 9, TIME / 10).is_none());
+            (1..QUEUE_MIN).map(|_| throttle.enter(now + TIME / 9, 1, TIME / 10).unwrap()).collect();
+        assert!(throttle.enter(now + TIME / 9, 1, TIME / 10).is_none());
     }
 }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use crate::time::Moment;
+
 /// The number of samples that the tail latency is taken from.
 const SAMPLES: usize = 32;
 
@@ -16,6 +18,47 @@ const NEGLIGIBLE: Duration = Duration::from_millis(2);
 #[must_use]
 pub fn is_as_near(latency: Duration, nearest: Duration) -> bool {
     latency.saturating_sub(nearest) <= NEGLIGIBLE.max(nearest / 8)
+}
+
+/// A peer is never considered stalled sooner than this, because a busy machine can hold up a thread or a sync
+/// for almost as long.
+pub const STALLED_AFTER_MIN: Duration = Duration::from_millis(60);
+
+/// A stalled peer is tried again after this long. It gets no requests, so nothing else could show that it has
+/// recovered.
+const STALL_EXPIRES_AFTER: Duration = Duration::from_secs(3);
+
+/// Whether a peer is *stalled*: a request has waited far longer than usual, and the peer has not responded to
+/// any similar request meanwhile. A peer that is merely overloaded keeps responding, and so is not stalled.
+///
+/// One request finds this out, and all others then avoid the peer. It affects routing only, never membership.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stall {
+    until: Moment,
+}
+
+impl Stall {
+    /// How long a peer may go without responding, given when its responses [count as late](Latency::late_after).
+    #[must_use]
+    pub fn limit(late_after: Duration) -> Duration {
+        planted!(StallsUnnoticed => return Duration::MAX);
+        STALLED_AFTER_MIN.max(late_after * 2)
+    }
+
+    /// Records that the peer has exceeded its [`limit`](Stall::limit).
+    pub fn begin(&mut self, now: Moment) {
+        self.until = now + STALL_EXPIRES_AFTER;
+    }
+
+    /// Records a response.
+    pub fn end(&mut self) {
+        *self = Stall::default();
+    }
+
+    #[must_use]
+    pub fn is_active(self, now: Moment) -> bool {
+        now < self.until
+    }
 }
 
 /// A peer's recent response times.

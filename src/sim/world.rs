@@ -23,6 +23,8 @@ mod duplicates;
 mod event_queue;
 mod final_checks;
 mod liveness;
+#[cfg(test)]
+mod load_tests;
 mod messages;
 mod meter;
 mod nemesis;

@@ -456,6 +456,8 @@ impl Coordinator {
         if let Event::Fetched { from, .. } | Event::Equal { from, .. } | Event::Refused { from, .. } = &event
         {
             env.reads.latencies.on_reply(*from, request, env.node.now.monotonic);
+        } else if let Event::Forwarded { from, .. } = &event {
+            env.reads.forwards.on_answer(*from, request, env.node.now.monotonic);
         }
         let mut next = self.hand_over(request, event, env);
         while let Some((request, state)) = next {

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
+use starling_core::latency::STALLED_AFTER_MIN;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::peer::PeerMessage;
 
 use super::additions::Memory;
@@ -19,7 +21,8 @@ const ROUND_TRIPS_MAX: u32 = 5;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
-/// If a replica does not respond, the next one is tried, wrapping around after the last. For a write, each
+/// If a replica does not respond, the next one is tried, wrapping around after the last. That happens much
+/// sooner if the replica has [stalled](starling_core::latency::Stall). For a write, each
 /// further request carries a higher attempt number, which makes the replica check whether an earlier attempt
 /// was applied. A write is reported as *not applied* only if every replica that was asked has said so.
 ///
@@ -36,6 +39,10 @@ pub(super) struct Forward {
     /// The number of requests sent.
     sends: u32,
     next_send_at: Moment,
+    /// When the latest request was sent.
+    sent_at: Moment,
+    /// When to check whether its replica has stalled.
+    check_at: Moment,
     /// How long to wait for the current replica. Doubles after each timeout.
     pause: Duration,
 }
@@ -69,6 +76,8 @@ impl Forward {
             asked: Vec::new(),
             sends: 0,
             next_send_at: Moment::NEVER,
+            sent_at: Moment::NEVER,
+            check_at: Moment::NEVER,
             pause,
         };
         if let Some(owner) = forward.next_unasked(env) {
@@ -111,11 +120,29 @@ impl Forward {
         let was_asked = |owner: NodeId| self.asked.iter().any(|asked| asked.owner == owner);
         let owners = env.node.slots.of_key(self.operation.key()).read_set();
         let own = env.node.id;
-        let mut unasked = owners.iter().copied().filter(|owner| *owner != own && !was_asked(*owner));
-        if matches!(&self.operation, KeyRequest::Write(write) if write.mutation.is_conditional()) {
-            return unasked.find(|owner| env.node.can_reach(*owner));
+        let unasked = owners.iter().copied().filter(|owner| *owner != own && !was_asked(*owner));
+        let in_order = match &self.operation {
+            KeyRequest::Write(write) if write.mutation.is_conditional() => {
+                unasked.filter(|owner| env.node.can_reach(*owner)).collect()
+            }
+            _ => env.reads.latencies.nearest_first(unasked, &mut env.node),
+        };
+        in_order.into_iter().min_by_key(|owner| is_stalled(*owner, env))
+    }
+
+    /// Moves on to a replica that has not been asked yet, if the latest one has stalled.
+    fn check_progress(&mut self, env: &mut ReplicationEnv<'_>) {
+        self.check_at = Moment::NEVER;
+        let Some(&Asked { owner, has_answered: false, .. }) = self.asked.last() else { return };
+        // `Stall::limit` doubles this.
+        let expected = env.reads.latencies.round_trip_to(owner) * ROUND_TRIPS_MAX / 2;
+        let now = env.node.now.monotonic;
+        let stalled_at = env.reads.forwards.check(owner, self.sent_at, expected, now);
+        if now < stalled_at {
+            self.check_at = stalled_at;
+        } else if let Some(next) = self.next_unasked(env).filter(|next| !is_stalled(*next, env)) {
+            self.send(next, env);
         }
-        env.reads.latencies.nearest_first(unasked, &mut env.node).first().copied()
     }
 
     fn send(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) {
@@ -135,7 +162,14 @@ impl Forward {
         self.asked.retain(|asked| asked.owner != owner);
         self.asked.push(Asked { owner, requests: requests + 1, has_answered: false });
         self.sends = self.sends.saturating_add(1);
-        self.next_send_at = now + self.pause.max(env.reads.latencies.round_trip_to(owner) * ROUND_TRIPS_MAX);
+        let round_trip = env.reads.latencies.round_trip_to(owner);
+        self.next_send_at = now + self.pause.max(round_trip * ROUND_TRIPS_MAX);
+        env.reads.forwards.on_sent(owner, self.request, now);
+        // Progress can be judged only if the distance is known, and the time to send the request does not matter.
+        let is_large = matches!(&self.operation, KeyRequest::Write(write) if write.mutation.value().is_some_and(|value| value.len() > LARGE_BYTES));
+        let is_judged = !round_trip.is_zero() && !is_large;
+        (self.sent_at, self.check_at) =
+            (now, if is_judged { now + STALLED_AFTER_MIN } else { Moment::NEVER });
     }
 
     /// Whether every request has been answered. This is never true once a replica has been asked twice,
@@ -168,6 +202,9 @@ impl Forward {
         if now >= self.deadline {
             let message = "timed out waiting for the replica that the request was forwarded to";
             return self.give_up(Problem::new(Code::Timeout, message), env);
+        }
+        if now >= self.check_at {
+            self.check_progress(env);
         }
         if now >= self.next_send_at {
             // An increment is resent only to the replica that has not responded.
@@ -218,7 +255,7 @@ impl Operation for Forward {
     }
 
     fn due(&self) -> Moment {
-        self.next_send_at.min(self.deadline)
+        self.next_send_at.min(self.check_at).min(self.deadline)
     }
 }
 
@@ -227,7 +264,8 @@ pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
     // A clock that is too far from the others would give the write's dot a wrong timestamp.
     if env.is_clock_off() && !write.mutation.is_increment() {
         let mut replicas = env.node.slots.of_key(&write.key).read_set().iter();
-        return replicas.any(|node| *node != env.node.id && env.node.can_reach(*node));
+        return replicas
+            .any(|node| *node != env.node.id && env.node.can_reach(*node) && !is_stalled(*node, env));
     }
     // `ConditionalPut` forwards an overwrite later, and only if the key turns out to be busy.
     !write.mutation.is_overwrite() && has_queue_elsewhere(write, env)
@@ -238,7 +276,13 @@ pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
 pub(super) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bool {
     let replicas = || env.node.slots.of_key(&write.key).read_set().iter();
     write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
-        && replicas().take_while(|node| **node != env.node.id).any(|node| env.node.can_reach(*node))
+        && replicas()
+            .take_while(|node| **node != env.node.id)
+            .any(|node| env.node.can_reach(*node) && !is_stalled(*node, env))
+}
+
+fn is_stalled(node: NodeId, env: &ReplicationEnv<'_>) -> bool {
+    env.reads.forwards.is_stalled(node, env.node.now.monotonic)
 }
 
 /// Whether a request that was refused with this code might succeed on another replica.

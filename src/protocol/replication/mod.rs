@@ -27,6 +27,7 @@ pub mod dot_issuer;
 pub mod env;
 mod explain;
 mod forward;
+pub mod forward_progress;
 mod get;
 #[cfg(test)]
 mod harness;

@@ -6,6 +6,7 @@ use starling_core::time::Now;
 
 use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
+use super::forward_progress::ForwardProgress;
 use super::insert::replica::PendingAcks;
 use super::latency::PeerLatencies;
 use super::staleness::Staleness;
@@ -36,11 +37,13 @@ impl WriteState {
     }
 }
 
-/// The state that a node keeps across the reads that it coordinates.
+/// The state that a node keeps across the reads that it coordinates, and the requests that it forwards.
 #[derive(Debug, Default)]
 pub struct ReadState {
     /// The latency of each peer.
     pub latencies: PeerLatencies,
+    /// Which replicas respond to forwarded requests.
+    pub forwards: ForwardProgress,
     /// Statistics on stale single-replica reads.
     pub staleness: Staleness,
 }

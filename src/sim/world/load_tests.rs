@@ -1,0 +1,213 @@
+//! Steady load through the library's own routing, with its default settings, while something goes wrong.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use starling_client::platform::Platform;
+use starling_client::{Client, Condition, Deadlines, WriteError};
+use starling_core::planted::{self, Planted};
+use starling_core::ring::replicas::Replicas;
+
+use super::*;
+use crate::workload::{Plan, SimClient};
+
+/// A request that has ended.
+#[derive(Clone, Debug)]
+struct Sample {
+    kind: Kind,
+    started: Moment,
+    took: Duration,
+    error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Put,
+    Get,
+    CompareAndSet,
+    /// What the gateway runs for a Redis SET.
+    AtomicSet,
+    /// What the gateway runs for a Redis INCR. All of these use one key.
+    HotIncrement,
+    CounterIncrement,
+}
+
+const KINDS: [Kind; 6] =
+    [Kind::Put, Kind::Get, Kind::CompareAndSet, Kind::AtomicSet, Kind::HotIncrement, Kind::CounterIncrement];
+
+/// A healthy cluster, and the requests that have ended so far.
+struct Load {
+    world: World,
+    samples: Rc<RefCell<Vec<Sample>>>,
+}
+
+impl Load {
+    fn new(seed: u64, nodes: u16) -> Load {
+        let (replicas, faults) = (Some(Replicas::THREE), Some(Default::default()));
+        let mut world = World::new(&Options {
+            nodes: Some(nodes),
+            replicas,
+            clients: Some(0),
+            faults,
+            ..Options::new(seed)
+        });
+        (0..nodes.into()).for_each(|host| world.cluster.queue.push(Moment::default(), Event::Start { host }));
+        world.run_for(Duration::from_secs(10));
+        assert!(world.cluster.hosts.all_serve());
+        Load { world, samples: Rc::default() }
+    }
+
+    fn start_client<F: Future<Output = ()>>(&mut self, task: impl FnOnce(SimClient) -> F + 'static) {
+        let Deadlines { patience, request, .. } = Deadlines::default();
+        let plan = Plan::new(0, (0..self.world.cluster.hosts.len()).collect(), patience, request);
+        let mut connector = self.world.clients.workload.connector(plan);
+        self.world
+            .clients
+            .workload
+            .executor
+            .spawn(async move { task(connector.connect().await.unwrap()).await });
+        self.world.flush_clients();
+    }
+
+    /// Starts a client that sends a request at fixed intervals, whether or not the earlier ones have ended.
+    fn start_requests(&mut self, interval: Duration) {
+        let samples = Rc::clone(&self.samples);
+        self.start_client(move |sim| async move {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            for (number, kind) in (0..).zip(KINDS.into_iter().cycle()) {
+                let (client, platform, sender) = (sim.client.clone(), sim.platform.clone(), sender.clone());
+                sim.platform.spawn(Box::pin(async move {
+                    let (started, error) = (platform.now(), request(&client, kind, number).await.err());
+                    let _ = sender.send(Sample { kind, started, took: platform.now().since(started), error });
+                }));
+                sim.platform.sleep(interval).await;
+                samples.borrow_mut().extend(receiver.try_iter());
+            }
+        });
+    }
+
+    fn run_for(&mut self, seconds: u64) {
+        self.world.run_for(Duration::from_secs(seconds));
+        assert_eq!(self.world.cluster.checkers.violations, []);
+    }
+}
+
+async fn request(client: &Client, kind: Kind, number: u64) -> Result<(), String> {
+    let key = format!("{kind:?} {}", number % 997);
+    let written: Result<(), WriteError> = match kind {
+        Kind::Get => {
+            return client
+                .get(format!("Put {}", number % 997))
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string());
+        }
+        Kind::Put => client.put_blind(key, "v").await.map(drop),
+        Kind::CompareAndSet => client.put_if(key, Condition::Absent, "v").await.map(drop),
+        Kind::AtomicSet => client.atomic(key).set("v", Some(Duration::from_secs(60))).await,
+        Kind::HotIncrement => client.atomic("hot").increment(1, None).await.map(drop),
+        Kind::CounterIncrement => client.increment(key, 1).await.map(drop),
+    };
+    written.map_err(|error| error.to_string())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Killed,
+    Paused,
+    /// The other nodes cannot reach it, but the client can.
+    CutOff,
+    DiskHangs,
+}
+
+const FAILURES: [Failure; 4] = [Failure::Killed, Failure::Paused, Failure::CutOff, Failure::DiskHangs];
+
+/// Makes a node fail at 1,000 requests a second. Returns the slowest request, or one that failed.
+///
+/// A counter increment cannot move to another node, so those that the node received around the time of its
+/// failure are left out.
+fn worst_request(nodes: u16, host: usize, failure: Failure, bug: Option<Planted>) -> Sample {
+    let mut load = Load::new(1, nodes);
+    let _planted = planted::plant(bug);
+    load.start_requests(Duration::from_millis(1));
+    load.run_for(1);
+    let (cluster, for_ever) = (&mut load.world.cluster, scenario::FOREVER);
+    match failure {
+        Failure::Killed => cluster.crash(host, for_ever, "is killed"),
+        Failure::Paused => cluster.pause(host, for_ever),
+        Failure::CutOff => {
+            let links = (0..nodes.into()).flat_map(|other| [(host, other), (other, host)]);
+            cluster.network.cut(&links.collect::<Vec<_>>());
+        }
+        Failure::DiskHangs => cluster.hosts[host].has_hung_disk = true,
+    }
+    let sent_until = cluster.now() + Duration::from_millis(100);
+    load.run_for(6);
+    let samples = load.samples.borrow();
+    assert!(samples.len() > 6_000);
+    let counts = |sample: &&Sample| sample.kind != Kind::CounterIncrement || sample.started > sent_until;
+    samples.iter().filter(counts).max_by_key(|sample| (sample.error.is_some(), sample.took)).unwrap().clone()
+}
+
+/// By default, only the first replica of the hot key fails, which is the worst case.
+fn assert_unnoticed(nodes: u16) {
+    let hosts = Load::new(1, nodes).world.cluster.hosts;
+    let first = hosts.indexes_of(hosts.first_view().unwrap().ring().owners_of_key(b"hot"))[0];
+    let failing =
+        (0..nodes.into()).filter(|host| *host == first || std::env::var_os("STARLING_EVERY_NODE").is_some());
+    let cases = failing.flat_map(|host| FAILURES.map(|failure| (host, failure)));
+    let worst = Vec::from_iter(
+        cases.map(|(host, failure)| (host, failure, worst_request(nodes, host, failure, None))),
+    );
+    worst.iter().for_each(|case| println!("{nodes} nodes: {case:?}"));
+    assert!(worst.iter().all(|(.., worst)| worst.error.is_none() && worst.took < Duration::from_millis(250)));
+}
+
+#[test]
+fn failure_of_one_of_three_nodes_goes_unnoticed() {
+    assert_unnoticed(3);
+}
+
+#[test]
+fn failure_of_one_of_five_nodes_goes_unnoticed() {
+    assert_unnoticed(5);
+}
+
+#[test]
+fn without_stall_detection_a_killed_node_delays_requests_for_the_whole_patience() {
+    assert!(
+        worst_request(3, 0, Failure::Killed, Some(Planted::StallsUnnoticed)).took
+            >= Deadlines::default().patience
+    );
+}
+
+/// Saturates links of 8 Mbit/s with values of 1 MiB. Returns whether any node was suspected, and the slowest or
+/// failed small request.
+fn under_large_values(bug: Option<Planted>) -> (bool, Sample) {
+    let mut load = Load::new(1, 3);
+    let _planted = planted::plant(bug);
+    load.world.cluster.network.bytes_per_second = 1_000_000;
+    load.start_requests(Duration::from_millis(20));
+    load.start_client(|sim| async move {
+        let value = Bytes::from(vec![7; 1 << 20]);
+        let puts = (0..1_000).map(|number| sim.client.put_blind(format!("large {number}"), value.clone()));
+        sim.client.batch(puts).await;
+    });
+    let mut is_suspected = false;
+    for _ in 0..15 {
+        load.run_for(1);
+        let mut members = load.world.cluster.hosts.nodes().flat_map(|node| node.membership().members());
+        is_suspected |= members.any(|member| !member.reachable);
+    }
+    let samples = load.samples.borrow();
+    (is_suspected, samples.iter().max_by_key(|sample| (sample.error.is_some(), sample.took)).unwrap().clone())
+}
+
+#[test]
+fn large_values_delay_neither_pings_nor_small_requests() {
+    let (is_suspected, worst) = under_large_values(None);
+    assert!(!is_suspected && worst.error.is_none() && worst.took < Duration::from_millis(250), "{worst:?}");
+    let (is_suspected, worst) = under_large_values(Some(Planted::LargeFramesDelayPings));
+    assert!(is_suspected && worst.error.is_some(), "{worst:?}");
+}
