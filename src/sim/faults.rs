@@ -36,6 +36,8 @@ pub struct Swarm {
     pub from_the_start: bool,
     /// The largest offset of a wall clock, in milliseconds.
     pub skew_ms: u64,
+    /// How many of the hosts have such an offset.
+    pub skewed_hosts: usize,
     /// The largest drift of a monotonic clock, in parts per million.
     pub drift_ppm: u32,
     /// The largest jump of a wall clock, in milliseconds.
@@ -181,6 +183,7 @@ impl Swarm {
             span_max: Duration::from_secs(1),
             from_the_start: false,
             skew_ms: 0,
+            skewed_hosts: usize::MAX,
             drift_ppm: 0,
             jump_ms: 0,
             crash_after_applied_per_mille: 0,

@@ -261,6 +261,17 @@ pub(super) const SKEW: Profile = Profile {
     ..SWARM
 };
 
+/// Two wrong clocks, and a majority of correct ones.
+pub(super) const MINORITY_SKEW: Profile = Profile {
+    description: "two of five wall clocks off by up to an hour",
+    nodes: Some(5),
+    faults: |swarm| {
+        (SKEW.faults)(swarm);
+        swarm.skewed_hosts = 2;
+    },
+    ..SKEW
+};
+
 /// Small wall clock jumps, and many writes.
 pub(super) const JUMPS: Profile = Profile {
     description: "wall clocks that jump by up to 300 ms; many writes",

@@ -65,6 +65,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         profile.bound(&mut config);
         let drift = rng.between(0, 2 * u64::from(swarm.drift_ppm)) as i32 - swarm.drift_ppm as i32;
         let skew = rng.between(0, 2 * swarm.skew_ms) as i64 - swarm.skew_ms as i64;
+        let skew = if index < swarm.skewed_hosts { skew } else { 0 };
         let mut disk = Disk::new(swarm.flush_per_mille, &mut rng);
         disk.page_keys = profile.page_keys;
         Some(Host::new(config, Clock::new(0, drift, skew), disk))
