@@ -444,10 +444,10 @@ impl Cluster {
         let wanted = &name;
         let attempts = addresses.into_iter().map(|address| async move {
             let link = self.platform.dial(address).await?;
-            match &link.peer {
-                Ok(name) if name == wanted => Ok(link),
-                Ok(name) => Err(format!("{address} now belongs to node {name}")),
-                Err(other) => Err(format!("{address} now belongs to {other}")),
+            if link.node.as_ref() == Some(wanted) {
+                Ok(link)
+            } else {
+                Err(format!("{address} now belongs to {}", link.identity))
             }
         });
         first_success(attempts, || self.platform.sleep(NEXT_ADDRESS_AFTER)).await.map_err(|errors| {

@@ -67,8 +67,10 @@ pub trait Platform: Any + Send + Sync {
 
 /// An open connection to a node.
 pub struct Link {
-    /// The node's authenticated name, or a description of a peer that is not a node.
-    pub peer: Result<String, String>,
+    /// The peer's authenticated name, if it is a node.
+    pub node: Option<String>,
+    /// Describes the peer in error messages.
+    pub identity: String,
     /// The address that was dialled.
     pub address: SocketAddr,
     /// The version that both sides speak.

@@ -12,10 +12,11 @@ use crate::platform::{AnswerReceiver, Link, Receiving, RequestSender};
 
 pub(super) fn adapt(link: link::Link) -> Link {
     Link {
-        peer: match link.identity() {
-            Identity::Node { name, .. } => Ok(name.to_string()),
-            other => Err(other.to_string()),
+        node: match link.identity() {
+            Identity::Node { name, .. } => Some(name.to_string()),
+            Identity::Client { .. } => None,
         },
+        identity: link.identity().to_string(),
         address: link.remote_address(),
         version: link.sender.version(),
         sender: Box::new(link.sender.clone()),

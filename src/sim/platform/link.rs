@@ -56,7 +56,8 @@ pub(super) fn open(
     let connection =
         Arc::new(Connection { client, is_routed, host, boot, answers, datagrams: AtomicU64::new(0) });
     Link {
-        peer: Ok(host::name(host)),
+        node: Some(host::name(host)),
+        identity: host::name(host),
         address: host::address(host),
         version: ProtocolVersion::V2,
         sender: Box::new(Outbound { shared, requests, connection }),
