@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use async_std::task::{JoinHandle, block_on, spawn};
+use async_std::task::{JoinHandle, block_on, sleep, spawn};
 use starling::client::{Client, Level};
 
 use crate::lab::{TestLab, count, poll, unequal};
@@ -17,6 +17,9 @@ const INITIAL_KEYS: usize = 3_000;
 
 /// Number of concurrent writers.
 const WORKERS: usize = 16;
+
+/// The pause between a writer's puts. A rebuild yields to clients, so they must not saturate the machine.
+const PAUSE: Duration = Duration::from_millis(100);
 
 fn key(number: usize) -> String {
     format!("key-{number}")
@@ -45,6 +48,7 @@ fn keep_writing(
                 acknowledged.lock().unwrap().insert(number);
             }
             number += WORKERS;
+            sleep(PAUSE).await;
         }
     })
 }
