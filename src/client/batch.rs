@@ -117,7 +117,8 @@ mod tests {
             async move {
                 running.set(running.get() + 1);
                 most.set(most.get().max(running.get()));
-                for _ in 0..=number % 7 {
+                // The last requests are slow, so that they fill the batch.
+                for _ in 0..=if number < 900 { number % 7 } else { 100 } {
                     yield_now().await;
                 }
                 running.set(running.get() - 1);

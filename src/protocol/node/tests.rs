@@ -329,12 +329,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
     harness.run_disk();
     let actor = harness.node.actor();
     harness.now.wall = WallTime(WALL.0 - 60_000);
-    let request = match put(2) {
-        Request::Write(write) => {
-            Request::Write(Write { operation: OperationId { started: harness.now.wall, nonce: 2 }, ..write })
-        }
-        other => other,
-    };
+    let request = put(2);
     let out = harness.request(request.clone());
     assert!(out.contains(&Output::Notice(Notice::Amnesia)));
     assert_eq!(outcome(&out[..1]), Outcome::NotApplied);

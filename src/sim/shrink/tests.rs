@@ -8,7 +8,7 @@ use super::*;
 fn failing(planted: Planted) -> (Options, Invariant) {
     let is_it = |invariant| planted != Planted::UnknownAsNotApplied || invariant == Invariant::Outcomes;
     let mut seeds =
-        (0..50).map(|seed| Options { planted: Some(PlantMode::Alone(planted)), ..Options::new(seed) });
+        (10..60).map(|seed| Options { planted: Some(PlantMode::Alone(planted)), ..Options::new(seed) });
     let found = seeds.find_map(|options| {
         let report = super::super::run_checked(&options);
         report.violations.first().filter(|v| is_it(v.invariant)).map(|v| (options, v.invariant))

@@ -238,20 +238,12 @@ fn invalid_write_is_refused_before_anything_is_logged() {
     let foreign = ContextToken::seal(written(5, Some("v")).context(), b"another key", &elsewhere.secret);
     let damaged = ContextToken::from(bytes::Bytes::from_static(b"no context"));
     let large = bytes::Bytes::from(vec![0; (1 << 20) + 1]);
-    let future = WallTime(WALL.0 + 10_001);
     for (write, code) in [
         (put_with(Some(foreign), "v"), Code::ContextOfAnotherKey),
         (put_with(Some(damaged), "v"), Code::ContextDamaged),
         (write_of(Mutation::plain(Some(large.clone()), None)), Code::ValueTooLarge),
         (Write { key: bytes::Bytes::new(), ..put("v") }, Code::BadKey),
         (Write { key: large.slice(..4_097), ..put("v") }, Code::BadKey),
-        (
-            Write {
-                operation: starling_core::causality::OperationId { started: future, nonce: 1 },
-                ..put("v")
-            },
-            Code::BadRequest,
-        ),
     ] {
         let mut harness = Harness::new();
         assert_eq!(outcome(&harness.send_request(Request::Write(write))), (Outcome::NotApplied, Some(code)));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::causality::OperationId;
 use starling_core::id::RequestId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -14,6 +15,11 @@ use crate::hints::holders::HintHolders;
 use crate::replication::harness::*;
 use crate::storage::op::MetaKey;
 
+/// A put that starts at the harness's current time.
+fn put_now(harness: &Harness, nonce: u64) -> Request {
+    Request::Write(Write { operation: OperationId { started: harness.now.wall, nonce }, ..put("v") })
+}
+
 #[test]
 fn holder_without_hints_is_removed_unless_it_was_sent_one_since_the_query() {
     let slot = Slot::of_key(&key());
@@ -23,7 +29,7 @@ fn holder_without_hints_is_removed_unless_it_was_sent_one_since_the_query() {
 
     let old = harness.wait_for_polls();
     assert_eq!(old, [(first, RequestId(1), vec![slot])]);
-    harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
+    harness.send_request(put_now(&harness, 2));
     harness.run_disk();
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.len(), 1, "it was sent another hint after the query");
@@ -47,7 +53,7 @@ fn reply_to_an_older_query_or_an_earlier_run_does_not_remove_a_holder() {
     harness.run_disk();
     assert!(harness.hint_holders.is_empty());
     // The node is listed and polled again. Then a duplicate of its first reply arrives.
-    harness.send_request(Request::Write(Write { operation: operation(2), ..put("v2") }));
+    harness.send_request(put_now(&harness, 2));
     harness.run_disk();
     harness.sync_disk();
     harness.wait_for_polls();
@@ -79,7 +85,7 @@ fn reply_to_a_query_that_predates_the_suspicion_does_not_clear_it() {
     harness.receive(first, no_hints(&old[0]));
     assert_eq!(harness.hint_holders.len(), 2);
     // A slot is not polled while one of its hints may be in flight.
-    harness.send_request(Request::Write(put("v1")));
+    harness.send_request(put_now(&harness, 1));
     harness.run_disk();
     harness.sync_disk();
     assert_eq!(polls_in(&harness.tick_hints(Duration::from_secs(10))), []);

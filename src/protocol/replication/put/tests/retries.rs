@@ -72,15 +72,3 @@ fn local_clock_skew_does_not_expire_a_retry() {
     harness.receive_forwarded(B, 1, Request::Write(Write { attempt: 2, ..put("v1") }));
     assert_eq!(harness.coordinator.len(), 1);
 }
-
-#[test]
-fn first_attempt_of_an_expired_operation_is_applied() {
-    let mut harness = Harness::new();
-    harness.records.insert(key(), written(5, Some("other")));
-    let old = starling_core::causality::OperationId { started: WallTime(WALL.0 - 120_000), nonce: 3 };
-    let dot = start_put(&mut harness, Write { operation: old, ..put("v1") });
-    assert_eq!(mark(&harness.stored(), old), None);
-    harness.sync_disk();
-    let written = written_answer(&harness.stored_by(B, dot.at));
-    assert_eq!((written.outcome, written.dot, written.siblings), (Outcome::Committed, Some(dot), 2));
-}

@@ -12,12 +12,12 @@ fn expiring() -> Write {
 /// The code with which a node refuses the write, if it does.
 fn refusal(mut harness: Harness, write: Write) -> Option<Code> {
     let out = harness.send_request(Request::Write(write));
-    if harness.coordinator.len() == 1 {
+    let [Output::Respond { answer: Answer::Refused(problem), .. }] = &out[..] else {
+        assert_eq!(harness.coordinator.len(), 1, "{out:?}");
         return None;
-    }
-    let (outcome, code) = outcome(&out);
-    assert_eq!((outcome, harness.disk_requests.len()), (Outcome::NotApplied, 0));
-    code
+    };
+    assert!(harness.disk_requests.is_empty());
+    Some(problem.code)
 }
 
 #[test]
@@ -27,6 +27,12 @@ fn write_with_a_wrong_estimate_of_node_time_is_refused() {
         refusal(Harness::new(), Write { sent, ..expiring() })
     });
     assert_eq!(refusals, [Some(Code::OperationExpired), None, None, Some(Code::OperationExpired)]);
+}
+
+#[test]
+fn operation_from_the_future_is_refused() {
+    let operation = OperationId { started: WallTime(WALL.0 + 10_001), nonce: 3 };
+    assert_eq!(refusal(Harness::new(), Write { operation, ..put("v1") }), Some(Code::OperationExpired));
 }
 
 #[test]
