@@ -41,8 +41,8 @@ pub(super) trait Operation {
     type Output;
 
     /// Builds the request for an attempt. `attempt` counts from 1, and usually skips attempts that were never
-    /// sent. If the operation is [pinned](Operation::stays_with_node) to a node, `attempt` counts only this attempt and the earlier
-    /// ones that may have taken effect.
+    /// sent. If the operation is [pinned](Operation::stays_with_node) to a node, `attempt` counts only this
+    /// attempt and the earlier ones that may have taken effect.
     fn request(&self, attempt: u32) -> Request;
 
     /// Decides from the response whether the attempt succeeded.
