@@ -26,7 +26,7 @@ use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::exchange::Exchange;
 
 use super::{AntiEntropy, Effect};
-use crate::membership::NodeTime;
+use crate::membership::{NodeTime, TimeSource};
 use crate::peers::Peers;
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
@@ -167,7 +167,7 @@ impl Peers for Neighbours<'_> {
     }
 
     fn time(&self, now: Now) -> NodeTime {
-        NodeTime { now: now.wall, is_known: true, is_settled: true }
+        NodeTime { now: now.wall, source: TimeSource::Majority, is_settled: true }
     }
 }
 

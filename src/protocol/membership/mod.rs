@@ -73,7 +73,7 @@ pub use self::founding::{FoundingPromise, FoundingVote};
 use self::founding_messages as messages;
 use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
 use self::node_clock::NodeClock;
-pub use self::node_clock::NodeTime;
+pub use self::node_clock::{NodeTime, TimeSource};
 use self::persistence::{MetadataWriter, WritePurpose};
 use self::prober::Prober;
 pub use self::recovered::{RecoverError, Recovered};

@@ -23,6 +23,9 @@ const ELECTORATE_MAX: usize = 5;
 /// After node time has jumped, the other nodes get this long to follow.
 const SETTLING: Duration = Duration::from_secs(5);
 
+/// After its start, a node expects to hear a majority of the clocks within this time.
+const LEARNING: Duration = Duration::from_secs(10);
+
 const SKEW_MS: i128 = CLOCK_SKEW_MAX.as_millis() as i128;
 
 /// Node time, and how far it can be trusted.
@@ -30,10 +33,31 @@ const SKEW_MS: i128 = CLOCK_SKEW_MAX.as_millis() as i128;
 pub struct NodeTime {
     /// The node time, or the local wall clock if the node time is unknown.
     pub now: WallTime,
-    /// Whether a majority of the clocks has agreed at some point since this process started.
-    pub is_known: bool,
+    /// Where `now` comes from.
+    pub source: TimeSource,
     /// Whether the time is known, has not jumped lately, and agrees with the local wall clock.
     pub is_settled: bool,
+}
+
+/// The basis of a node's time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeSource {
+    /// The local wall clock, because the node has only just started.
+    Starting,
+    /// The local wall clock, because no majority of the clocks has agreed since the node started.
+    Unverified,
+    /// The monotonic clock, counting from when a majority last agreed.
+    Monotonic,
+    /// A majority of the clocks, which agree now.
+    Majority,
+}
+
+impl NodeTime {
+    /// Whether a majority of the clocks has agreed at some point since this process started.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        matches!(self.source, TimeSource::Monotonic | TimeSource::Majority)
+    }
 }
 
 /// A wall clock minus the local monotonic clock, in milliseconds. It changes only when that wall clock jumps
@@ -54,6 +78,10 @@ pub(super) struct NodeClock {
     own: Offset,
     /// The node time that a majority last agreed on.
     agreed: Option<Offset>,
+    /// Whether a majority still agrees.
+    has_majority: bool,
+    /// When the local clocks were first read.
+    started: Option<Moment>,
     /// When `agreed` was first set, or last jumped.
     jumped_at: Moment,
     /// The number of ring members, if the ring is known.
@@ -67,6 +95,7 @@ fn offset_of(wall: WallTime, monotonic: Moment) -> Offset {
 impl NodeClock {
     /// Records a reading of the local clocks.
     pub(super) fn observe(&mut self, now: Now) {
+        self.started.get_or_insert(now.monotonic);
         let own = offset_of(now.wall, now.monotonic);
         // The two clocks tick at different instants, so their difference wavers by a millisecond.
         if (own - self.own).abs() > 1 {
@@ -117,13 +146,15 @@ impl NodeClock {
 
     pub(super) fn time(&self, now: Now) -> NodeTime {
         let Some(agreed) = self.agreed else {
-            return NodeTime { now: now.wall, is_known: false, is_settled: false };
+            let is_starting = self.started.is_none_or(|started| now.monotonic < started + LEARNING);
+            let source = if is_starting { TimeSource::Starting } else { TimeSource::Unverified };
+            return NodeTime { now: now.wall, source, is_settled: false };
         };
         let off = offset_of(now.wall, now.monotonic) - agreed;
         let time = i128::from(now.wall.0) - if off.abs() > 1 { off } else { 0 };
         NodeTime {
             now: WallTime(u64::try_from(time.max(0)).unwrap_or(u64::MAX)),
-            is_known: true,
+            source: if self.has_majority { TimeSource::Majority } else { TimeSource::Monotonic },
             is_settled: off.abs() <= SKEW_MS && now.monotonic >= self.jumped_at + SETTLING,
         }
     }
@@ -137,7 +168,8 @@ impl NodeClock {
         clocks.sort_unstable();
         // Until the ring is known, the node must assume that it is not alone.
         let majority = clocks.len().max(self.members.unwrap_or(2).min(ELECTORATE_MAX)) / 2 + 1;
-        if clocks.windows(majority).any(|group| group[majority - 1] - group[0] <= SKEW_MS) {
+        self.has_majority = clocks.windows(majority).any(|group| group[majority - 1] - group[0] <= SKEW_MS);
+        if self.has_majority {
             // A majority includes the middle of the list, so these two clocks agree.
             let median = believed.clamp(clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
             if self.agreed.replace(median).is_none_or(|before| (median - before).abs() > SKEW_MS) {
@@ -190,7 +222,7 @@ mod tests {
         /// The error of node time, if it is known.
         fn error(&self) -> Option<i64> {
             let time = self.clock.time(self.now());
-            time.is_known.then(|| time.now.offset_from(self.wall(0)))
+            time.is_known().then(|| time.now.offset_from(self.wall(0)))
         }
     }
 
@@ -223,6 +255,19 @@ mod tests {
             node.hear(2, other);
             assert_eq!((node.clock.sampled().count(), node.error()), (1, Some(0)));
         }
+    }
+
+    #[test]
+    fn source_says_how_far_the_time_can_be_trusted() {
+        let source = |node: &Node| node.clock.time(node.now()).source;
+        let mut node = Node::new(3, 0);
+        assert_eq!(source(&node), TimeSource::Starting);
+        node.wait(10);
+        assert_eq!(source(&node), TimeSource::Unverified);
+        node.hear(2, 0);
+        assert_eq!(source(&node), TimeSource::Majority);
+        node.wait(61);
+        assert_eq!(source(&node), TimeSource::Monotonic);
     }
 
     #[test]

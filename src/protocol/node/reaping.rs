@@ -99,7 +99,7 @@ impl Node {
         let time = self.membership.time(now);
         let obstacle = |slot: Slot| {
             planted!(ReapsDuringChanges if view.is_changing() => return None);
-            if view.is_changing() || !time.is_known {
+            if view.is_changing() || !time.is_known() {
                 return Some(Obstacle::Busy);
             }
             if slots.status(slot) != SlotStatus::Readable {

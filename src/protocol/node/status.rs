@@ -125,7 +125,7 @@ impl Node {
         let pending =
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
         let counts = [
-            ("time_unknown", u64::from(!self.membership.time(now).is_known)),
+            ("time_unknown", u64::from(!self.membership.time(now).is_known())),
             ("actor_changes", self.counts.actor_changes),
             ("exchange_bytes_received", exchange.bytes_received),
             ("exchange_bytes_sent", exchange.bytes_sent),

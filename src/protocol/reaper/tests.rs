@@ -12,7 +12,7 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::time::Timestamp;
 
 use super::*;
-use crate::membership::NodeTime;
+use crate::membership::{NodeTime, TimeSource};
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
 use crate::storage::op::{DiskRequest, Ticket};
@@ -57,7 +57,7 @@ impl Peers for Up {
     }
 
     fn time(&self, now: Now) -> NodeTime {
-        NodeTime { now: now.wall, is_known: true, is_settled: true }
+        NodeTime { now: now.wall, source: TimeSource::Majority, is_settled: true }
     }
 }
 

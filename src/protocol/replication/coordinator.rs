@@ -300,6 +300,11 @@ impl Coordinator {
         {
             return env.answer(origin, Answer::Refused(problem));
         }
+        if let Some(write) = write.filter(|write| !write.mutation.is_increment())
+            && let Err(problem) = time::check_not_ahead(write.operation, &env.node)
+        {
+            return env.answer(origin, operation.refusal(problem));
+        }
         let work = write.map_or(1, work_of_write);
         if let Err(problem) = self.check_load(work, env) {
             return env.answer(origin, operation.refusal(problem));

@@ -262,8 +262,9 @@ impl Operation for Forward {
 
 /// Whether a replica should forward a client's write instead of coordinating it.
 pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
-    // A clock that is too far from the others would give the write's dot a wrong timestamp.
-    if env.is_clock_off() && !write.mutation.is_increment() {
+    // A clock that is too far from the others would give the write's dot a wrong timestamp. Without node time,
+    // this node cannot tell, and cannot check the write's operation id either.
+    if (env.is_clock_off() || !env.node.time().is_known()) && !write.mutation.is_increment() {
         let mut replicas = env.node.slots.of_key(&write.key).read_set().iter();
         return replicas
             .any(|node| *node != env.node.id && env.node.can_reach(*node) && !is_stalled(*node, env));

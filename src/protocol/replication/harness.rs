@@ -39,7 +39,7 @@ use crate::hints::holders::HintHolders;
 use crate::hints::store::{self, HintStore, IncomingHint};
 use crate::hints::{comparison, replay, scan};
 use crate::local_node::{LocalNode, LocalSlots, PeerReports, RecordAtEpoch};
-use crate::membership::NodeTime;
+use crate::membership::{NodeTime, TimeSource};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
@@ -105,7 +105,8 @@ impl Peers for TestPeers {
     fn time(&self, now: Now) -> NodeTime {
         let (now, is_known) =
             (WallTime(now.wall.0.saturating_add_signed(-self.clock_offset)), !self.is_time_unknown);
-        NodeTime { now, is_known, is_settled: is_known && self.clock_offset == 0 }
+        let source = if is_known { TimeSource::Majority } else { TimeSource::Unverified };
+NodeTime { now, source, is_settled: is_known && self.clock_offset == 0 }
     }
 }
 

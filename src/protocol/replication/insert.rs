@@ -81,7 +81,7 @@ pub(super) fn check(insert: &Insert, env: &ReplicationEnv<'_>) -> Result<(), Pro
         let message = format!("the request has {count} entries; at most {INSERT_ENTRIES_MAX} are allowed");
         return Err(Problem::new(Code::BadRequest, message));
     }
-    time::check_start(insert.operation, 1, &env.node)
+    time::check_insert(insert.operation, &env.node)
 }
 
 impl BulkInsert {

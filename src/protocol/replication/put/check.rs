@@ -80,7 +80,7 @@ pub(super) fn check_operation_is_remembered(
 ) -> Result<(), (Outcome, Problem)> {
     planted!(AttemptsAfterTheReap => return Ok(()));
     let (started, time) = (write.operation.started, env.node.time());
-    let is_expired = time.is_known && time.now > started.plus(OPERATION_LIFETIME);
+    let is_expired = time.is_known() && time.now > started.plus(OPERATION_LIFETIME);
     let epochs = env.node.slots.reap_epochs;
     let is_reaped =
         started < epochs.forgotten_before(Slot::of_key(&write.key), env.node.now.monotonic, time.now);
