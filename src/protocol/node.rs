@@ -136,6 +136,8 @@ struct Counts {
     fetched: u64,
     /// How often the node has replaced its actor.
     actor_changes: u64,
+    /// Deletes of expired values that this node has started.
+    expired_deletes: u64,
 }
 
 impl Node {

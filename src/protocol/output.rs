@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use starling_core::causality::Dot;
+use bytes::Bytes;
+use starling_core::causality::{Dot, OperationId};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::boot::{BootClaim, BootRecord};
@@ -60,6 +61,8 @@ pub enum Notice {
     Serving,
     /// A dot was issued. The simulator asserts that none is issued twice.
     Issued(Dot),
+    /// The node starts this operation to delete the key's expired values.
+    DeletesExpired(Bytes, OperationId),
     /// Gossip reports a change in a member's health.
     Health {
         /// The member.

@@ -448,7 +448,7 @@ impl Driver {
                 let cluster = state.node.cluster().map(|id| id.to_string()).unwrap_or_default();
                 tracing::info!(cluster, "serving");
             }
-            Notice::Issued(_) => {}
+            Notice::Issued(_) | Notice::DeletesExpired(..) => {}
             Notice::Health { member, health } => {
                 tracing::info!(member = name(*member), ?health, "health changed")
             }

@@ -38,6 +38,7 @@ const COUNTS: &[(&str, &str, &str)] = &[
         "exchange_slots_differing",
         "Slots that differed in the last anti-entropy session with each peer.",
     ),
+    ("expired_deletes", "expired_deletes_total", "Deletes of expired values, while GC was blocked."),
     ("hint_bytes", "hint_bytes", "Size of the hints held by this node."),
     ("hint_holders_registered", "hint_holders_registered", "Entries (slot, node) in the hint-holder list."),
     ("hint_slots_to_scan", "hint_slots_to_scan", "Slots yet to be scanned for hints."),
@@ -92,6 +93,7 @@ const COUNTS: &[(&str, &str, &str)] = &[
         "staleness_reads_unanswered_total",
         "Sampled reads not checked because no majority replied.",
     ),
+    ("tombstones_blocked", "tombstones_blocked", "Tombstones in slots where GC is blocked (an estimate)."),
     ("tombstones_reaped", "tombstones_reaped_total", "Tombstones removed by GC."),
     ("untrusted_slots", "untrusted_slots", "Slots whose contents do not match the log."),
 ];

@@ -288,6 +288,11 @@ impl Observer {
             Some(Rc::new(RecordSummary::of(stored)));
     }
 
+    /// A node starts an operation of its own.
+    pub(super) fn started_write(&mut self, host: usize, operation: OperationId) {
+        self.hosts[host].expected_writes.asked(operation);
+    }
+
     /// A node issues a dot.
     pub(super) fn issued(&mut self, host: usize, dot: Dot) {
         if let Some(evidence) = self.hosts[host].expected_writes.issued(dot) {

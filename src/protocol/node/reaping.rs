@@ -1,22 +1,31 @@
 //! Connects tombstone GC to the rest of the node.
 
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::{OperationId, VersionVector};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Now};
+use starling_core::wire::client::{Level, Mutation, Request, Write};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::reap::{Obstacle, Reap, ReapState, ReapWait};
 
 use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
-use crate::output::Output;
+use crate::membership::TimeSource;
+use crate::output::{Notice, Output};
 use crate::reaper::{Effect, Reaper, ReaperEnv};
 use crate::replication::coordinator::Event;
-use crate::replication::env::DrivenReapRounds;
+use crate::replication::env::{DrivenReapRounds, Origin};
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskReply, Stored};
 
 /// The maximum number of hint holders that this node names as the reason when it declines a GC round.
 const HOLDERS_NAMED_MAX: usize = 8;
+
+/// The timeout for deleting an expired value.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl DrivenReapRounds for Reaper {
     fn wait(&self, slot: Slot, now: Moment) -> ReapWait {
@@ -116,6 +125,7 @@ impl Node {
         let mut env = ReaperEnv {
             now: now.monotonic,
             node_time: time.now,
+            clocks_agree: time.source == TimeSource::Majority,
             view,
             epochs: &mut self.reap_table,
             peers: &self.membership,
@@ -131,7 +141,21 @@ impl Node {
                 Effect::Disk { token, request } => {
                     self.disk_tracker.ask(DiskPurpose::Reap(token), request, out);
                 }
+                Effect::Delete { key, context } => self.delete_expired(now, key, &context, out),
             }
         }
+    }
+
+    /// Coordinates an ordinary delete. If the key is a register, the delete becomes a conditional one.
+    fn delete_expired(&mut self, now: Now, key: Bytes, context: &VersionVector, out: &mut Vec<Output>) {
+        let operation = OperationId { started: self.membership.time(now).now, nonce: self.rng.bits() };
+        self.counts.expired_deletes += 1;
+        self.antientropy.budget_mut().charge(now.monotonic, 1, key.len() as u64);
+        let Some((coordinator, mut env)) = self.replication_if_running(now, out) else { return };
+        env.node.out.push(Output::Notice(Notice::DeletesExpired(key.clone(), operation)));
+        let mutation = Mutation::Delete { context: Some(env.keyring.sign(context, &key)) };
+        // The other replicas get the tombstone too, but the delete must not depend on them.
+        let write = Write { key, mutation, operation, attempt: 1, w: Level::One, sloppy: false, sent: None };
+        coordinator.start(Origin::Local, Request::Write(write), DELETE_TIMEOUT, &mut env);
     }
 }

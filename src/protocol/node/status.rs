@@ -148,6 +148,8 @@ impl Node {
             ("reap_rounds_agreed", reaping.agreed),
             ("records_compacted", reaping.compacted),
             ("slots_to_reap", self.reaper.waiting() as u64),
+            ("expired_deletes", self.counts.expired_deletes),
+            ("tombstones_blocked", self.reaper.blocked_tombstones()),
             ("tombstones_reaped", reaping.reaped),
             ("direct_reads", self.counts.direct_reads),
             ("reads", self.counts.reads),

@@ -22,9 +22,11 @@
 //! ```
 //!
 //! A round needs *all* replicas, and no node may be listed as holding hints for the slot. If a replica is
-//! down for a month, the tombstones in its slots stay for a month.
+//! down for a month, the tombstones in its slots stay for a month. Expired values do not: see `backlog`.
 
+mod backlog;
 mod participant;
+mod reader;
 mod round;
 mod sweep;
 #[cfg(test)]
@@ -34,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Change, Compact, Record, RecordHash};
+use starling_core::causality::{Applied, Change, Compact, Record, RecordHash, VersionVector};
 use starling_core::config::ReapConfig;
 use starling_core::id::{Actor, NodeId, ReapEpoch};
 use starling_core::ring::slot::Slot;
@@ -42,6 +44,7 @@ use starling_core::ring::view::RingView;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::reap::{Obstacle, Reap, ReapCause, ReapState, ReapWait};
 
+use self::backlog::Backlog;
 use self::participant::RoundParticipant;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
@@ -65,16 +68,8 @@ const RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// replicas.
 const SPARE_ENTRIES: usize = 8;
 
-/// Keys per page of a listing.
-const PAGE_KEYS: usize = 256;
-
 /// Soft limit on the record bytes per disk request.
 const READ_BYTES: u64 = 1 << 20;
-
-/// Requests a page of a slot's keys that begins after `after`.
-fn list(slot: Slot, after: Option<Bytes>) -> DiskRequest {
-    DiskRequest::List { slot, after, keys_max: PAGE_KEYS }
-}
 
 /// Requests the records of these keys.
 fn read(keys: Vec<Bytes>) -> DiskRequest {
@@ -87,6 +82,8 @@ pub struct ReaperEnv<'a> {
     pub now: Moment,
     /// The time that operation ids are compared with.
     pub node_time: WallTime,
+    /// Whether a majority of the clocks currently agree on `node_time`.
+    pub clocks_agree: bool,
     /// The replicas of every slot.
     pub view: &'a RingView,
     /// The GC epochs of this node's slots.
@@ -114,6 +111,8 @@ pub enum Effect {
         token: u64,
         request: DiskRequest,
     },
+    /// Delete the key's values that the context covers, because they have expired.
+    Delete { key: Bytes, context: VersionVector },
 }
 
 /// Counters since startup.
@@ -145,6 +144,7 @@ pub struct Reaper {
     /// Disk requests in flight, by token.
     disk_requests: BTreeMap<u64, RequestPurpose>,
     sweep: Sweep,
+    backlog: Backlog,
     /// When the repair budget allows the next round.
     available_at: Moment,
     /// The last number used as a disk request token or proposal id.
@@ -170,6 +170,8 @@ enum RequestPurpose {
     Sums,
     /// The driver of a round reads the slot, to find what can be removed or compacted.
     Read(Slot),
+    /// A blocked slot is scanned for expired values.
+    Backlog,
     /// A participant reads the proposed records to compare them.
     Compare(Slot),
     /// The slot's new GC epochs are written.
@@ -192,6 +194,7 @@ impl Reaper {
             participants: BTreeMap::new(),
             disk_requests: BTreeMap::new(),
             sweep: Sweep::new(config.sweep, number),
+            backlog: Backlog::default(),
             available_at: Moment::default(),
             last_number: number,
             counts: Counts::default(),
@@ -208,6 +211,12 @@ impl Reaper {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.candidates.len()
+    }
+
+    /// The approximate number of tombstones in the slots for which this node cannot complete a round.
+    #[must_use]
+    pub fn blocked_tombstones(&self) -> u64 {
+        self.backlog.tombstones()
     }
 
     /// The reason why a slot's next round has not started. Only meaningful on the driver.
@@ -241,7 +250,7 @@ impl Reaper {
             Some((due, _)) if self.rounds.len() < ROUNDS_MAX => *due,
             _ => Moment::NEVER,
         };
-        rounds.min(next.min(self.sweep.due()).max(self.available_at))
+        rounds.min(next.min(self.sweep.due()).min(self.backlog.due()).max(self.available_at))
     }
 
     /// Inspects a record that was just changed locally, and makes its slot a candidate if there is something
@@ -252,9 +261,13 @@ impl Reaper {
         if !will_be_gone && !is_ahead && record.context().len() <= SPARE_ENTRIES {
             return;
         }
+        self.backlog.note(slot, record, self.config.rest, env);
         let spared = SPARE_ENTRIES + env.view.slot(slot).read_set().len();
         let is_long = !record.is_register() && record.context().len() > spared;
-        if !(will_be_gone || is_long || is_ahead) || !self.is_driver(slot, env) {
+        // Every replica tracks values that expire, because the driver may be down by then.
+        let may_drive =
+            self.is_driver(slot, env) || record.has_expiry() && env.view.slot(slot).is_owner(self.own);
+        if !(will_be_gone || is_long || is_ahead) || !may_drive {
             return;
         }
         // Compact a long context even while its key is still being written. If compaction waited for the key
@@ -278,9 +291,10 @@ impl Reaper {
     }
 
     /// The first replica of a slot drives its rounds, so that replicas do not compete. Safety does not depend
-    /// on there being only one driver.
+    /// on there being only one driver. While it is unreachable, the next replica manages the [`Backlog`].
     fn is_driver(&self, slot: Slot, env: &ReaperEnv<'_>) -> bool {
-        env.view.slot(slot).read_set().first() == Some(&self.own)
+        let mut replicas = env.view.slot(slot).read_set().iter();
+        replicas.find(|node| **node == self.own || env.peers.is_reachable(**node)) == Some(&self.own)
     }
 
     fn schedule(&mut self, slot: Slot, due: Moment, pause: Duration, why: ReapCause) {
@@ -300,9 +314,11 @@ impl Reaper {
             _ => (pause, (pause * 2).min(RETRY_MAX)),
         };
         self.schedule(slot, now + wait, pause, why);
+        self.backlog.on_blocked(slot, now);
     }
 
     fn forget(&mut self, slot: Slot) {
+        self.backlog.remove(slot);
         if let Some(candidate) = self.candidates.remove(&slot) {
             self.due.remove(&(candidate.due, slot));
         }
@@ -329,6 +345,9 @@ impl Reaper {
             };
             self.attempt(slot, env);
         }
+        if let Some(request) = self.backlog.request(env.now) {
+            self.ask(RequestPurpose::Backlog, request, env.out);
+        }
         if env.now >= self.sweep.due() {
             let (first, last) = self.sweep.step(env.now);
             self.ask(RequestPurpose::Sums, DiskRequest::Sums { first, last }, env.out);
@@ -354,9 +373,10 @@ impl Reaper {
         if let Some(candidate) = self.candidates.get(&slot) {
             self.due.remove(&(candidate.due, slot));
         }
-        let round = Round::new(slot, view.read_set().to_vec(), view.digest, self.config.rest, env);
+        let mut round = Round::new(slot, view.read_set().to_vec(), view.digest, self.config.rest, env);
+        let step = round.read_next();
         self.rounds.insert(slot, round);
-        self.ask(RequestPurpose::Read(slot), list(slot, None), env.out);
+        self.step(slot, step, env);
     }
 
     /// Carries out the next step of a round.
@@ -396,6 +416,7 @@ impl Reaper {
             }
             Step::Done(Some(wait)) => {
                 self.rounds.remove(&slot);
+                self.backlog.remove(slot);
                 self.schedule(slot, env.now + wait, RETRY_MIN, ReapCause::Young);
             }
             Step::Done(None) => {
@@ -531,6 +552,7 @@ impl Reaper {
         match (purpose, reply) {
             (RequestPurpose::Sums, DiskReply::Sums { sums, .. }) => {
                 for (slot, sum) in sums {
+                    self.backlog.refresh(slot);
                     let is_new = !self.candidates.contains_key(&slot) && !self.rounds.contains_key(&slot);
                     if sum.is_some_and(|sum| sum.count > 0) && is_new && self.is_driver(slot, env) {
                         self.schedule(slot, env.now, RETRY_MIN, ReapCause::Due);
@@ -547,6 +569,7 @@ impl Reaper {
                 let step = round.on_read(found);
                 self.step(slot, step, env);
             }
+            (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env),
             (RequestPurpose::Compare(slot), DiskReply::ReadMany { found, .. }) => {
                 if let Some(participant) = self.participants.get_mut(&slot) {
                     participant.compare(&found);

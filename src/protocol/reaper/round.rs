@@ -1,6 +1,6 @@
 //! The driver's side of a GC round.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,10 +11,11 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::reap::{CertifiedKey, Obstacle, Reap, ReapCause};
 
-use super::{ReaperEnv, SPARE_ENTRIES, list, read, stored_hash};
+use super::reader::SlotReader;
+use super::{ReaperEnv, SPARE_ENTRIES, stored_hash};
 use crate::storage::op::{DiskRequest, Page, Stored};
 
-/// Keys per round.
+/// Keys per round, and per page of the slot.
 const KEYS_MAX: usize = 256;
 
 /// The timeout for reading the local store, and for the replicas' replies.
@@ -63,9 +64,8 @@ pub(super) struct Round {
 
 #[derive(Debug)]
 enum Stage {
-    /// Reading the local store. `unread` holds the listed keys whose records have not been read yet, and the
-    /// next page starts after `next`.
-    Reading { unread: VecDeque<Bytes>, next: Option<Bytes> },
+    /// Reading the local store.
+    Reading(SlotReader),
     /// Waiting for all replicas to agree. `is_sent` is true once the proposal has gone to the other replicas.
     /// `agreed` holds the current actor of each replica that has agreed, and `certified` says for each key
     /// whether all of them held the same record.
@@ -122,7 +122,7 @@ impl Round {
             has_differences: false,
             proposals: 0,
             highest_epoch: ReapEpoch::default(),
-            stage: Stage::Reading { unread: VecDeque::new(), next: None },
+            stage: Stage::Reading(SlotReader::new(slot, KEYS_MAX)),
             due: env.now + STAGE_TIMEOUT,
         }
     }
@@ -152,20 +152,19 @@ impl Round {
 
     /// Handles a page of the slot's keys.
     pub(super) fn on_page(&mut self, page: Option<Page>) -> Step {
-        let Stage::Reading { unread, next } = &mut self.stage else { return Step::Wait };
+        let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
         let Some(page) = page else {
             let own = self.owners.first().copied().unwrap_or(NodeId(0));
             return Step::Failed(ReapCause::Declined(own, Obstacle::Untrusted));
         };
-        *next = page.next;
-        unread.extend(page.entries.into_iter().map(|(key, _)| key));
+        reader.on_page(page);
         self.read_next()
     }
 
     /// Handles the records read for the first unread keys.
     pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>) -> Step {
-        let Stage::Reading { unread, .. } = &mut self.stage else { return Step::Wait };
-        unread.drain(..found.len().min(unread.len()));
+        let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
+        reader.on_read(found.len());
         for (key, stored) in found {
             self.consider(key, &stored);
         }
@@ -204,13 +203,11 @@ impl Round {
         self.keys.push(((key, hash), kind));
     }
 
-    fn read_next(&mut self) -> Step {
-        let Stage::Reading { unread, next } = &mut self.stage else { return Step::Wait };
-        if !unread.is_empty() {
-            return Step::Read(read(unread.iter().cloned().collect()));
-        }
-        match next.take() {
-            Some(next) => Step::Read(list(self.slot, Some(next))),
+    /// Continues with the next part of the slot.
+    pub(super) fn read_next(&mut self) -> Step {
+        let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
+        match reader.request() {
+            Some(request) => Step::Read(request),
             None if self.keys.is_empty() => Step::Done(self.next_ready_in),
             None => Step::Propose,
         }
@@ -341,7 +338,7 @@ impl Round {
     /// Handles a timeout of the current stage.
     pub(super) fn on_deadline(&mut self, now: Moment) -> Step {
         match &mut self.stage {
-            Stage::Reading { .. } => Step::Failed(ReapCause::Silent(self.owners[0])),
+            Stage::Reading(_) => Step::Failed(ReapCause::Silent(self.owners[0])),
             Stage::Proposed { agreed, .. } => {
                 let silent = self.owners.iter().find(|node| !agreed.contains_key(node));
                 Step::Failed(silent.map_or(ReapCause::Unequal, |node| ReapCause::Silent(*node)))

@@ -1,5 +1,7 @@
 //! Tests of what GC rounds remove and keep, with real storage engines and a simulated network.
 
+mod backlog;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
@@ -70,6 +72,9 @@ struct Owners {
     /// Messages in flight: sender, receiver, message.
     network: VecDeque<(usize, usize, Reap)>,
     available_at: Moment,
+    clocks_agree: bool,
+    /// The deletes of expired values, and the nodes that started them.
+    deletes: Vec<(usize, Bytes, VersionVector)>,
 }
 
 fn view() -> RingView {
@@ -110,6 +115,8 @@ impl Owners {
             up: Up((1..=3).map(NodeId).collect()),
             network: VecDeque::new(),
             available_at: Moment::default(),
+            clocks_agree: true,
+            deletes: Vec::new(),
         }
     }
 
@@ -129,6 +136,7 @@ impl Owners {
         let mut env = ReaperEnv {
             now: self.now,
             node_time: WallTime(BEGIN + self.now.0 / 1_000),
+            clocks_agree: self.clocks_agree,
             view: &self.view,
             epochs: &mut owner.epochs,
             peers: &self.up,
@@ -141,6 +149,7 @@ impl Owners {
         for effect in effects {
             match effect {
                 Effect::Send { to, message } => self.network.push_back((at, to.0 as usize - 1, message)),
+                Effect::Delete { key, context } => self.deletes.push((at, key, context)),
                 Effect::Disk { token, mut request } => {
                     // Small pages, so that a slot has several.
                     if let DiskRequest::List { keys_max, .. } = &mut request {

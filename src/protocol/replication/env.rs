@@ -45,6 +45,8 @@ pub enum Origin {
         /// The forwarding node's request id.
         request: RequestId,
     },
+    /// This node itself, which needs no response.
+    Local,
 }
 
 /// The node state that an operation borrows while handling one input.
@@ -106,6 +108,7 @@ impl ReplicationEnv<'_> {
                 let progress = self.node.log_progress;
                 self.node.send(node, PeerMessage::Forwarded { request, progress, answer });
             }
+            Origin::Local => {}
         }
     }
 

@@ -106,7 +106,7 @@ impl Peers for TestPeers {
         let (now, is_known) =
             (WallTime(now.wall.0.saturating_add_signed(-self.clock_offset)), !self.is_time_unknown);
         let source = if is_known { TimeSource::Majority } else { TimeSource::Unverified };
-NodeTime { now, source, is_settled: is_known && self.clock_offset == 0 }
+        NodeTime { now, source, is_settled: is_known && self.clock_offset == 0 }
     }
 }
 

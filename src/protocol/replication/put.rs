@@ -199,7 +199,9 @@ impl Put {
             Applied::Refused(Refusal::Behind | Refusal::Reaped) if !self.write.mutation.is_increment() => {
                 self.catch_up(env)
             }
-            Applied::Refused(Refusal::Register) if let Some(guard) = guard_of(&self.write, env) => {
+            Applied::Refused(Refusal::Register)
+                if let Some(guard) = guard_of(&self.write, self.origin, env) =>
+            {
                 let (request, origin, write) = (self.request, self.origin, (self.write.clone(), guard));
                 self.replacement = ConditionalPut::start(request, origin, write, self.deadline, true, env);
                 Progress::Replaced

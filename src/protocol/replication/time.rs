@@ -57,7 +57,11 @@ fn check_start(operation: OperationId, attempt: u32, node: &LocalNode<'_>) -> Re
 
 /// Refuses to decide which of a record's values have expired, if node time is unknown.
 pub(super) fn check_expiry(record: &Record, node: &LocalNode<'_>) -> Result<(), Problem> {
-    if record.has_expiry() && !node.time().is_known() { Err(unknown_time("serve values with a TTL", node)) } else { Ok(()) }
+    if record.has_expiry() && !node.time().is_known() {
+        Err(unknown_time("serve values with a TTL", node))
+    } else {
+        Ok(())
+    }
 }
 
 /// Every version of the client library reacts to this code by fetching node time and starting over.

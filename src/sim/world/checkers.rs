@@ -1,7 +1,7 @@
 //! Runs the checkers of [`crate::invariants`] that follow a run event by event, and collects all violations.
 
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Change, Dot};
+use starling_core::causality::{Change, Dot, OperationId};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -120,6 +120,11 @@ impl Checkers {
         self.violations.extend(self.dots.issued(index, dot));
         self.observer.issued(index, dot);
         self.report(self.starts.check_action(index, NodeAction::Issue, is_durable));
+    }
+
+    /// A node starts to delete an expired value.
+    pub(super) fn deletes_expired(&mut self, index: usize, operation: OperationId) {
+        self.observer.started_write(index, operation);
     }
 
     /// Checks that a node which sends a message has reported its start, and returns whether it has. A node

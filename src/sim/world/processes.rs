@@ -92,6 +92,7 @@ pub(super) fn handle_notice(
             cluster.hosts.set_id(index, id);
         }
         Notice::Issued(dot) => cluster.checkers.issued(index, *dot, host.disk.start_is_durable()),
+        Notice::DeletesExpired(_, operation) => cluster.checkers.deletes_expired(index, *operation),
         Notice::Amnesia => cluster.counts.amnesia += 1,
         Notice::Stopped => stopped(cluster, backups, index),
         Notice::Serving => {
@@ -138,6 +139,7 @@ fn trace_notice(cluster: &mut Cluster, index: usize, notice: &Notice) {
         // The exit that follows gets its own line in the trace.
         Notice::NameTaken { .. } | Notice::Retired { .. } => return,
         Notice::Issued(_) | Notice::Health { .. } => About::Chatter,
+        Notice::DeletesExpired(key, _) => About::Key(key),
         _ => About::All,
     };
     cluster.trace.line(cluster.now(), about, || {

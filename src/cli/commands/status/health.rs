@@ -55,6 +55,8 @@ pub(super) struct RepairWork {
     pub(super) to_synchronise: u64,
     /// Slots with tombstones awaiting GC.
     pub(super) to_reap: u64,
+    /// The approximate number of tombstones in the slots where GC is blocked.
+    pub(super) tombstones_blocked: u64,
     /// The sum of the repair rates of all nodes that have work left.
     pub(super) keys_per_second: u64,
     pub(super) bytes_per_second: u64,
@@ -76,6 +78,7 @@ impl RepairWork {
             all.to_synchronise += at(status, "slots_synchronising");
             all.is_ring_changing |= at(status, "ring_changing") > 0;
             all.to_reap += at(status, "slots_to_reap");
+            all.tombstones_blocked += at(status, "tombstones_blocked");
         }
         for status in statuses.iter().filter(|status| at(status, "repair_debt_keys") > 0) {
             all.debt_keys += at(status, "repair_debt_keys");
@@ -160,6 +163,12 @@ impl ClusterHealth {
                 format!("\nhints: {hints} ({:.1} MiB) kept for other nodes", mebibytes(hint_bytes))
             }
         };
+        let tombstones = match self.repair.tombstones_blocked {
+            0 => String::new(),
+            count => format!(
+                "\ntombstones: about {count} cannot be garbage-collected until all their replicas take part"
+            ),
+        };
         let short = match self.disk_full_nodes {
             0 => String::new(),
             short => {
@@ -177,7 +186,7 @@ impl ClusterHealth {
         let change: Vec<&str> = change.into_iter().chain(copies.as_deref()).collect();
         let change = if change.is_empty() { String::new() } else { format!("\nring: {}", change.join("; ")) };
         let slots = format!(
-            "slots: {with_quorum} of {all} with quorum, {fully_replicated} fully replicated, {dirty} dirty{change}{short}{kept}"
+            "slots: {with_quorum} of {all} with quorum, {fully_replicated} fully replicated, {dirty} dirty{change}{short}{kept}{tombstones}"
         );
         let RepairWork { debt_keys, debt_bytes, .. } = self.repair;
         if debt_keys == 0 {
@@ -232,6 +241,7 @@ impl ClusterHealth {
             repair_keys_per_second: self.repair.keys_per_second,
             repair_bytes_per_second: self.repair.bytes_per_second,
             repair_left_ms: self.repair.millis_left(),
+            tombstones_blocked: self.repair.tombstones_blocked,
             hints: self.repair.hints,
             hint_bytes: self.repair.hint_bytes,
             nodes_refusing_writes: self.disk_full_nodes,
@@ -266,6 +276,7 @@ struct HealthJson<'a> {
     repair_keys_per_second: u64,
     repair_bytes_per_second: u64,
     repair_left_ms: u64,
+    tombstones_blocked: u64,
     hints: u64,
     hint_bytes: u64,
     nodes_refusing_writes: usize,
@@ -450,6 +461,15 @@ mod tests {
         quiet[2].counts = vec![("slots_to_reap".to_owned(), 1)];
         let text = ClusterHealth::of(&topology(), &answers(quiet)).unwrap().lines(0);
         assert!(text.ends_with("repair: 1 slot awaiting tombstone GC"), "{text}");
+    }
+
+    #[test]
+    fn blocked_tombstones_are_added_up() {
+        let mut all: Vec<Status> = (1..=4).map(|id| status(id, &[5])).collect();
+        all.iter_mut().for_each(|status| status.counts = vec![("tombstones_blocked".to_owned(), 30)]);
+        let health = ClusterHealth::of(&topology(), &answers(all)).unwrap();
+        assert_eq!(serde_json::to_value(health.json()).unwrap()["tombstones_blocked"], 120);
+        assert!(health.lines(0).contains("\ntombstones: about 120 "), "{}", health.lines(0));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use starling_core::wire::client::{Code, Mutation, Outcome, Problem, Write};
 
 use crate::hints::fallback::FallbackNodes;
 use crate::local_node::LocalNode;
-use crate::replication::env::ReplicationEnv;
+use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::get::check_key;
 use crate::replication::quorum::Quorum;
 
@@ -100,7 +100,12 @@ pub(super) fn check_operation_is_remembered(
 /// The precondition of a write when the key is a register, or `None` if registers refuse the write. A put
 /// without a context would add a sibling to an existing value, which a register does not allow, so its
 /// precondition is that the key is absent.
-pub(super) fn guard_of(write: &Write, env: &ReplicationEnv<'_>) -> Option<Guard> {
+pub(super) fn guard_of(write: &Write, origin: Origin, env: &ReplicationEnv<'_>) -> Option<Guard> {
+    // The node is deleting an expired value that it found on its disk. That state may never have been chosen, and
+    // its context also covers the value that it was meant to replace.
+    if origin == Origin::Local {
+        return Some(Guard::Condition(Condition::Absent));
+    }
     match &write.mutation {
         Mutation::Put { context: Some(token), .. }
         | Mutation::Delete { context: Some(token) }

@@ -1,0 +1,167 @@
+//! The slots in which tombstone GC is blocked, usually because a replica is down.
+//!
+//! A GC round removes expired values along with tombstones. While there are no rounds, the values would fill the
+//! disks, so the slot's first reachable replica scans it and deletes them as a client would. Removing only the
+//! value from the record would not work, because the next merge would bring it back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::Record;
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
+
+use super::reader::SlotReader;
+use super::round::time_until_old_enough;
+use super::{Effect, ReaperEnv};
+use crate::storage::op::{DiskReply, DiskRequest, Stored};
+
+/// Keys per page, which limits how many deletes start at once.
+const PAGE_KEYS: usize = 64;
+
+/// A scan pauses this long for each delete, to leave room for the clients' writes.
+const PAUSE_PER_DELETE: Duration = Duration::from_micros(100);
+
+/// Scans blocked slots, one at a time.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// The slots that have been scanned since they became blocked.
+    slots: BTreeMap<Slot, Contents>,
+    /// The slots that are waiting for a scan.
+    queue: BTreeSet<Slot>,
+    scan: Option<Scan>,
+    /// The slot that was scanned last. Slots take turns.
+    last: Slot,
+}
+
+/// The result of a slot's last scan, updated for later writes.
+#[derive(Clone, Copy, Debug)]
+struct Contents {
+    tombstones: u64,
+    /// When the slot may next hold a value to delete.
+    due: Moment,
+}
+
+#[derive(Debug)]
+struct Scan {
+    slot: Slot,
+    reader: SlotReader,
+    found: Contents,
+    /// When to send the next disk request; never while one is in flight.
+    resume_at: Moment,
+}
+
+/// How long until the record's values may be deleted: when GC could remove them. `None` unless they all expire.
+fn time_until_deletable(record: &Record, grace: Duration, env: &ReaperEnv<'_>) -> Option<Duration> {
+    let expires = record.has_expiry() && record.gone_from().is_some();
+    expires.then(|| time_until_old_enough(record, grace, env.node_time))
+}
+
+impl Backlog {
+    /// The approximate number of tombstones in the blocked slots.
+    pub(super) fn tombstones(&self) -> u64 {
+        self.slots.values().map(|contents| contents.tombstones).sum()
+    }
+
+    /// Reports that a round for the slot has failed or could not start.
+    pub(super) fn on_blocked(&mut self, slot: Slot, now: Moment) {
+        let is_scanning = self.scan.as_ref().is_some_and(|scan| scan.slot == slot);
+        if !is_scanning && self.slots.get(&slot).is_none_or(|contents| contents.due <= now) {
+            self.queue.insert(slot);
+        }
+    }
+
+    /// Reports that the slot is no longer blocked, or that another replica is now responsible for it.
+    pub(super) fn remove(&mut self, slot: Slot) {
+        self.slots.remove(&slot);
+        self.queue.remove(&slot);
+    }
+
+    /// Has the slot scanned again if it is still blocked, to correct the count of its tombstones.
+    pub(super) fn refresh(&mut self, slot: Slot) {
+        self.slots.entry(slot).and_modify(|contents| contents.due = Moment::default());
+    }
+
+    /// Accounts for a record that was just changed locally.
+    pub(super) fn note(&mut self, slot: Slot, record: &Record, grace: Duration, env: &ReaperEnv<'_>) {
+        let Some(contents) = self.slots.get_mut(&slot) else { return };
+        contents.tombstones += u64::from(record.is_tombstone());
+        if let Some(wait) = time_until_deletable(record, grace, env) {
+            contents.due = contents.due.min(env.now + wait);
+        }
+    }
+
+    /// When to call [`request`](Backlog::request).
+    pub(super) fn due(&self) -> Moment {
+        match &self.scan {
+            Some(scan) => scan.resume_at,
+            None if self.queue.is_empty() => Moment::NEVER,
+            None => Moment::default(),
+        }
+    }
+
+    /// The next disk request, if one is due. Its reply must be passed to [`on_reply`](Backlog::on_reply).
+    pub(super) fn request(&mut self, now: Moment) -> Option<DiskRequest> {
+        while self.due() <= now {
+            let Some(scan) = &mut self.scan else {
+                self.start_scan();
+                continue;
+            };
+            if let Some(request) = scan.reader.request() {
+                scan.resume_at = Moment::NEVER;
+                return Some(request);
+            }
+            // Writes during the scan have been noted in `slots`.
+            let Scan { slot, found, .. } = self.scan.take()?;
+            self.slots.entry(slot).and_modify(|contents| {
+                *contents = Contents { due: contents.due.min(found.due), ..found };
+            });
+        }
+        None
+    }
+
+    fn start_scan(&mut self) {
+        let mut in_turn = self.queue.range(self.last..).filter(|slot| **slot != self.last).chain(&self.queue);
+        let Some(&slot) = in_turn.next() else { return };
+        self.queue.remove(&slot);
+        self.last = slot;
+        let found = Contents { tombstones: 0, due: Moment::NEVER };
+        self.slots.entry(slot).or_insert(found).due = Moment::NEVER;
+        let reader = SlotReader::new(slot, PAGE_KEYS);
+        self.scan = Some(Scan { slot, reader, found, resume_at: Moment::default() });
+    }
+
+    /// Handles the disk's reply, and deletes the values in it that expired at least `grace` ago.
+    pub(super) fn on_reply(&mut self, reply: DiskReply, grace: Duration, env: &mut ReaperEnv<'_>) {
+        let Some(scan) = &mut self.scan else { return };
+        scan.resume_at = env.now;
+        match reply {
+            DiskReply::Listed { page: Some(page), .. } => scan.reader.on_page(page),
+            DiskReply::ReadMany { found, .. } => {
+                scan.reader.on_read(found.len());
+                for (key, stored) in found {
+                    if let Stored::Present(record) = stored {
+                        scan.inspect(key, &record, grace, env);
+                    }
+                }
+            }
+            // The slot is corrupt. Try again when it has been rebuilt.
+            _ => scan.found.due = env.now + grace,
+        }
+    }
+}
+
+impl Scan {
+    fn inspect(&mut self, key: Bytes, record: &Record, grace: Duration, env: &mut ReaperEnv<'_>) {
+        self.found.tombstones += u64::from(record.is_tombstone());
+        let Some(wait) = time_until_deletable(record, grace, env) else { return };
+        // The delete may fail, so the next scan checks for it.
+        self.found.due = self.found.due.min(env.now + if wait.is_zero() { grace } else { wait });
+        if wait.is_zero() && env.clocks_agree {
+            // All of the record's values have expired, so its context covers no other value.
+            env.out.push(Effect::Delete { key, context: record.context().clone() });
+            self.resume_at = self.resume_at + PAUSE_PER_DELETE;
+        }
+    }
+}
