@@ -25,6 +25,10 @@
 //! accepted writes sooner, this node would send the slot's records with too low an epoch, and the other
 //! replicas would discard them as garbage-collected.
 //!
+//! A node that has lost its disk chooses its generation from what a majority of the members remember. So it
+//! opens no slot until every such majority includes a source that has stored the new generation. If it lost its
+//! disk again before that, it could choose the same generation twice.
+//!
 //! A slot is *copied* from a source once this node has merged everything that the source held at some moment
 //! after the fence. Later writes arrive through normal replication.
 //!
@@ -75,6 +79,8 @@ pub(super) struct Rebuild {
     wanted: SlotSet,
     sources: BTreeMap<NodeId, Box<RebuildSource>>,
     index: SourceIndex,
+    /// The sources that have been fenced since startup.
+    witnesses: BTreeSet<NodeId>,
     /// This node's id and the ring; `None` until there is a ring.
     ring: Option<(NodeId, RingView)>,
     /// Whether the ring has changed since the slots were last checked for completeness. A ring change can
@@ -259,8 +265,18 @@ impl Rebuild {
             // `newly_compared`. Add them here.
             fenced.extend(source.copied.iter());
         }
+        let is_fenced = source.is_fenced;
         self.index.update(node, &source);
         self.sources.insert(node, source);
+        if self.lacks_witnesses() {
+            self.witnesses.extend(is_fenced.then_some(node));
+            if self.lacks_witnesses() {
+                return;
+            }
+            // Catch up on the checks that were skipped.
+            fenced = self.wanted.iter().collect();
+            self.has_ring_changed = true;
+        }
         fenced.retain(|slot| self.is_fenced(*slot));
         let to_check = if std::mem::take(&mut self.has_ring_changed) {
             self.wanted.iter().collect()
@@ -295,6 +311,16 @@ impl Rebuild {
         if !fenced.is_empty() || !rebuilt.is_empty() {
             env.out.push(Effect::Rebuilt { fenced, rebuilt });
         }
+    }
+
+    /// Whether this node has lost all its slots, and a majority of the members may not know its new generation.
+    fn lacks_witnesses(&self) -> bool {
+        let Some((own, view)) = &self.ring else { return false };
+        let (members, owned) = (view.ring().members().len(), view.ring().load(*own) as usize);
+        let sources = self.sources.len().saturating_sub(view.given_up().len());
+        self.witnesses.len() < (members.saturating_sub(1) / 2).min(sources)
+            && owned > 0
+            && self.rebuildable.len() >= owned
     }
 
     /// Whether a lost slot may accept writes again: enough sources have confirmed the new amnesia generation,

@@ -36,8 +36,11 @@ const UNHEARD_STARTS_MAX: u64 = 1_000;
 /// The range of the random offset in a recovered node's incarnation: one second, in microseconds.
 const INCARNATION_OFFSETS: u64 = 1_000_000;
 
-/// Recovery from a lost disk raises the amnesia generation by a random step from 1 up to this. Generations have
-/// 32 bits, which leaves room for at least 65,535 recoveries of one node.
+/// Recovery from a lost disk raises the amnesia generation by more than this. The lost process may have raised it
+/// without a majority noticing, but only by one every five seconds.
+const UNHEARD_GENERATIONS_MAX: u64 = 1_000;
+
+/// The largest such step. Generations have 32 bits, which leaves room for 65,535 recoveries of one node.
 const GENERATION_STEP_MAX: u64 = 1 << 16;
 
 /// A node's permanent identity, chosen when it first starts.
@@ -193,10 +196,10 @@ impl Node {
         let incarnation = Incarnation(least.saturating_add(rng.below(INCARNATION_OFFSETS)));
         let start = Start { incarnation, actor: Actor(rng.bits()) };
         let mut own = own_entry(&config, &identity, start.incarnation, Some(known), out);
-        // Two recoveries may start from the same `known` entry. If they chose the same generation,
-        // acknowledgements from the first would still count after the second had lost that data. The random
-        // step makes it unlikely that they do.
-        own.amnesia = known.amnesia.saturating_add(rng.between(1, GENERATION_STEP_MAX) as u32);
+        // An earlier recovery that is missing from `known` has opened no slot; see `antientropy::rebuild`. The
+        // step is random only in case that process is still running.
+        let step = rng.between(UNHEARD_GENERATIONS_MAX + 1, GENERATION_STEP_MAX);
+        own.amnesia = known.amnesia.saturating_add(step as u32);
         let boot_record = OwnBootRecord::first(incarnation, rng.bits());
         let mut slots = SlotTable::lost();
         let (ring, forgotten) = SavedRing::forgotten();
