@@ -9,11 +9,11 @@
 //!
 //! Identifiers call a key's replicas its `owners`.
 
+mod lost_disks;
 mod registers;
 pub mod shared_keys;
 pub mod watch;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -24,6 +24,7 @@ use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome};
 
+pub use lost_disks::LostDisk;
 pub use registers::{REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult};
 
 /// Identifies one put or delete in a history. A put embeds the ID in its value.
@@ -139,10 +140,9 @@ pub struct History {
     /// Whether an operation takes effect at most once, however often it is retried. False if node clocks
     /// differ by more than the deduplication window (the lifetime of an operation ID).
     pub retries_are_exact: bool,
-    /// The time and machine of each disk loss. A write from before the loss is required to survive only if a
-    /// majority acknowledged it or an atomic read returned it; any other write may have existed only on that
-    /// disk.
-    pub lost_disks: Vec<(Moment, usize)>,
+    /// Each loss of data. A write that the disk held is required to survive only if a majority acknowledged it
+    /// or an atomic read returned it; any other write may have existed only on that disk.
+    pub lost_disks: Vec<LostDisk>,
     /// The dot in the response to each write that [`History::after_lost_disks`] changed to *unknown*, by the
     /// index of the operation. The write's client saw its value under that dot, even if no read did.
     pub downgraded_dots: BTreeMap<usize, Dot>,
@@ -514,12 +514,6 @@ impl History {
         })
     }
 
-    /// The number of machines that lost their disk at or after `since`.
-    fn disks_lost_since(&self, since: Moment) -> usize {
-        let lost = self.lost_disks.iter().filter(|(at, _)| *at >= since);
-        lost.map(|(_, machine)| machine).collect::<BTreeSet<_>>().len()
-    }
-
     /// Records the number of replicas per key from this time on.
     pub fn set_owners(&mut self, at: Moment, owners: usize) {
         if self.owners_since(at).any(|current| current != owners) {
@@ -537,36 +531,6 @@ impl History {
             self.owner_counts.split_at(self.owner_counts.partition_point(|(at, _)| *at <= time));
         let first = earlier.last().map_or(self.owners, |(_, owners)| *owners);
         std::iter::once(first).chain(later.iter().map(|(_, owners)| *owners))
-    }
-
-    /// The history adjusted for lost disks. A committed write that was sloppy, or whose W is below a
-    /// majority, becomes *unknown* if at least W machines have lost their disks since it started.
-    #[must_use]
-    pub fn after_lost_disks(&self) -> Cow<'_, History> {
-        if self.lost_disks.is_empty() {
-            return Cow::Borrowed(self);
-        }
-        let mut history = self.clone();
-        let majority = Level::Majority.of(self.owners);
-        let fewest = self.owner_counts.iter().map(|(_, owners)| *owners).min().unwrap_or(self.owners);
-        for (index, operation) in history.operations.iter_mut().enumerate() {
-            if let (Action::Write { w, sloppy, .. }, Ending::Committed(dot)) =
-                (&operation.action, &operation.ending)
-                && (*sloppy || w.of(self.owners) < majority)
-                && self.disks_lost_since(operation.invoked) >= w.of(fewest)
-            {
-                history.downgraded_dots.extend(dot.map(|dot| (index, dot)));
-                operation.ending = Ending::Unknown;
-            }
-        }
-        Cow::Owned(history)
-    }
-
-    /// Whether a value that this read returned is required to survive, given the disks lost since the read.
-    /// `is_committed` says whether the value's write was committed.
-    #[must_use]
-    pub fn is_binding_read(&self, read: &Operation, is_committed: bool) -> bool {
-        self.disks_lost_since(read.invoked) == 0 || is_committed || read.as_atomic().is_some()
     }
 
     /// Whether a majority of the replicas acknowledged the write, not counting hints.
@@ -599,20 +563,6 @@ impl History {
             keys.entry(&operation.key).or_default().push(index);
         }
         keys
-    }
-
-    /// Whether every read at level `r` includes a replica that still has the write.
-    ///
-    /// Hints do not count, because reads never consult them. A rebuild restores majority writes, but it
-    /// does not wait for every replica, so each lost disk may cost any other write one of its copies.
-    #[must_use]
-    pub fn must_be_seen(&self, r: Level, write: &IndexedWrite<'_>) -> bool {
-        let lost =
-            if self.is_at_majority(write) { 0 } else { self.disks_lost_since(write.operation.invoked) };
-        write.is_committed()
-            && !write.sloppy
-            && self.quorums_overlap(r, write.w)
-            && r.of(self.owners) + write.w.of(self.owners) > self.owners + lost
     }
 
     /// Whether every read at level `r` and every write at level `w` have a replica in common.

@@ -6,7 +6,7 @@
 //! 2. It contains every committed write that had finished when the read started and whose quorum overlaps the
 //!    read's. This is Lamport's regularity: concurrent writes, and writes with an unknown outcome, may or may
 //!    not be included. If fewer than a majority acknowledged a write, its quorum shrinks by one for each
-//!    machine that lost its disk after the write started.
+//!    machine that lost a copy of it before the read finished.
 //! 3. If the read's quorum overlaps every majority, its past contains the whole past of every atomic read
 //!    that had finished when it started.
 //! 4. The read returned the visible values of its past: those that no other write in the past had in its
@@ -89,8 +89,11 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             }
             let is_committed = matches!(write.ending, Ending::Committed(_));
             let copies = w.of(history.owners);
-            let lost = history.lost_disks.iter().filter(|(at, _)| *at >= write.invoked);
-            let wiped: BTreeSet<usize> = lost.map(|(_, machine)| *machine).collect();
+            let dot = if let Ending::Committed(dot) = write.ending { dot } else { None };
+            let lost = history.lost_disks.iter().filter(|disk| {
+                disk.until >= write.invoked && disk.from <= operation.ended && disk.may_have_held(&write.key, dot)
+            });
+            let wiped: BTreeSet<usize> = lost.map(|disk| disk.machine).collect();
             let left = if copies >= majority { copies } else { copies.saturating_sub(wiped.len()) };
             if is_committed && write.ended < operation.invoked && meets(*r, left) {
                 must |= bit;

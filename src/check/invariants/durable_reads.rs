@@ -110,6 +110,7 @@ mod tests {
 
     use super::super::fixture::HistoryBuilder;
     use super::*;
+    use crate::history::LostDisk;
 
     #[test]
     fn reports_missing_value_that_was_read_even_if_its_write_is_unknown() {
@@ -149,13 +150,13 @@ mod tests {
     fn after_lost_disks_only_committed_writes_and_atomic_reads_are_checked() {
         let mut builder = HistoryBuilder::new(3);
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30).final_reads(&[]);
-        builder.history.lost_disks = vec![(Moment(35), 0)];
+        builder.history.lost_disks = vec![LostDisk::at(Moment(35), 0)];
         assert_eq!(check(&builder.history), []);
-        builder.history.lost_disks = vec![(Moment(15), 0)];
+        builder.history.lost_disks = vec![LostDisk::at(Moment(15), 0)];
         assert_eq!(check(&builder.history).len(), 1, "no disk was lost since");
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).read_of(Level::One, &[1], 20..30).final_reads(&[]);
-        builder.history.lost_disks = vec![(Moment(35), 0)];
+        builder.history.lost_disks = vec![LostDisk::at(Moment(35), 0)];
         assert_eq!(check(&builder.history).len(), 1);
     }
 
@@ -168,7 +169,7 @@ mod tests {
             40..50,
         );
         assert_eq!(check(&builder.history).len(), 1, "no disk was lost");
-        builder.history.lost_disks = vec![(Moment(35), 0)];
+        builder.history.lost_disks = vec![LostDisk::at(Moment(35), 0)];
         assert_eq!(check(&builder.history), []);
     }
 

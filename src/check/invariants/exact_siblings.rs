@@ -131,6 +131,7 @@ mod tests {
 
     use super::super::fixture::{HistoryBuilder, record, record_of};
     use super::*;
+    use crate::history::LostDisk;
 
     fn violation_text(builder: &HistoryBuilder) -> String {
         let violations = check(&builder.history);
@@ -171,7 +172,7 @@ mod tests {
         builder.final_reads(&[1]).held(&[&[1]]);
         assert!(violation_text(&builder).contains("a false sibling"), "{}", violation_text(&builder));
         for (lost_at, is_in_order) in [(35, false), (60, true)] {
-            builder.history.lost_disks = vec![(Moment(lost_at), 0)];
+            builder.history.lost_disks = vec![LostDisk::at(Moment(lost_at), 0)];
             assert_eq!(
                 violation_text(&builder).is_empty(),
                 is_in_order,
@@ -181,7 +182,7 @@ mod tests {
         }
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).unknown_put(2, &[1], 20..30).atomic_read(&[2], 40..50).final_reads(&[1]);
-        builder.history.lost_disks = vec![(Moment(60), 0)];
+        builder.history.lost_disks = vec![LostDisk::at(Moment(60), 0)];
         assert!(violation_text(builder.held(&[&[1]])).contains("a false sibling"), "a majority had it");
     }
 

@@ -338,8 +338,19 @@ pub const CHECKERS: [(Invariant, Checker); 20] = [
 /// Runs all checkers on a history.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    let history = &*history.after_lost_disks();
-    CHECKERS.iter().flat_map(|(_, check)| check(history)).collect()
+    let whole = history.after_lost_disks();
+    let mut violations: Vec<Violation> = CHECKERS.iter().flat_map(|(_, check)| check(&whole)).collect();
+    for earlier in history.before_each_lost_disk() {
+        let earlier = earlier.after_lost_disks();
+        let checkers: [Checker; 4] =
+            [no_resurrection::check, regular_reads::check, atomic_reads::check, durable_reads::check];
+        for found in checkers.iter().flat_map(|check| check(&earlier)) {
+            if !violations.iter().any(|known| known.invariant == found.invariant && known.key == found.key) {
+                violations.push(found);
+            }
+        }
+    }
+    violations
 }
 
 /// Formats a time in seconds, with millisecond precision.

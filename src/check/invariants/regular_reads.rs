@@ -134,6 +134,7 @@ mod tests {
 
     use super::super::fixture::{HistoryBuilder, dot};
     use super::*;
+    use crate::history::LostDisk;
 
     #[test]
     fn reports_read_that_misses_an_earlier_committed_write() {
@@ -202,7 +203,7 @@ mod tests {
         let violations = |dot_in_read| {
             let mut builder = HistoryBuilder::new(3);
             builder.put_of(Level::One, 1, &[], 0..10).put(2, &[1], 12..15).read(&[1, 2], 20..30);
-            builder.history.lost_disks.push((Moment(40), 0));
+            builder.history.lost_disks.push(LostDisk::at(Moment(40), 0));
             if let Ending::Answered(seen) = &mut builder.history.operations[2].ending {
                 seen.values[0].1 = dot_in_read;
             }
@@ -255,11 +256,24 @@ mod tests {
     }
 
     #[test]
+    fn lost_disk_excuses_neither_earlier_reads_nor_writes_that_it_did_not_hold() {
+        let is_reported = |lost_at, held: &[u64]| {
+            let mut builder = HistoryBuilder::new(5);
+            builder.put_of(Level::Count(2), 1, &[], 5..10).read_of(Level::Count(4), &[], 20..30);
+            let key = builder.history.operations[0].key.clone();
+            let records = Some(BTreeMap::from([(key, held.iter().map(|id| dot(*id)).collect())]));
+            builder.history.lost_disks.push(LostDisk { records, ..LostDisk::at(Moment(lost_at), 0) });
+            super::super::check(&builder.history).iter().any(|found| found.invariant == Invariant::RegularReads)
+        };
+        assert_eq!([is_reported(15, &[1]), is_reported(15, &[]), is_reported(31, &[1])], [false, true, true]);
+    }
+
+    #[test]
     fn lost_disk_costs_a_minority_write_one_copy() {
         let violations = |w, r, lost_at| {
             let mut builder = HistoryBuilder::new(5);
             builder.put_of(Level::Count(w), 1, &[], 5..10).read_of(Level::Count(r), &[], 20..30);
-            builder.history.lost_disks.push((Moment(lost_at), 0));
+            builder.history.lost_disks.push(LostDisk::at(Moment(lost_at), 0));
             check(&builder.history.after_lost_disks()).len()
         };
         assert_eq!(violations(2, 4, 15), 0, "the fifth replica may have the only copy");

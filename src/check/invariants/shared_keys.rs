@@ -62,7 +62,8 @@ fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
         key.operations.iter().filter(|operation| !matches!(operation.action, SharedAction::Read { .. }));
     let plain = writes.filter(|write| !is_conditional(write) && write.outcome != Outcome::NotApplied);
     let last = plain.map(|write| write.ended.min(write.started + ATTEMPTS_END_WITHIN)).max();
-    history.lost_disks.iter().any(|(at, _)| first.started <= *at && Some(*at) <= last)
+    let mut losses = history.lost_disks.iter().filter(|disk| disk.may_have_held(&key.key, None));
+    losses.any(|disk| first.started <= disk.until && Some(disk.from) <= last)
 }
 
 struct Problem {

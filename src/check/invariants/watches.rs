@@ -44,7 +44,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
         let is_expiring = read.expires && (is_subset(last, read) || is_subset(read, last));
         // Like a read, a watch may report a write that was on only one disk, which was then lost.
-        let may_be_lost = !history.lost_disks.is_empty()
+        let may_be_lost = history.lost_disks.iter().any(|disk| disk.may_have_held(key, None))
             && last.context != read.context
             && last.context.dominates(&read.context);
         (last.values != read.values && !is_expiring && !may_be_lost).then(|| {

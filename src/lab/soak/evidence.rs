@@ -23,7 +23,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_check::history::{
+use starling_check::history::{LostDisk, 
     Action, Basis, Ending, FinalReads, History, Operation, REGISTER_OPERATIONS_MAX, Register, Seen, WriteId,
 };
 use starling_core::causality::Dot;
@@ -61,7 +61,9 @@ enum Line {
         retries_are_exact: bool,
     },
     LostDisk {
-        at: u64,
+#[serde(default)]
+from: u64,
+at: u64,
         machine: usize,
     },
     Fault {
@@ -135,8 +137,8 @@ impl Evidence {
         };
         let History { owners, owners_change, retries_are_exact, .. } = self.history;
         write(&Line::Run { options: self.options.clone(), owners, owners_change, retries_are_exact })?;
-        for (at, machine) in &self.history.lost_disks {
-            write(&Line::LostDisk { at: at.0, machine: *machine })?;
+        for disk in &self.history.lost_disks {
+            write(&Line::LostDisk { from: disk.from.0, at: disk.until.0, machine: disk.machine })?;
         }
         let mut events = self.events.iter().peekable();
         let told = |event: &ClusterEvent| Line::Fault { at: event.at.0, text: event.what.clone() };
@@ -190,7 +192,7 @@ impl Evidence {
                 self.history.owners = owners;
                 self.history.retries_are_exact = retries_are_exact;
             }
-            Line::LostDisk { at, machine } => self.history.lost_disks.push((Moment(at), machine)),
+            Line::LostDisk { from, at, machine } => { self.history.lost_disks.push(LostDisk { from: Moment(from), ..LostDisk::at(Moment(at), machine) }); }
             Line::Fault { at, text } => self.events.push(ClusterEvent { at: Moment(at), what: text }),
             Line::Operation(line) => self.history.operations.push(line.into_operation()?),
             Line::RedisKey { commands, .. } if commands.len() > REGISTER_OPERATIONS_MAX => return None,
@@ -401,7 +403,7 @@ mod tests {
         let history = History {
             owners: 3,
             operations: (0..).zip(told).map(operation).collect(),
-            lost_disks: vec![(Moment(7), 2)],
+            lost_disks: vec![LostDisk { from: Moment(5), ..LostDisk::at(Moment(7), 2) }],
             owners_change: true,
             retries_are_exact: true,
             final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, owners })]),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_check::history::{
+use starling_check::history::{LostDisk, 
     Action, Basis, Ending, FinalReads, History, Operation, RegisterAction, RegisterResult, Seen, WriteId,
 };
 use starling_client::{Client, Level, Put, Reading, Receipt, WriteError};
@@ -30,7 +30,7 @@ struct RecorderState {
     operations: Vec<Operation>,
     final_reads: Vec<(Bytes, FinalReads)>,
     events: Vec<ClusterEvent>,
-    lost_disks: Vec<(Moment, usize)>,
+    lost_disks: Vec<LostDisk>,
     now: String,
 }
 
@@ -185,10 +185,10 @@ impl HistoryRecorder {
         self.state().events.push(event);
     }
 
-    /// Records that the machine with this number has lost its disk.
-    pub fn record_lost_disk(&self, machine: Option<usize>) {
-        let now = self.now();
-        self.state().lost_disks.extend(machine.map(|machine| (now, machine)));
+    /// Records that the machine with this number has lost its disk, at some time since `from`.
+    pub fn record_lost_disk(&self, machine: Option<usize>, from: Moment) {
+        let lost = machine.map(|machine| LostDisk { from, ..LostDisk::at(self.now(), machine) });
+        self.state().lost_disks.extend(lost);
     }
 
     /// Sets the status text that the progress bar shows.

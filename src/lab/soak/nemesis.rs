@@ -231,12 +231,12 @@ impl Nemesis {
             Fault::Pause(nodes) => {
                 self.lab.pause(nodes);
             }
-            Fault::Wipe(node) => match self.lab.wipe(std::slice::from_ref(node)) {
-                Ok(_) => {
+            Fault::Wipe(node) => match (self.recorder.now(), self.lab.wipe(std::slice::from_ref(node))) {
+                (from, Ok(_)) => {
                     let machine = self.lab.record().names().iter().position(|known| known == node);
-                    self.recorder.record_lost_disk(machine);
+                    self.recorder.record_lost_disk(machine, from);
                 }
-                Err(why) => {
+                (_, Err(why)) => {
                     self.report.remarks.push(why);
                     return self.restart(std::slice::from_ref(node));
                 }

@@ -1,8 +1,10 @@
 //! Tracks data loss: whole disks, single records, and unsynced data in a crash.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use starling_core::causality::VersionVector;
 use starling_core::id::{Lsn, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::op::Ticket;
@@ -11,10 +13,18 @@ use super::reads::Reads;
 use super::{DiskOperation, ObservedHost, Observer, RecordSummary};
 
 impl Observer {
-    /// A machine has lost its disk.
-    pub(in super::super) fn disk_lost(&mut self, host: usize) {
-        self.hosts[host].replicas.clear();
+    /// A machine has lost its disk. Returns the context of each record that the disk may have held.
+    pub(in super::super) fn disk_lost(&mut self, host: usize) -> BTreeMap<Bytes, VersionVector> {
         self.hosts[host].has_lost_a_disk = true;
+        let mut records = BTreeMap::new();
+        for (key, replica) in std::mem::take(&mut self.hosts[host].replicas) {
+            let mut context = replica.applied.context.clone();
+            context.join(&replica.durable.context);
+            if !context.is_empty() || replica.applied.promised.is_some() {
+                records.insert(self.key_names[key].clone(), context);
+            }
+        }
+        records
     }
 
     /// Notes that a stored record is corrupt or missing.

@@ -181,10 +181,9 @@ impl Backups {
         self.dependents.insert(index, dependents);
         cluster.hosts[index].needs_rebuild |= state != CopyState::Undetectable;
         cluster.hosts[index].copied = state;
-        cluster.checkers.observer.disk_lost(index);
+        cluster.record_loss(index);
         cluster.checkers.starts.restored(index);
         cluster.trace.disk_closed(index);
-        cluster.lost_disks.push((cluster.now(), index));
     }
 
     /// The state that a host would be in if its copy were restored, and the processes that rely on data

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use starling_check::history::LostDisk;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::ring::replicas::Replicas;
 use starling_core::rng::Rng;
@@ -37,7 +38,7 @@ pub(super) struct Cluster {
     pub(super) checkers: Checkers,
     pub(super) counts: Counts,
     /// The time and host of each disk that was lost or replaced by a backup.
-    pub(super) lost_disks: Vec<(Moment, usize)>,
+    pub(super) lost_disks: Vec<LostDisk>,
     #[cfg(test)]
     pub(super) planted: crate::planted::BugInjector,
 }
@@ -206,11 +207,17 @@ impl Cluster {
     /// Erases the disk of a stopped host. Its node has to be recovered.
     pub(super) fn lose_disk(&mut self, index: usize) {
         self.note(|| format!("{} has lost its disk", host::name(index)));
+        self.record_loss(index);
         self.replace_disk(index);
         self.hosts[index].needs_rebuild = true;
         self.checkers.starts.lost(index);
         self.counts.disks_lost += 1;
-        self.lost_disks.push((self.now(), index));
+    }
+
+    /// Tells the checkers that a host is about to lose its records.
+    pub(super) fn record_loss(&mut self, index: usize) {
+        let records = Some(self.checkers.observer.disk_lost(index));
+        self.lost_disks.push(LostDisk { records, ..LostDisk::at(self.now(), index) });
     }
 
     /// Gives a stopped host an empty disk.

@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_check::history::LostDisk;
 use starling_check::invariants::Invariant;
 use starling_core::id::{NodeId, SessionId};
 use starling_core::rng::Rng;
@@ -205,7 +206,7 @@ impl Duplicates {
         cluster.lose_disk(index);
         cluster.queue.push_after(down, Event::Start { host: index });
         let client = clients.workload.add_directed_client();
-        let kind = Kind::Zombie(Zombie::new(index, client, cluster.now() + partition));
+        let kind = Kind::Zombie(Zombie::new(index, client, cluster.now(), partition));
         let zombie = self.add(cluster, index, id, machine, kind);
         // Its pending disk requests continue.
         for event in [DuplicateEvent::DiskExecute, DuplicateEvent::DiskSynced, DuplicateEvent::ClientWake] {
@@ -488,8 +489,9 @@ impl DuplicateProcess {
 
     fn exit(&mut self, cluster: &mut Cluster, how: &str) {
         self.has_exited = true;
-        if let Kind::Zombie(_) = self.kind {
-            cluster.lost_disks.push((cluster.now(), self.original));
+        if let Kind::Zombie(zombie) = &self.kind {
+            // The observer does not see what a zombie writes.
+            cluster.lost_disks.push(LostDisk { from: zombie.since, ..LostDisk::at(cluster.now(), self.original) });
         }
         cluster.note(|| format!("the second process of {} {how}", host::name(self.original)));
     }

@@ -40,6 +40,8 @@ const NOTIFY_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Zombie {
     /// The host on which its node is recovered.
     original: usize,
+    /// When its node was declared lost.
+    pub(super) since: Moment,
     /// The client that can reach only this process.
     pub(super) client: usize,
     /// The earliest end of the partition. `None` once it has healed.
@@ -60,9 +62,9 @@ pub(super) fn is_candidate(cluster: &Cluster, index: usize) -> bool {
 }
 
 impl Zombie {
-    pub(super) fn new(original: usize, client: usize, partitioned_until: Moment) -> Zombie {
-        let partitioned_until = Some(partitioned_until);
-        Zombie { original, client, partitioned_until, notified_at: BTreeMap::new(), met: None }
+    pub(super) fn new(original: usize, client: usize, since: Moment, partition: Duration) -> Zombie {
+        let partitioned_until = Some(since + partition);
+        Zombie { original, since, client, partitioned_until, notified_at: BTreeMap::new(), met: None }
     }
 
     /// Starts an operation of the zombie's client, usually a write at consistency level one.
