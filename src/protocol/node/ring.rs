@@ -139,9 +139,10 @@ impl Node {
         }
     }
 
-    /// When to call [`tick_ring_change`](Node::tick_ring_change); never while the node is not running.
+    /// When to call [`tick_ring_change`](Node::tick_ring_change); never while the node is not serving.
     pub(super) fn ring_change_deadline(&self) -> Moment {
-        if self.run_state == RunState::Running { self.ring.change_deadline() } else { Moment::NEVER }
+        let view = self.view.as_ref().filter(|_| self.run_state == RunState::Running);
+        view.map_or(Moment::NEVER, |view| self.ring.change_deadline(view))
     }
 
     pub(super) fn tick_ring_change(&mut self, now: Now, out: &mut Vec<Output>) {

@@ -141,9 +141,12 @@ impl RingManager {
 
     /// When to call [`tick_change`](RingManager::tick_change).
     #[must_use]
-    pub fn change_deadline(&self) -> Moment {
+    pub fn change_deadline(&self, view: &RingView) -> Moment {
         let Some(ring) = self.current() else { return Moment::NEVER };
-        self.joiner.next_deadline(self.own, ring).min(self.leader.next_deadline(ring))
+        // The leader has nothing to do until the node uses the newest version.
+        let leader =
+            if view.version() == ring.version() { self.leader.next_deadline(ring) } else { Moment::NEVER };
+        self.joiner.next_deadline(self.own, ring).min(leader)
     }
 
     /// Asks to join, or advances the ring change if this node is the leader. `report` is this node's own
