@@ -87,6 +87,11 @@ pub fn on_replicated(
         if is_register {
             return send_register(from, request, slot, lsn, record, env);
         }
+        // Acknowledging an increment confirms that its partial sum has not been deleted. A node that has lost data
+        // may have lost the deletion.
+        if subtotal.is_some() && env.node.slots.statuses.status(slot) != SlotStatus::Readable {
+            return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
+        }
         let gone = subtotal.filter(|subtotal| record.is_dead(*subtotal));
         planted!(AdditionsToTheDead => let gone = None);
         let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
