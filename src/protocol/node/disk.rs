@@ -226,10 +226,10 @@ impl Node {
             }
         };
         if let Some((_, env)) = self.replication(now, out) {
-            let waiter = SyncWaiter::OwnRead(request, env.node.slots.reply(slot, record));
+            let waiter = SyncWaiter::OwnRead(request, env.node.slots.reply(slot, record.clone()));
             match self.disk_tracker.wait(lsn, waiter) {
                 Some(waiter) => self.on_synced(now, waiter, out),
-                None => self.notify_operation(now, request, Event::AwaitsSync, out),
+                None => self.notify_operation(now, request, Event::AwaitsSync(record), out),
             }
         }
     }

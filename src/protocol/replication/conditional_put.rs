@@ -474,6 +474,8 @@ impl Operation for ConditionalPut {
             }
             (State::Queued, Event::Turn { state }) => self.on_turn(state, env),
             (State::Looking(_), Event::Fetched { reply, .. }) => self.on_local_read(reply.record, env),
+            // The record only decides what to do next, so a hung disk need not delay that.
+            (State::Looking(_), Event::AwaitsSync(record)) => self.on_local_read(record, env),
             // The local record is corrupt.
             (State::Looking(_), Event::Refused { .. }) => self.read(env),
             (State::Looking(until) | State::Waiting(until), Event::Deadline)

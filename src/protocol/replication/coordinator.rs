@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, OPERATION_LIFETIME, OperationId};
+use starling_core::causality::{Applied, OPERATION_LIFETIME, OperationId, Record};
 use starling_core::id::{Incarnation, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
@@ -57,8 +57,8 @@ pub enum Event {
         /// The matching hash and the replica's GC epochs.
         reply: EqualReply,
     },
-    /// The local disk read a record that is not yet durable. [`Event::Fetched`] follows once it is.
-    AwaitsSync,
+    /// The local disk read this record, which is not yet durable. [`Event::Fetched`] follows once it is.
+    AwaitsSync(Option<Record>),
     /// A replica has stored the record durably.
     Stored {
         /// The replica.

@@ -15,6 +15,9 @@ use super::env::ReplicationEnv;
 use super::quorum::{Owners, Quorum, QuorumStatus};
 use crate::disk_tracker::{EqualReply, Reply};
 
+/// If the local record is not durable after this long, the disk may be hung, and all replicas are asked.
+const LOCAL_SYNC_MAX: Duration = Duration::from_millis(20);
+
 /// Reads a key from the nearest replicas that make a quorum. If one of them refuses or is slower
 /// than usual, further replicas are asked (a hedged request; Dean and Barroso, *The Tail at Scale*, 2013).
 #[derive(Debug)]
@@ -145,7 +148,8 @@ impl QuorumRead {
             Event::Equal { from, reply } => self.on_equal(from, reply, env),
             // The local read is waiting for a log sync, and the other replicas probably will too. Ask them
             // now, so that the waits overlap.
-            Event::AwaitsSync => {
+            Event::AwaitsSync(_) => {
+                self.hedge_at = self.hedge_at.min(env.node.now.monotonic + LOCAL_SYNC_MAX);
                 self.ask_deferred(None, env);
                 QuorumStatus::Pending
             }

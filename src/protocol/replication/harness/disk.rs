@@ -172,11 +172,11 @@ impl Harness {
                     Stored::Absent | Stored::Present(_) => {
                         let record = if let Stored::Present(record) = stored { Some(record) } else { None };
                         let mut reply = Reply::default();
-                        self.with_env(|_, env| reply = env.node.slots.reply(slot, record));
+                        self.with_env(|_, env| reply = env.node.slots.reply(slot, record.clone()));
                         ready.extend(self.disk_tracker.wait(lsn, SyncWaiter::OwnRead(request, reply)));
                         if ready.is_empty() {
                             self.with_env(|coordinator, env| {
-                                coordinator.handle(request, Event::AwaitsSync, env)
+                                coordinator.handle(request, Event::AwaitsSync(record), env)
                             })
                         } else {
                             Vec::new()
