@@ -73,6 +73,11 @@ impl FreeSpace {
         self.refusal.is_some()
     }
 
+    /// Whether the node refuses writes, or may do so after a few more seconds of them.
+    pub(super) fn is_nearly_full(&self, options: &DiskOptions) -> bool {
+        self.is_below_floor() || self.deferred_bytes_max(options) == DEFERRED_BYTES_MIN
+    }
+
     /// Why writes are refused, if they are.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         self.refusal

@@ -22,7 +22,7 @@ const REST_MAX: Duration = Duration::from_millis(50);
 /// checkpoint. This ensures that the records to replay after a restart fit in memory.
 const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
 
-/// The checkpoint interval on a full disk, where deletes must free their space quickly.
+/// The checkpoint interval on a nearly full disk, where deletes must free their space quickly.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
 impl Disk {
@@ -101,10 +101,16 @@ impl Disk {
                 || checkpoints.logged_bytes >= FLUSH_CHECKPOINT_BYTES && self.is_memtable_full()
                 || checkpoints.last.elapsed() >= self.options.checkpoint_interval
                 || checkpoints.used_at.max(checkpoints.last).elapsed() >= QUIET_SPAN
-                || self.space.is_below_floor() && checkpoints.last.elapsed() >= FULL_DISK_INTERVAL
+                || self.full_disk_checkpoint_at().is_some_and(|at| at <= Instant::now())
                 || self.compaction.awaits_checkpoint()
                     && self.engine.unflushed_bytes() < FLUSH_CHECKPOINT_BYTES
                 || checkpoints.after_replay && self.engine.is_replayed())
+    }
+
+    /// When the next checkpoint is due because the disk is nearly full.
+    fn full_disk_checkpoint_at(&self) -> Option<Instant> {
+        (self.space.is_nearly_full(&self.options) && self.is_dirty())
+            .then(|| self.checkpoints.last + FULL_DISK_INTERVAL)
     }
 
     /// Whether anything has been logged, flushed or moved since the last checkpoint, or still has to be
@@ -150,7 +156,13 @@ impl Disk {
     /// last looked for.
     pub(super) fn let_store_thread_sleep(&mut self, now: Instant) {
         let flush = (now < self.store_rests_until && self.is_flush_due()).then_some(now);
-        let Some(due) = flush.or(self.maintenance_due()).map(|due| due.max(self.store_rests_until)) else {
+        let checkpoint = self.full_disk_checkpoint_at().filter(|at| now < *at);
+        let Some(due) = [flush.or(self.maintenance_due()), checkpoint]
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|due| due.max(self.store_rests_until))
+        else {
             return;
         };
         if self.store_sleeps_until.replace(due) != Some(due) {
