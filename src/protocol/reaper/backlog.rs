@@ -87,6 +87,10 @@ impl Backlog {
     pub(super) fn note(&mut self, slot: Slot, record: &Record, grace: Duration, env: &ReaperEnv<'_>) {
         let Some(contents) = self.slots.get_mut(&slot) else { return };
         contents.tombstones += u64::from(record.is_tombstone());
+        // A scan replaces the count when it ends, and may have passed this key.
+        if let Some(scan) = self.scan.as_mut().filter(|scan| scan.slot == slot) {
+            scan.found.tombstones += u64::from(record.is_tombstone());
+        }
         if let Some(wait) = time_until_deletable(record, grace, env) {
             contents.due = contents.due.min(env.now + wait);
         }
