@@ -4,7 +4,9 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 #![allow(clippy::disallowed_types, reason = "nothing here depends on the order of a hash map")]
 
+mod failover;
 mod growth;
+mod lab;
 mod load;
 mod servers;
 mod steal;
@@ -16,15 +18,19 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Parser;
+use plotters::style::RGBColor;
 
 use load::{Load, Work};
-use servers::{Cluster, Program};
+use servers::{Cluster, Elections, Program};
 use steal::StealMeter;
 use stores::Dataset;
 use table::{Row, Table};
 use usage::Usage;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The colours of a chart's lines.
+const COLOURS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
 
 /// Benchmarks Starling against etcd and Valkey, with three local nodes of each
 #[derive(Debug, Parser)]
@@ -65,6 +71,8 @@ struct Arguments {
 enum Command {
     /// Measures how Starling alone scales with load, value size, nodes and keys, and under faults
     Growth(growth::Arguments),
+    /// Measures the latency of steady load while a node fails
+    Failover(failover::Arguments),
 }
 
 #[global_allocator]
@@ -76,9 +84,13 @@ async fn main() -> Result<(), Error> {
     let threads = async_global_executor::GlobalExecutorConfig::default();
     async_global_executor::init_with_config(threads.with_min_threads(1).with_max_threads(1));
     let mut arguments = Arguments::parse();
-    if let Some(Command::Growth(growth)) = arguments.command {
+    if let Some(command) = arguments.command {
         let program = arguments.starling.map_or_else(|| Program::Starling.find(), |path| Ok(Some(path)))?;
-        return growth.run(&program.ok_or("Starling is not built")?);
+        let program = program.ok_or("Starling is not built")?.canonicalize()?;
+        return match command {
+            Command::Growth(growth) => growth.run(&program),
+            Command::Failover(failover) => failover.run(&program).await,
+        };
     }
     if arguments.keys.iter().any(|keys| *keys < arguments.load.in_flight) {
         return Err("--keys must be at least --in-flight, because workers do not share keys".into());
@@ -143,7 +155,7 @@ async fn measure(
         return Ok(());
     }
     let start = Instant::now();
-    let cluster = Cluster::start(store.program, &store.path)?;
+    let cluster = Cluster::start(store.program, &store.path, Elections::Patient)?;
     let (connection, nodes) = (cluster.connect(data).await?, cluster.pids());
     load::preload(&connection, data).await?;
     usage::wait_until_idle(&nodes).await?;

@@ -67,6 +67,14 @@ impl Program {
     }
 }
 
+/// How soon etcd replaces a silent leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Elections {
+    Default,
+    /// So late that saturated cores do not trigger an election.
+    Patient,
+}
+
 /// Three nodes of a store, killed on drop.
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -78,7 +86,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn start(program: Program, path: &Path) -> Result<Cluster, Error> {
+    pub(crate) fn start(program: Program, path: &Path, elections: Elections) -> Result<Cluster, Error> {
         let data = data_folder()?;
         let [a, b, c, d, e, f] = free_ports()?;
         let (ports, peer_ports) = ([a, b, c], [d, e, f]);
@@ -91,6 +99,9 @@ impl Cluster {
                 Program::Starling => starling(&mut command, node, &ports),
                 Program::Etcd => etcd(&mut command, node, &ports, &peer_ports),
                 Program::Valkey => valkey(&mut command, node, &ports),
+            }
+            if program == Program::Etcd && elections == Elections::Patient {
+                command.args(["--election-timeout", "5000"]);
             }
             let log = File::create(folder.join("output"))?;
             command.current_dir(&folder).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -111,6 +122,15 @@ impl Cluster {
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
+    }
+
+    /// The nodes' client ports.
+    pub(crate) fn ports(&self) -> [u16; 3] {
+        self.ports
+    }
+
+    pub(crate) fn kill(&mut self, node: usize) -> Result<(), Error> {
+        Ok(self.nodes[node].kill()?)
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
@@ -167,8 +187,6 @@ fn etcd(command: &mut Command, node: usize, ports: &[u16; 3], peer_ports: &[u16;
     command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "5m"]);
     // Drop the preload's large entries from the in-memory Raft log early.
     command.args(["--snapshot-count", "10000"]);
-    // Saturated cores must not trigger an election.
-    command.args(["--election-timeout", "5000"]);
     for flag in ["--listen-client-urls", "--advertise-client-urls"] {
         command.arg(flag).arg(url(ports[node]));
     }

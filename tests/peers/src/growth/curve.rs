@@ -4,10 +4,8 @@ use std::path::Path;
 
 use plotters::prelude::*;
 
-use super::lab::Figures;
-use crate::Error;
-
-const COLOURS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
+use crate::lab::Figures;
+use crate::{COLOURS, Error};
 
 /// Measurements across the values of one parameter.
 pub(super) struct Curve {

@@ -2,7 +2,6 @@
 //! values, and 64 operations in flight.
 
 mod curve;
-mod lab;
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -12,8 +11,8 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 
 use self::curve::Curve;
-use self::lab::{Figures, Lab};
 use crate::Error;
+use crate::lab::{Figures, Lab};
 use crate::steal::StealMeter;
 
 const KEYS: u32 = 50_000;

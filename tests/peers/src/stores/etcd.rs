@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub(crate) struct Etcd {
-    leader: Grpc<Channel>,
+    node: Grpc<Channel>,
     data: Dataset,
     /// Each key's `mod_revision`.
     revisions: Arc<[AtomicI64]>,
@@ -29,17 +29,26 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Connects to the leader, because a follower would have to forward every request.
     pub(super) async fn open(ports: [u16; 3], data: Dataset) -> Result<Etcd, Error> {
+        Etcd::connect(ports[Etcd::leader(ports).await?], data).await
+    }
+
+    /// The index of the leader's port.
+    pub(crate) async fn leader(ports: [u16; 3]) -> Result<usize, Error> {
         let mut leader = None;
-        for port in ports {
-            let endpoint = Channel::from_shared(format!("http://127.0.0.1:{port}"))?.timeout(TIMEOUT);
-            let mut node = Grpc::new(endpoint.connect().await?);
+        for (index, port) in ports.into_iter().enumerate() {
+            let mut node = channel(port).await?;
             let status: StatusResponse = call(&mut node, "/etcdserverpb.Maintenance/Status", ()).await?;
-            if status.leader == status.header.member_id {
-                leader = Some(node);
-            }
+            leader = leader.or((status.leader == status.header.member_id).then_some(index));
         }
-        let leader = leader.ok_or("no leader has been elected")?;
-        Ok(Etcd { leader, data, revisions: (0..data.keys).map(|_| AtomicI64::new(0)).collect() })
+        Ok(leader.ok_or("no leader has been elected")?)
+    }
+
+    pub(crate) async fn connect(port: u16, data: Dataset) -> Result<Etcd, Error> {
+        Ok(Etcd {
+            node: channel(port).await?,
+            data,
+            revisions: (0..data.keys).map(|_| AtomicI64::new(0)).collect(),
+        })
     }
 
     pub(super) async fn insert(&mut self, keys: &[u32]) -> Result<(), Error> {
@@ -48,14 +57,14 @@ impl Etcd {
 
     pub(super) async fn put(&mut self, key: u32) -> Result<(), Error> {
         let request = self.put_request(key);
-        let response: PutResponse = call(&mut self.leader, "/etcdserverpb.KV/Put", request).await?;
+        let response: PutResponse = call(&mut self.node, "/etcdserverpb.KV/Put", request).await?;
         self.revisions[key as usize].store(response.header.revision, Relaxed);
         Ok(())
     }
 
     pub(super) async fn get(&mut self, key: u32) -> Result<(), Error> {
         let request = RangeRequest { key: key_name(key) };
-        let response: RangeResponse = call(&mut self.leader, "/etcdserverpb.KV/Range", request).await?;
+        let response: RangeResponse = call(&mut self.node, "/etcdserverpb.KV/Range", request).await?;
         if response.count == 1 { Ok(()) } else { Err(format!("key {key} is missing").into()) }
     }
 
@@ -68,7 +77,7 @@ impl Etcd {
     async fn put_if(&mut self, compare: Vec<Compare>, keys: &[u32]) -> Result<(), Error> {
         let success = keys.iter().map(|key| RequestOp { request_put: self.put_request(*key) }).collect();
         let request = TxnRequest { compare, success };
-        let response: TxnResponse = call(&mut self.leader, "/etcdserverpb.KV/Txn", request).await?;
+        let response: TxnResponse = call(&mut self.node, "/etcdserverpb.KV/Txn", request).await?;
         if !response.succeeded {
             return Err(format!("CAS failed: unexpected revision of keys {keys:?}").into());
         }
@@ -81,6 +90,10 @@ impl Etcd {
     fn put_request(&self, key: u32) -> PutRequest {
         PutRequest { key: key_name(key), value: self.data.random_value() }
     }
+}
+
+async fn channel(port: u16) -> Result<Grpc<Channel>, Error> {
+    Ok(Grpc::new(Channel::from_shared(format!("http://127.0.0.1:{port}"))?.timeout(TIMEOUT).connect().await?))
 }
 
 async fn call<Response: Message + Default + 'static>(

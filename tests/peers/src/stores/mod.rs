@@ -6,7 +6,8 @@ mod valkey;
 
 use bytes::Bytes;
 
-use self::{etcd::Etcd, starling::Starling, valkey::Valkey};
+use self::valkey::Valkey;
+pub(crate) use self::{etcd::Etcd, starling::Starling};
 use crate::Error;
 use crate::servers::Program;
 
@@ -49,7 +50,7 @@ impl Connection {
     /// Fails until all three nodes take part in writes.
     pub(crate) async fn open(program: Program, ports: [u16; 3], data: Dataset) -> Result<Connection, Error> {
         Ok(match program {
-            Program::Starling => Connection::Starling(Starling::open(ports, data).await?),
+            Program::Starling => Connection::Starling(Starling::open(&ports, data).await?),
             Program::Etcd => Connection::Etcd(Etcd::open(ports, data).await?),
             Program::Valkey => Connection::Valkey(Valkey::open(ports[0], data).await?),
         })

@@ -32,10 +32,10 @@ struct Latest {
 }
 
 impl Starling {
-    pub(super) async fn open(ports: [u16; 3], data: Dataset) -> Result<Starling, Error> {
+    pub(crate) async fn open(ports: &[u16], data: Dataset) -> Result<Starling, Error> {
         let issued = Authority::load_or_create_development()?.issue_client("peers", Role::Writer)?;
-        let nodes = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        let mut options = ConnectOptions::new(nodes, issued.credentials()?);
+        let nodes = ports.iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, *port)));
+        let mut options = ConnectOptions::new(Vec::from_iter(nodes), issued.credentials()?);
         options.deadlines.request = DEADLINE;
         let client = Client::connect(options).await?;
         client.put_blind("ready", "yes").w(Level::All).await?;

@@ -1,4 +1,4 @@
-//! Runs `starling bench` against a detached lab.
+//! A detached lab, and `starling bench` runs against it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,39 +11,39 @@ use crate::Error;
 use crate::servers::data_folder;
 
 /// A running lab, stopped on drop.
-pub(super) struct Lab {
+pub(crate) struct Lab {
     program: PathBuf,
     folder: TempDir,
 }
 
 /// The result of one benchmark.
-pub(super) struct Figures {
-    pub(super) per_second: f64,
-    pub(super) failed_per_second: f64,
+pub(crate) struct Figures {
+    pub(crate) per_second: f64,
+    pub(crate) failed_per_second: f64,
     /// CPU time across all nodes, per successful operation.
-    pub(super) cpu_micros: f64,
-    pub(super) p99_millis: f64,
+    pub(crate) cpu_micros: f64,
+    pub(crate) p99_millis: f64,
 }
 
 impl Lab {
-    pub(super) fn start(program: &Path, nodes: u32) -> Result<Lab, Error> {
+    pub(crate) fn start(program: &Path, nodes: u32) -> Result<Lab, Error> {
         let lab = Lab { program: program.canonicalize()?, folder: data_folder()? };
         lab.command(&format!("--nodes {nodes} --detach"))?;
         Ok(lab)
     }
 
     /// The working directory for commands.
-    pub(super) fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
     /// Runs a lab command.
-    pub(super) fn command(&self, words: &str) -> Result<String, Error> {
+    pub(crate) fn command(&self, words: &str) -> Result<String, Error> {
         self.starling(&format!("lab --dir lab {words}"))
     }
 
     /// Runs `starling` and returns its output.
-    pub(super) fn starling(&self, words: &str) -> Result<String, Error> {
+    pub(crate) fn starling(&self, words: &str) -> Result<String, Error> {
         let output =
             Command::new(&self.program).args(words.split_whitespace()).current_dir(&self.folder).output()?;
         let [out, errors] =
@@ -51,7 +51,7 @@ impl Lab {
         if output.status.success() { Ok(out) } else { Err(format!("starling {words}: {errors}{out}").into()) }
     }
 
-    pub(super) fn bench(&self, mix: &str, flags: &str) -> Result<Figures, Error> {
+    pub(crate) fn bench(&self, mix: &str, flags: &str) -> Result<Figures, Error> {
         let result: Value =
             serde_json::from_str(&self.starling(&format!("bench --lab lab --json --mix {mix} {flags}"))?)?;
         let number = |path: &str| {
@@ -67,14 +67,14 @@ impl Lab {
     }
 
     /// The highest value of a status counter on any node.
-    pub(super) fn count(&self, name: &str) -> Result<u64, Error> {
+    pub(crate) fn count(&self, name: &str) -> Result<u64, Error> {
         let status = self.starling("status --lab lab --json")?;
         let of_node = |line| serde_json::from_str::<Value>(line).ok()?["counts"][name].as_u64();
         Ok(status.lines().filter_map(of_node).max().unwrap_or(0))
     }
 
     /// How many times any node has suspected another.
-    pub(super) fn suspicions(&self) -> Result<usize, Error> {
+    pub(crate) fn suspicions(&self) -> Result<usize, Error> {
         let logs = fs::read_dir(self.folder().join("lab"))?
             .filter_map(|node| fs::read_to_string(node.ok()?.path().join("log")).ok());
         Ok(logs.map(|log| log.matches("Suspect").count()).sum())
