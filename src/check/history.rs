@@ -129,6 +129,8 @@ pub struct History {
     pub time_steps: Vec<(Moment, Moment)>,
     /// Whether several clocks are wrong by different amounts, so that nothing is promised about expiry.
     pub clocks_diverge: bool,
+    /// The largest error of node time on any node, if it is known.
+    pub clock_error: Option<Duration>,
     /// Whether several clocks may differ by more than leases allow.
     pub clocks_are_skewed: bool,
     /// Counters, each incremented by a single client.
@@ -182,6 +184,9 @@ pub struct ExpiringValue {
     pub started: Moment,
     /// Measured from `started`.
     pub ttl: Duration,
+    /// The expiry time that a read reported. It differs from `started + ttl` by the error of the client's estimate
+    /// of node time.
+    pub stored_expiry: Option<Moment>,
     /// When the client learned that the write was committed.
     pub committed: Option<Moment>,
     /// The successful reads: start, end, and whether a value was returned.

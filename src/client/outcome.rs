@@ -86,7 +86,10 @@ impl Attempts {
         if self.0.contains(&AttemptOutcome::Committed) {
             return OperationOutcome::Committed;
         }
-        starling_core::planted!(LastAttemptDecides if self.0.last() == Some(&AttemptOutcome::NotApplied) => return OperationOutcome::NotApplied);
+        starling_core::planted!(
+            LastAttemptDecides if self.0.last() == Some(&AttemptOutcome::NotApplied) =>
+                return OperationOutcome::NotApplied
+        );
         let nothing_changed = |attempt: &AttemptOutcome| {
             matches!(attempt, AttemptOutcome::NotSent | AttemptOutcome::NotApplied)
         };

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::check_counts::CheckCounts;
+use super::coverage::Cell;
 use super::fault_filter::is_single;
 use super::faults::FaultKind;
 use super::report::{Counts, Report};
@@ -28,6 +29,8 @@ pub struct Totals {
     pub conditions: BTreeMap<FaultKind, u64>,
     /// How many items each checker examined; see [`check_counts`](super::check_counts).
     pub checked: CheckCounts,
+    /// How many seeds reached each combination of operation and fragile state.
+    pub coverage: BTreeMap<Cell, u64>,
 }
 
 impl Totals {
@@ -44,6 +47,9 @@ impl Totals {
         }
         for kind in report.swarm.kinds.iter().filter(|kind| !is_single(**kind)) {
             *self.conditions.entry(*kind).or_default() += 1;
+        }
+        for cell in &report.coverage {
+            *self.coverage.entry(*cell).or_default() += 1;
         }
         for (invariant, count) in &report.checked {
             *self.checked.entry(*invariant).or_default() += count;

@@ -66,6 +66,11 @@ impl Clock {
     }
 }
 
+/// The virtual time at which a correct wall clock shows `wall`.
+pub(super) fn moment_of(wall: WallTime) -> Moment {
+    Moment(wall.0.saturating_sub(EPOCH.0) * 1_000)
+}
+
 /// Formats a time as seconds with six decimal places.
 pub(super) fn show(at: Moment) -> String {
     format!("{:>3}.{:06}", at.0 / 1_000_000, at.0 % 1_000_000)

@@ -31,6 +31,7 @@ pub fn is_single(kind: FaultKind) -> bool {
                 | FaultKind::RotLog
                 | FaultKind::Backup
                 | FaultKind::Zombie
+                | FaultKind::Aim
         )
 }
 

@@ -172,6 +172,16 @@ impl Swarm {
         self.grows || self.kinds.contains(&FaultKind::Ring)
     }
 
+    /// The largest error of node time within `span` of the start, if no clock is ever wrong by more than its skew.
+    #[must_use]
+    pub fn clock_error_within(&self, span: Duration) -> Option<Duration> {
+        let jumps = [FaultKind::Jump, FaultKind::WrongClock, FaultKind::Step]
+            .iter()
+            .any(|kind| self.kinds.contains(kind));
+        // A reading of another clock drifts too, and all clocks are rounded to milliseconds.
+        (!jumps).then(|| Duration::from_millis(self.skew_ms + 5) + span * 2 * self.drift_ppm / 1_000_000)
+    }
+
     /// A configuration with no faults.
     #[must_use]
     pub fn calm() -> Swarm {
@@ -204,11 +214,12 @@ impl Swarm {
     /// have chosen anyway does not change the run.
     #[must_use]
     pub fn draw(rng: &mut Rng, only: Option<&BTreeSet<FaultKind>>) -> Swarm {
-        // Zombies and ring changes are drawn last, so that they do not affect the other draws.
+        // Zombies, ring changes and aiming are drawn last, so that they do not affect the other draws.
         let mut drawn: BTreeSet<FaultKind> = FAULT_KINDS
             .into_iter()
             .filter(|(kind, _)| {
-                !matches!(kind, FaultKind::Zombie | FaultKind::Ring) && rng.chance(kind.per_mille())
+                !matches!(kind, FaultKind::Zombie | FaultKind::Ring | FaultKind::Aim)
+                    && rng.chance(kind.per_mille())
             })
             .map(|(kind, _)| kind)
             .collect();
@@ -265,8 +276,31 @@ impl Swarm {
             swarm.single_kinds.push(FaultKind::Ring);
         }
         // Some runs keep at least three replicas, because only those runs can lose disks.
-        swarm.replicas_min = [None, None, Some(1), Some(3)][rng.index(4)].filter(|_| swarm.changes_ring());
+        let mut replicas_min = [None, None, Some(1), Some(3)][rng.index(4)];
+        if rng.chance(FaultKind::Aim.per_mille()) && only.is_none() {
+            swarm.choose_kinds_for_aiming();
+        }
+        if swarm.kinds.contains(&FaultKind::Aim) {
+            replicas_min = replicas_min.or(Some(3));
+            // Frequent random faults would keep the cluster from reaching the states that are aimed for.
+            swarm.interval = swarm.interval.max(Duration::from_secs(3));
+            swarm.span_max = swarm.span_max.min(Duration::from_secs(3));
+            swarm.conditions.loss_per_mille = swarm.conditions.loss_per_mille.min(10);
+            swarm.crash_after_applied_per_mille = swarm.crash_after_applied_per_mille.min(1);
+            swarm.crash_after_durable_per_mille = swarm.crash_after_durable_per_mille.min(1);
+            swarm.lost_disk_per_mille = 0;
+        }
+        swarm.replicas_min = replicas_min.filter(|_| swarm.changes_ring());
         swarm
+    }
+
+    /// Adds the kinds that lead to fragile states, and removes those that switch off checkers or clients.
+    fn choose_kinds_for_aiming(&mut self) {
+        use FaultKind::{Aim, Idle, Jump, LostDisk, Ring, Rot, Schedules, Skew, Step};
+        self.kinds.extend([Aim, Ring, LostDisk, Rot]);
+        self.kinds.retain(|kind| !matches!(kind, Skew | Jump | Step | Idle | Schedules));
+        (self.skew_ms, self.jump_ms) = (0, 0);
+        self.single_kinds = self.kinds.iter().copied().filter(|kind| !kind.is_condition()).collect();
     }
 
     /// Whether any two nodes' clocks always agree to within `span_ms`, ignoring drift and the

@@ -42,6 +42,8 @@ pub(super) struct Host {
     pub(super) is_frozen: bool,
     /// Whether the host lost its disk and the node has not finished rebuilding.
     pub(super) needs_rebuild: bool,
+    /// Whether a record that some other replica was missing has ever been corrupted here.
+    pub(super) has_lost_a_record: bool,
     /// Whether the host runs from a stale copy of its disk, and whether other nodes can detect that.
     pub(super) copied: CopyState,
     /// When the latest process started.
@@ -130,12 +132,19 @@ impl Host {
             has_served: false,
             is_frozen: false,
             needs_rebuild: false,
+            has_lost_a_record: false,
             copied: CopyState::Original,
             started_at: Moment::default(),
             sync_fails: false,
             #[cfg(test)]
             has_hung_disk: false,
         }
+    }
+
+    /// Whether a record is corrupt, or may not have been rebuilt yet.
+    pub(super) fn may_lack_a_record(&self) -> bool {
+        let is_whole = || self.node().is_some_and(|node| node.slots().incomplete().is_empty());
+        self.disk.is_rotten() || self.has_lost_a_record && !is_whole()
     }
 
     /// The running node, if any.

@@ -27,6 +27,7 @@
 pub mod campaign;
 pub mod check_counts;
 mod clock;
+pub mod coverage;
 mod disk;
 pub mod failure_trace;
 pub mod fault_filter;

@@ -154,6 +154,12 @@ impl Observer {
         self.acks_checked
     }
 
+    /// The context of a machine's record of the key, and when that record last changed.
+    pub(super) fn stored(&self, host: usize, key: &Bytes) -> Option<(&VersionVector, Moment)> {
+        let replica = self.hosts[host].replicas.get(self.keys.get(key)?)?;
+        (!replica.applied.context.is_empty()).then_some((&replica.applied.context, replica.since))
+    }
+
     /// The violations since the last call.
     pub(super) fn take_violations(&mut self) -> impl Iterator<Item = Violation> + '_ {
         self.violations.drain(..)
@@ -485,6 +491,14 @@ impl Observer {
         if let Some(evidence) = self.key_writes[key].reaped(before) {
             self.report_of(Invariant::HonestContexts, host, key, (now, now), &evidence);
         }
+    }
+
+    pub(super) fn is_reaped(&self, key: &Bytes, dot: Dot) -> bool {
+        self.keys.get(key).is_some_and(|key| self.key_writes[*key].forgotten().contains(&dot))
+    }
+
+    pub(super) fn has_had_gc_round(&self, slot: Slot) -> bool {
+        self.hosts.iter().any(|host| host.reaping.contains(&slot))
     }
 
     /// The dots that tombstone GC has forgotten, by key.

@@ -1,6 +1,7 @@
 //! The report of a run: options, counts, violations, and the trace of the first violation.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
 
 use super::check_counts::CheckCounts;
+use super::coverage::Cell;
 use super::failure_trace::FailureTrace;
 use super::fault_filter::{InjectedFault, is_single};
 use super::faults::{FaultKind, Swarm};
@@ -42,6 +44,8 @@ pub struct Report {
     pub counts: Counts,
     /// How many items each checker examined.
     pub checked: CheckCounts,
+    /// The combinations of operation and fragile state that the run reached.
+    pub coverage: BTreeSet<Cell>,
     /// The injected single faults.
     pub injected: Vec<InjectedFault>,
     /// The virtual time that passed.

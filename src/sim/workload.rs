@@ -125,9 +125,11 @@ impl Workload {
         if profile.direct_reader {
             self.start_anywhere(hosts, direct_reads::run);
         }
-        let seed = self.rng.bits();
+        let (seed, is_aimed) = (self.rng.bits(), profile.is_aimed);
         for number in (0..shared_keys::CLIENTS).filter(|_| profile.sharers) {
-            self.start_anywhere(hosts, move |sim| shared_keys::run(sim, seed, uses_expiry, number == 0));
+            self.start_anywhere(hosts, move |sim| {
+                shared_keys::run(sim, seed, uses_expiry, is_aimed, number == 0)
+            });
         }
     }
 

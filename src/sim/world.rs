@@ -10,12 +10,14 @@
 //!
 //! Each layer calls only the layers below it.
 
+mod aim;
 mod backups;
 mod checkers;
 mod clients;
 mod clock_faults;
 mod cluster;
 mod core_phase;
+mod coverage_meter;
 mod dependencies;
 mod disk_faults;
 mod disk_io;
@@ -29,6 +31,7 @@ mod messages;
 mod meter;
 mod nemesis;
 mod processes;
+mod quorum_check;
 pub(super) mod recorder;
 mod run;
 pub(super) mod scale;
@@ -57,9 +60,11 @@ use crate::faults::Fault;
 use crate::host::{self, PerMillisecond};
 use crate::options::Options;
 use crate::schedules::Step;
+use aim::Aim;
 use backups::Backups;
 use clients::Clients;
 use cluster::Cluster;
+use coverage_meter::CoverageMeter;
 use dependencies::Cause;
 use disk_faults::DiskFaults;
 use duplicates::Duplicates;
@@ -67,6 +72,7 @@ use event_queue::Event;
 use messages::Connections;
 use meter::Meter;
 use nemesis::Nemesis;
+use quorum_check::QuorumCheck;
 use recorder::Recorder;
 pub(super) use run::{record, run};
 use schedule_runner::{FAULT_SPAN_MAX, ScheduleRunner};
@@ -78,8 +84,8 @@ const BOOTSTRAP_MAX: Duration = Duration::from_secs(30);
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 /// A node that is woken more often than this in one virtual millisecond is in a busy loop, which is a
-/// violation.
-const WAKES_PER_MILLI_MAX: usize = 2_000;
+/// violation. A node is woken at most once per microsecond, so this must be below 1,000.
+const WAKES_PER_MILLI_MAX: usize = 250;
 
 /// More events than this per node in one virtual millisecond are also a violation.
 const EVENTS_PER_MILLI_MAX: usize = 10_000;
@@ -95,6 +101,9 @@ struct World {
     connections: Connections,
     nemesis: Nemesis,
     schedule: ScheduleRunner,
+    aim: Aim,
+    quorum_check: QuorumCheck,
+    coverage: CoverageMeter,
     disk_faults: DiskFaults,
     backups: Backups,
     duplicates: Duplicates,
@@ -117,6 +126,9 @@ impl World {
             connections: Connections::default(),
             nemesis,
             schedule: ScheduleRunner::default(),
+            aim: Aim::new(options.seed),
+            quorum_check: QuorumCheck::default(),
+            coverage: CoverageMeter::default(),
             disk_faults: DiskFaults::default(),
             backups: Backups::default(),
             duplicates: Duplicates::new(options.seed),
@@ -206,6 +218,7 @@ impl World {
         }
         // The last event may have set a fault number without recording a line.
         cluster.trace.fault(None);
+        let Some(event) = self.aim.admit(cluster, event) else { return };
         match event {
             // The process that the event was meant for has exited.
             Event::Deliver { to: host, boot, .. }
@@ -238,11 +251,18 @@ impl World {
             }
 
             Event::Asked { host, boot, client, id, deadline_ms, request } => {
+                if aim::is_active(cluster) {
+                    self.quorum_check.run_if_due(cluster, &clients.workload.history());
+                }
+                let changes_ring = self.aim.on_request(cluster, &request);
                 if cluster.hosts[host].runs(boot) {
                     clients.acknowledge(id);
                     cluster.hash_event(b'q', host, id);
                     let session = SessionId(client as u64);
                     self.input(host, Input::Client { session, id, deadline_ms, request: *request });
+                }
+                if changes_ring {
+                    self.apply_fault(Fault::Ring { host });
                 }
             }
             Event::Answered { id, answer } => {
@@ -422,6 +442,7 @@ impl World {
         };
         cluster.hash_event(b'>', to, from.0);
         cluster.trace.received(now, to, cluster.hosts.index_of(from), &message);
+        self.aim.on_message(cluster, to, &message);
         let trigger = self.schedule.trigger_of_message(to, &message);
         self.input(to, Input::Peer { from, message });
         self.schedule.fire(&mut self.cluster, trigger);
@@ -489,6 +510,7 @@ impl World {
 
     /// Passes an input to a host's node, if it is running, and executes the outputs.
     fn input(&mut self, index: usize, input: Input) {
+        self.coverage.observe(&self.cluster, index, &input);
         let Cluster { hosts, checkers, queue, replicas, .. } = &mut self.cluster;
         let host = &mut hosts[index];
         let Some(process) = &mut host.process else { return };
@@ -529,6 +551,7 @@ impl World {
                     if let Some(meter) = &mut self.meter {
                         meter.notice(&notice);
                     }
+                    self.aim.on_notice(cluster, &notice);
                     let trigger = processes::handle_notice(cluster, &mut self.backups, index, &notice);
                     self.schedule.fire(cluster, trigger);
                 }

@@ -91,7 +91,9 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             let copies = w.of(history.owners);
             let dot = if let Ending::Committed(dot) = write.ending { dot } else { None };
             let lost = history.lost_disks.iter().filter(|disk| {
-                disk.until >= write.invoked && disk.from <= operation.ended && disk.may_have_held(&write.key, dot)
+                disk.until >= write.invoked
+                    && disk.from <= operation.ended
+                    && disk.may_have_held(&write.key, dot)
             });
             let wiped: BTreeSet<usize> = lost.map(|disk| disk.machine).collect();
             let left = if copies >= majority { copies } else { copies.saturating_sub(wiped.len()) };

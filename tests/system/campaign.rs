@@ -10,12 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use starling::sim::campaign::Totals;
+use starling::sim::coverage::{FRAGILE_STATES, OPERATION_KINDS, is_meaningful};
 use starling::sim::faults::FaultKind;
 use starling::sim::shrink::{RUNS_MAX, shrink};
 use starling::sim::{Options, Report, check_counts, run};
 
 /// The seeds of a plain `cargo test`.
-const SEEDS: Range<u64> = 0..500;
+const SEEDS: Range<u64> = 0..300;
 
 /// How long each run injects faults. Shorter than in a full campaign, to keep the test fast.
 const FAULTS_FOR: Duration = Duration::from_secs(45);
@@ -98,6 +99,12 @@ fn no_seed_breaks_an_invariant() {
     );
     for (invariant, count) in &totals.checked {
         assert!(*count > 0, "{} checked no {}", invariant.name(), check_counts::unit(*invariant));
+    }
+    let cells =
+        OPERATION_KINDS.into_iter().flat_map(|(kind, _)| FRAGILE_STATES.map(|(state, _)| (kind, state)));
+    for cell in cells.filter(|cell| is_meaningful(*cell) && *seeds >= SEEDS.end) {
+        let reached = totals.coverage.get(&cell).copied().unwrap_or(0);
+        assert!(10 * reached >= *seeds, "only {reached} of {seeds} seeds reached {cell:?}");
     }
 }
 

@@ -52,7 +52,9 @@ impl History {
         let times: BTreeSet<Moment> = self.lost_disks.iter().map(|disk| disk.from).collect();
         times.into_iter().map(|time| {
             let mut operations = self.operations.clone();
-            for read in operations.iter_mut().filter(|read| read.as_answered().is_some() && read.ended >= time) {
+            for read in
+                operations.iter_mut().filter(|read| read.as_answered().is_some() && read.ended >= time)
+            {
                 read.ending = Ending::Unavailable;
             }
             History {
@@ -103,12 +105,10 @@ impl History {
     /// does not wait for every replica, so each lost disk may cost any other write one of its copies.
     #[must_use]
     pub fn must_be_seen(&self, r: Level, write: &IndexedWrite<'_>) -> bool {
-        let lost =
-            if self.is_at_majority(write) { 0 } else { self.copies_lost(write.operation) };
+        let lost = if self.is_at_majority(write) { 0 } else { self.copies_lost(write.operation) };
         write.is_committed()
             && !write.sloppy
             && self.quorums_overlap(r, write.w)
             && r.of(self.owners) + write.w.of(self.owners) > self.owners + lost
     }
-
 }

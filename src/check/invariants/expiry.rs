@@ -7,23 +7,33 @@ use starling_core::time::Moment;
 use super::super::history::{ExpiringValue, History};
 use super::{Invariant, Violation, seconds};
 
-/// The maximum clock error of a node in runs that use TTLs.
+/// The maximum error of a node's clock and a client's estimate of it together, in runs that use TTLs.
 pub(super) const CLOCKS_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// Checks every read of a value with a TTL. Each such key is written only once.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    history.expiring.iter().filter_map(|value| first_wrong_read(history, value)).collect()
+    let wrong = |value: &ExpiringValue| {
+        // The stored expiry time does not depend on the client, so it is checked much more precisely.
+        let (stored, error) = (value.stored_expiry, history.clock_error);
+        first_wrong_read(history, value, value.started + value.ttl, CLOCKS_WITHIN)
+            .or_else(|| first_wrong_read(history, value, stored?, error?))
+    };
+    history.expiring.iter().filter_map(wrong).collect()
 }
 
-fn first_wrong_read(history: &History, value: &ExpiringValue) -> Option<Violation> {
-    let expires = value.started + value.ttl;
+fn first_wrong_read(
+    history: &History,
+    value: &ExpiringValue,
+    expires: Moment,
+    error: Duration,
+) -> Option<Violation> {
     let is_wrong = |(invoked, ended, is_found): &&(Moment, Moment, bool)| {
         let is_committed = value.committed.is_some_and(|committed| committed < *invoked);
         match is_found {
             _ if !history.is_time_steady(value.started, *ended) => false,
-            true => *invoked > expires + CLOCKS_WITHIN,
-            false => is_committed && *ended + CLOCKS_WITHIN < expires,
+            true => *invoked > expires + error,
+            false => is_committed && *ended + error < expires,
         }
     };
     let (invoked, ended, is_found) = value.reads.iter().find(is_wrong)?;
@@ -46,6 +56,7 @@ mod tests {
         let second = |number: u64| Moment(number * 1_000_000);
         let violations = |committed, at: u64, is_found| {
             let value = ExpiringValue {
+                stored_expiry: None,
                 key: "k".into(),
                 started: second(0),
                 ttl: Duration::from_secs(10),
@@ -63,5 +74,24 @@ mod tests {
             "within the allowed clock skew"
         );
         assert_eq!([violations(None, 5, false), violations(None, 15, true)], [0, 1]);
+    }
+
+    #[test]
+    fn stored_expiry_time_is_checked_to_within_the_clock_error() {
+        let ms = |ms: u64| Moment(ms * 1_000);
+        let is_wrong = |read_at, is_found| {
+            let value = ExpiringValue {
+                key: "k".into(),
+                started: ms(0),
+                ttl: Duration::from_secs(5),
+                stored_expiry: Some(ms(5_100)),
+                committed: Some(ms(10)),
+                reads: vec![(ms(read_at), ms(read_at), is_found)],
+            };
+            let clock_error = Some(Duration::from_millis(10));
+            !check(&History { expiring: vec![value], clock_error, ..History::default() }).is_empty()
+        };
+        assert_eq!([is_wrong(5_089, false), is_wrong(5_090, false)], [true, false]);
+        assert_eq!([is_wrong(5_110, true), is_wrong(5_111, true)], [false, true]);
     }
 }

@@ -272,7 +272,14 @@ mod tests {
     #[test]
     fn expiring_key_is_listed_until_it_expires() {
         let (started, committed, ttl) = (second(0), Some(second(1)), Duration::from_secs(10));
-        let value = ExpiringValue { key: "k".into(), started, ttl, committed, reads: Vec::new() };
+        let value = ExpiringValue {
+            key: "k".into(),
+            started,
+            ttl,
+            stored_expiry: None,
+            committed,
+            reads: Vec::new(),
+        };
         let history = History { expiring: vec![value], ..History::default() };
         assert_eq!(
             [5, 10, 15].map(|at| is_wrong(&history, at)),

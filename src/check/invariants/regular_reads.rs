@@ -263,7 +263,9 @@ mod tests {
             let key = builder.history.operations[0].key.clone();
             let records = Some(BTreeMap::from([(key, held.iter().map(|id| dot(*id)).collect())]));
             builder.history.lost_disks.push(LostDisk { records, ..LostDisk::at(Moment(lost_at), 0) });
-            super::super::check(&builder.history).iter().any(|found| found.invariant == Invariant::RegularReads)
+            super::super::check(&builder.history)
+                .iter()
+                .any(|found| found.invariant == Invariant::RegularReads)
         };
         assert_eq!([is_reported(15, &[1]), is_reported(15, &[]), is_reported(31, &[1])], [false, true, true]);
     }

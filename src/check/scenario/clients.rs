@@ -10,7 +10,7 @@ use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCurs
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Problem, ReadAnswer, Written};
 use starling_core::wire::insert::Insertion;
 
-use super::super::history::{LostDisk, Action, Basis, Ending, FinalReads, History, Operation, Seen, WriteId};
+use super::super::history::{Action, Basis, Ending, FinalReads, History, LostDisk, Operation, Seen, WriteId};
 use super::command::Command;
 use super::expectation::StepResult;
 use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, Step, StepAction};
@@ -97,7 +97,9 @@ impl Clients {
             owners_change: scenario.changes_ring(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
             // The times of the losses are not known until the scenario runs, so they may affect any operation.
-            lost_disks: (0..wiped.len()).map(|machine| LostDisk { until: Moment::NEVER, ..LostDisk::at(Moment(0), machine) }).collect(),
+            lost_disks: (0..wiped.len())
+                .map(|machine| LostDisk { until: Moment::NEVER, ..LostDisk::at(Moment(0), machine) })
+                .collect(),
             ..History::default()
         };
         scenario.owners_by_step().for_each(|owners| history.set_owners(Moment::default(), owners));

@@ -23,8 +23,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_check::history::{LostDisk, 
-    Action, Basis, Ending, FinalReads, History, Operation, REGISTER_OPERATIONS_MAX, Register, Seen, WriteId,
+use starling_check::history::{
+    Action, Basis, Ending, FinalReads, History, LostDisk, Operation, REGISTER_OPERATIONS_MAX, Register, Seen,
+    WriteId,
 };
 use starling_core::causality::Dot;
 use starling_core::codec;
@@ -61,9 +62,9 @@ enum Line {
         retries_are_exact: bool,
     },
     LostDisk {
-#[serde(default)]
-from: u64,
-at: u64,
+        #[serde(default)]
+        from: u64,
+        at: u64,
         machine: usize,
     },
     Fault {
@@ -192,7 +193,11 @@ impl Evidence {
                 self.history.owners = owners;
                 self.history.retries_are_exact = retries_are_exact;
             }
-            Line::LostDisk { from, at, machine } => { self.history.lost_disks.push(LostDisk { from: Moment(from), ..LostDisk::at(Moment(at), machine) }); }
+            Line::LostDisk { from, at, machine } => {
+                self.history
+                    .lost_disks
+                    .push(LostDisk { from: Moment(from), ..LostDisk::at(Moment(at), machine) });
+            }
             Line::Fault { at, text } => self.events.push(ClusterEvent { at: Moment(at), what: text }),
             Line::Operation(line) => self.history.operations.push(line.into_operation()?),
             Line::RedisKey { commands, .. } if commands.len() > REGISTER_OPERATIONS_MAX => return None,

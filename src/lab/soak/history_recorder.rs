@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_check::history::{LostDisk, 
-    Action, Basis, Ending, FinalReads, History, Operation, RegisterAction, RegisterResult, Seen, WriteId,
+use starling_check::history::{
+    Action, Basis, Ending, FinalReads, History, LostDisk, Operation, RegisterAction, RegisterResult, Seen,
+    WriteId,
 };
 use starling_client::{Client, Level, Put, Reading, Receipt, WriteError};
 use starling_core::time::Moment;

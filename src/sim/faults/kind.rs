@@ -78,10 +78,13 @@ pub enum FaultKind {
     /// A member leaves, is removed or changes weight, the replication factor changes, or a ring change is
     /// cancelled. In addition, some nodes join after bootstrap.
     Ring,
+    /// Condition: faults follow the keys that are in use, and hold them in [fragile states](crate::coverage). All
+    /// features run, and tombstone GC starts after seconds.
+    Aim,
 }
 
 /// All kinds with their command-line names.
-pub const FAULT_KINDS: [(FaultKind, &str); 33] = [
+pub const FAULT_KINDS: [(FaultKind, &str); 34] = [
     (FaultKind::Crash, "crash"),
     (FaultKind::Stop, "stop"),
     (FaultKind::Pause, "pause"),
@@ -115,6 +118,7 @@ pub const FAULT_KINDS: [(FaultKind, &str); 33] = [
     (FaultKind::Clone, "clone"),
     (FaultKind::Zombie, "zombie"),
     (FaultKind::Ring, "ring"),
+    (FaultKind::Aim, "aim"),
 ];
 
 impl FaultKind {
@@ -143,8 +147,11 @@ impl FaultKind {
             FaultKind::Delay | FaultKind::Sync | FaultKind::Skew => 750,
             FaultKind::Loss => 600,
             FaultKind::Drift => 650,
+            FaultKind::Aim => 300,
             FaultKind::WrongClock => 250,
-            FaultKind::Zombie | FaultKind::Ring | FaultKind::Step => 150,
+            // Seeds with aimed faults drop this kind again, which leaves about 150.
+            FaultKind::Step => 215,
+            FaultKind::Zombie | FaultKind::Ring => 150,
             kind if kind.is_condition() => 500,
             _ => 400,
         }

@@ -33,6 +33,11 @@ impl Observer {
         self.hosts[host].damaged_keys.insert(key);
     }
 
+    /// Whether a machine's record of the key has ever been corrupt or missing.
+    pub(in super::super) fn is_damaged(&self, host: usize, key: &Bytes) -> bool {
+        self.keys.get(key).is_some_and(|key| self.hosts[host].damaged_keys.contains(key))
+    }
+
     /// A node drops the corrupt records of a slot. They are gone unless the log still has them.
     pub(super) fn slot_discarded(&mut self, host: usize, ticket: Ticket, slot: Slot) {
         let lost =

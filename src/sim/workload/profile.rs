@@ -70,6 +70,8 @@ pub(crate) struct Profile {
     pub(crate) sharers: bool,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
     pub(crate) awaits_reaps: bool,
+    /// Whether faults are aimed at the keys in use.
+    pub(crate) is_aimed: bool,
 }
 
 /// The fraction of seeds that wait for tombstone GC.
@@ -129,6 +131,7 @@ impl Profile {
             direct_reader: false,
             sharers: false,
             awaits_reaps: false,
+            is_aimed: false,
         };
         if rng.chance(150) {
             profile.limits.siblings_max = rng.between(2, 6) as usize;
@@ -165,6 +168,25 @@ impl Profile {
             direct_reader,
             sharers,
             awaits_reaps,
+            ..self
+        }
+    }
+
+    /// Enables all features on a few keys, with quick tombstone GC, for a run with aimed faults.
+    pub(crate) fn for_aiming(mut self) -> Profile {
+        // More deletes, with and without a context, which also give GC more to do.
+        self.weights[4..6].fill(8);
+        Profile {
+            keys: self.keys.min(12),
+            reap_rest: Duration::from_secs(2),
+            is_aimed: true,
+            lister: true,
+            expirer: true,
+            adder: true,
+            swappers: true,
+            watcher: true,
+            inserter: true,
+            sharers: true,
             ..self
         }
     }

@@ -28,19 +28,28 @@ const BEAT: Duration = Duration::from_millis(250);
 /// enough for tombstone GC.
 const REST: Duration = Duration::from_secs(14);
 
+/// With aimed faults, a key is left idle for this long after a delete. A GC round for it has then just started.
+const GC_REST: Duration = Duration::from_millis(2_400);
+
 struct Sharer {
     sim: SimClient,
     last_read: Option<LastRead>,
 }
 
 /// Runs one client. All clients derive the features of each key from the same `seed`.
-pub(super) async fn run(sim: SimClient, seed: u64, uses_expiry: bool, does_final_reads: bool) {
+pub(super) async fn run(
+    sim: SimClient,
+    seed: u64,
+    uses_expiry: bool,
+    is_aimed: bool,
+    does_final_reads: bool,
+) {
     let mut sharer = Sharer { sim, last_read: None };
     while sharer.await_beat().await {
         let (key, choice) = {
             let SimClient { rng, run, platform, .. } = &mut sharer.sim;
             let (history, now) = (&mut *run.history.borrow_mut(), platform.now());
-            let key = current_key(history, now);
+            let key = current_key(history, now, is_aimed);
             let last_read = sharer.last_read.as_ref().filter(|read| read.key == key);
             let features = Feature::of_key(seed, key, uses_expiry);
             (key, choice::draw(&features, &history.shared_keys[key], last_read, now, rng))
@@ -120,11 +129,14 @@ impl Sharer {
 
 /// The index of the first key that has room for an operation and is not being left idle. Adds a key if there
 /// is none.
-fn current_key(history: &mut History, now: Moment) -> usize {
+fn current_key(history: &mut History, now: Moment, is_aimed: bool) -> usize {
     let is_open = |(index, key): (usize, &SharedKey)| {
         let is_recent = key.operations.last().is_some_and(|last| now.since(last.started) < REST);
         let rests = index % 3 == 0 && key.operations.len() == SHARED_OPERATIONS_MAX / 2 && is_recent;
-        key.operations.len() < SHARED_OPERATIONS_MAX && !rests
+        let awaits_gc = key.operations.last().is_some_and(|last| {
+            is_aimed && matches!(last.action, SharedAction::Delete(_)) && now.since(last.started) < GC_REST
+        });
+        key.operations.len() < SHARED_OPERATIONS_MAX && !rests && !awaits_gc
     };
     let keys = &mut history.shared_keys;
     keys.iter().enumerate().position(is_open).unwrap_or_else(|| {

@@ -137,7 +137,10 @@ impl Swapper {
             Some(condition) => Mutation::conditional(value.clone(), condition),
             None => Mutation::plain(value.clone(), context),
         };
-        let written = self.sim.write(&key, mutation.with_ttl(ttl)).answer().await;
+        // A conditional write needs a majority whatever its level. A plain one may be a plain key's first write.
+        let w =
+            if mutation.is_conditional() && self.sim.rng.chance(300) { Level::One } else { Level::Majority };
+        let written = self.sim.write(&key, mutation.with_ttl(ttl)).w(w).answer().await;
         let result = match (written.outcome, written.found.filter(|_| !is_blind)) {
             (Outcome::Unknown, _) => RegisterResult::Unknown,
             (_, Some(found)) => self.see(*found),

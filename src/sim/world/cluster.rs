@@ -195,7 +195,9 @@ impl Cluster {
             && self.fewest_replicas() >= 3
             && self.hosts.are_bootstrapped()
             && self.hosts.others(index).all(|host| {
-                !host.needs_rebuild && !host.disk.is_rotten() && (!self.swarm.changes_ring() || votes(host))
+                !host.needs_rebuild
+                    && !host.may_lack_a_record()
+                    && (!self.swarm.changes_ring() || votes(host))
             })
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::LostDisk;
 use starling_core::causality::Record;
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::op::{DiskReply, MetaKey};
@@ -57,7 +58,7 @@ impl DiskFaults {
     /// node might be the one that would have detected the problem.
     fn may_lose_second_disk(&self, cluster: &Cluster, index: usize) -> bool {
         let is_intact =
-            |host: &Host| host.has_served && host.copied == CopyState::Original && !host.disk.is_rotten();
+            |host: &Host| host.has_served && host.copied == CopyState::Original && !host.may_lack_a_record();
         cluster.hosts.len() >= 5
             && cluster.fewest_replicas() >= 4
             && cluster.hosts.others(index).filter(|host| host.needs_rebuild).count() == 1
@@ -154,6 +155,20 @@ pub(super) fn corrupt_record(cluster: &mut Cluster, index: usize, key: &Bytes) -
     Ok(())
 }
 
+/// Corrupts a running host's record of the key, whether or not other replicas have the same record. The caller
+/// must check that the host may lose data. Returns whether there was a record.
+pub(super) fn corrupt_any_record(cluster: &mut Cluster, index: usize, key: &Bytes) -> bool {
+    let Some((context, _)) = cluster.checkers.observer.stored(index, key) else { return false };
+    let records = Some(BTreeMap::from([(key.clone(), context.clone())]));
+    let host = &cluster.hosts[index];
+    if host.process.is_none() || host.disk.is_rotten() || corrupt_record(cluster, index, key).is_err() {
+        return false;
+    }
+    cluster.hosts[index].has_lost_a_record = true;
+    cluster.lost_disks.push(LostDisk { records, ..LostDisk::at(cluster.now(), index) });
+    true
+}
+
 /// Reports a corrupt or missing record, and schedules a scrub that will find it.
 fn record_destroyed(cluster: &mut Cluster, index: usize, slot: Slot, key: &Bytes, what: &str) {
     cluster.checkers.observer.record_damaged(index, key);
@@ -170,7 +185,7 @@ fn record_destroyed(cluster: &mut Cluster, index: usize, slot: Slot, key: &Bytes
 pub(super) fn pick_record(cluster: &mut Cluster, index: usize) -> Option<(Slot, Bytes)> {
     let replicas = cluster.fewest_replicas();
     let Cluster { hosts, rng, .. } = cluster;
-    if hosts.iter().any(|host| host.disk.is_rotten()) {
+    if hosts.iter().any(Host::may_lack_a_record) {
         return None;
     }
     let others = hosts.len().min(replicas) - 1;

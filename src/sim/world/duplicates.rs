@@ -491,7 +491,9 @@ impl DuplicateProcess {
         self.has_exited = true;
         if let Kind::Zombie(zombie) = &self.kind {
             // The observer does not see what a zombie writes.
-            cluster.lost_disks.push(LostDisk { from: zombie.since, ..LostDisk::at(cluster.now(), self.original) });
+            cluster
+                .lost_disks
+                .push(LostDisk { from: zombie.since, ..LostDisk::at(cluster.now(), self.original) });
         }
         cluster.note(|| format!("the second process of {} {how}", host::name(self.original)));
     }

@@ -26,9 +26,9 @@ enum Kind {
     Put,
     Get,
     CompareAndSet,
-    /// What the gateway runs for a Redis SET.
+    /// The atomic update behind a Redis SET.
     AtomicSet,
-    /// What the gateway runs for a Redis INCR. All of these use one key.
+    /// The atomic update behind a Redis INCR. All of these use one key.
     HotIncrement,
     CounterIncrement,
 }

@@ -113,10 +113,11 @@ fn liveness_phase(world: &mut World) {
 /// Checks the clients' history, and summarises the run.
 pub(super) fn report(world: World, options: &Options) -> Report {
     let has_awaited_reaps = final_checks::awaits_gc(&world);
-    let World { cluster, clients, nemesis, .. } = world;
+    let World { cluster, clients, nemesis, coverage, .. } = world;
     let observer = &cluster.checkers.observer;
     let mut history = std::mem::take(&mut *clients.workload.history());
     history.reaped = Some(observer.reaped());
+    history.clock_error = cluster.swarm.clock_error_within(cluster.now().since(Moment::default()));
     history.lost_disks = cluster.lost_disks;
 
     let mut violations = cluster.checkers.violations;
@@ -152,6 +153,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     };
     Report {
         checked: check_counts::count(&history, &seen),
+        coverage: coverage.reached,
         failure: None,
         options: options.clone(),
         nodes: cluster.hosts.len(),

@@ -1,6 +1,9 @@
 //! Derives the initial state of a run from its seed.
 
+use std::time::Duration;
+
 use starling_check::history::History;
+use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::ring::Replicas;
 use starling_core::rng::Rng;
 
@@ -45,6 +48,14 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     // results on real nodes.
     let mut profile =
         if client_count == 0 { profile.with_default_bounds() } else { profile.with_own_draws(options.seed) };
+    if swarm.kinds.contains(&FaultKind::Aim) && client_count > 0 {
+        profile = profile.for_aiming();
+        profile.keys = options.keys.map_or(profile.keys, |keys| keys.max(1));
+        if options.rate.is_none() {
+            // At most 30 operations a second, because the other clients are busy too.
+            profile.think_max = profile.think_max.max(Duration::from_secs(client_count.into()) / 15);
+        }
+    }
     #[cfg(test)]
     planted.tune_clients(&mut profile);
     if profile.sharers && options.rate.is_none() {
@@ -76,7 +87,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         owners_change: swarm.changes_ring(),
         retries_are_exact: swarm.clocks_agree_within(40_000) && !steps,
         clocks_diverge,
-        clocks_are_skewed: !swarm.clocks_agree_within(100),
+        clocks_are_skewed: !swarm.clocks_agree_within(CLOCK_SKEW_MAX.as_millis() as u64),
         ..History::default()
     };
     let owners_max = swarm.replicas_min.map_or(layout.owners(), |_| hosts.len().min(Replicas::MAX.into()));

@@ -320,7 +320,10 @@ fn healed_core_serves_while_other_nodes_keep_their_faults() {
 
 #[test]
 fn core_serves_only_keys_with_a_majority_of_replicas() {
-    let mut world = at_work(1, 5);
+    // In seeds with ring changes, some nodes are not members yet.
+    let is_complete = |world: &World| world.cluster.hosts.first_view().unwrap().members().count() == 5;
+    let mut world = (1..).map(|seed| at_work(seed, 5)).find(is_complete).unwrap();
+    world.run_for(Duration::from_secs(5));
     let core = [0, 1, 2];
     let inside: BTreeSet<NodeId> = core.iter().map(|&host| world.cluster.hosts[host].id.unwrap()).collect();
     let owed = core_phase::keys_to_serve(&mut world.cluster, &world.clients.workload, &core);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use starling_sim::campaign::Totals;
+use starling_sim::coverage::{Cell, FRAGILE_STATES, OPERATION_KINDS, is_meaningful};
 use starling_sim::faults::FaultKind;
 use starling_sim::report::Counts;
 use starling_sim::{Report, check_counts};
@@ -76,6 +77,8 @@ pub(super) struct TotalsJson<'a> {
     faults_by_kind: BTreeMap<&'static str, u64>,
     seeds_by_condition: BTreeMap<&'static str, u64>,
     judged: BTreeMap<String, u64>,
+    /// For each kind of operation and fragile state, the number of seeds in which they met.
+    coverage: BTreeMap<&'static str, BTreeMap<&'static str, u64>>,
     wall_seconds: f64,
     simulated_seconds_per_core_second: f64,
 }
@@ -115,6 +118,18 @@ pub(super) fn json(totals: &Totals, pace: Pace) -> TotalsJson<'_> {
             .checked
             .iter()
             .map(|(invariant, count)| (format!("{} {}", invariant.number(), invariant.json_name()), *count))
+            .collect(),
+        coverage: OPERATION_KINDS
+            .into_iter()
+            .map(|(kind, name)| {
+                let states = FRAGILE_STATES.into_iter();
+                (
+                    name,
+                    states
+                        .filter_map(|(state, name)| Some((name, seeds_in(totals, (kind, state))?)))
+                        .collect(),
+                )
+            })
             .collect(),
         wall_seconds: pace.elapsed.as_secs_f64(),
         simulated_seconds_per_core_second: pace.simulated_per_core_second,
@@ -168,7 +183,27 @@ pub(super) fn table(totals: &Totals, pace: Pace) -> String {
         row(&format!("  {}", invariant.number()), *count, what);
     }
     // The table has no headings.
-    columns.text().trim_start().to_owned()
+    format!("{}\n\n{}", columns.text().trim(), coverage_matrix(totals))
+}
+
+/// The number of seeds that reached a cell, or `None` if the combination cannot occur.
+fn seeds_in(totals: &Totals, cell: Cell) -> Option<u64> {
+    is_meaningful(cell).then(|| totals.coverage.get(&cell).copied().unwrap_or(0))
+}
+
+/// The share of the seeds in which each kind of operation met each fragile state.
+fn coverage_matrix(totals: &Totals) -> String {
+    let line = |name: &str, cells: [String; 8]| {
+        format!("{name:<10}{}", cells.map(|cell| format!("{cell:>9}")).concat())
+    };
+    let rows = OPERATION_KINDS.map(|(kind, name)| {
+        let percent = |seeds: u64| (100 * seeds / totals.seeds.max(1)).to_string();
+        line(
+            name,
+            FRAGILE_STATES.map(|(state, _)| seeds_in(totals, (kind, state)).map_or("-".to_owned(), percent)),
+        )
+    });
+    format!("{}\n{}", line("% of seeds", FRAGILE_STATES.map(|(_, name)| name.to_owned())), rows.join("\n"))
 }
 
 /// Formats a number with thousands separators.
