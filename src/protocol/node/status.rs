@@ -121,6 +121,7 @@ impl Node {
         let (repairs, (keys_per_second, bytes_per_second)) = (budget.read_repairs(), budget.rates());
         let (reaping, recovery) = (self.reaper.counts(), self.recovery.counts());
         let slots = self.recovery.slots();
+        let slots_to_reap = self.view.as_ref().map_or(0, |view| self.reaper.waiting(view, &self.membership));
         let incarnation_of = |peer| self.membership.entry(peer).map(|entry| entry.incarnation);
         let pending =
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
@@ -147,7 +148,7 @@ impl Node {
             ("reap_rounds", reaping.rounds),
             ("reap_rounds_agreed", reaping.agreed),
             ("records_compacted", reaping.compacted),
-            ("slots_to_reap", self.reaper.waiting() as u64),
+            ("slots_to_reap", slots_to_reap as u64),
             ("expired_deletes", self.counts.expired_deletes),
             ("tombstones_blocked", self.reaper.blocked_tombstones()),
             ("tombstones_reaped", reaping.reaped),

@@ -133,7 +133,7 @@ pub struct Counts {
 pub struct Reaper {
     own: NodeId,
     config: ReapConfig,
-    /// The slots that are waiting for this node to drive a round.
+    /// The slots that are waiting for this node to drive a round, or to stand in for their driver.
     candidates: BTreeMap<Slot, Candidate>,
     /// The candidates with no round in progress, ordered by the time of their next attempt.
     due: BTreeSet<(Moment, Slot)>,
@@ -207,10 +207,10 @@ impl Reaper {
         self.counts
     }
 
-    /// How many slots are waiting for a round.
+    /// How many slots are waiting for this node to drive a round.
     #[must_use]
-    pub fn waiting(&self) -> usize {
-        self.candidates.len()
+    pub fn waiting(&self, view: &RingView, peers: &dyn Peers) -> usize {
+        self.candidates.keys().filter(|slot| self.is_driver(**slot, view, peers)).count()
     }
 
     /// The approximate number of tombstones in the slots for which this node cannot complete a round.
@@ -265,8 +265,8 @@ impl Reaper {
         let spared = SPARE_ENTRIES + env.view.slot(slot).read_set().len();
         let is_long = !record.is_register() && record.context().len() > spared;
         // Every replica tracks values that expire, because the driver may be down by then.
-        let may_drive =
-            self.is_driver(slot, env) || record.has_expiry() && env.view.slot(slot).is_owner(self.own);
+        let may_drive = self.is_driver(slot, env.view, env.peers)
+            || record.has_expiry() && env.view.slot(slot).is_owner(self.own);
         if !(will_be_gone || is_long || is_ahead) || !may_drive {
             return;
         }
@@ -292,9 +292,9 @@ impl Reaper {
 
     /// The first replica of a slot drives its rounds, so that replicas do not compete. Safety does not depend
     /// on there being only one driver. While it is unreachable, the next replica manages the [`Backlog`].
-    fn is_driver(&self, slot: Slot, env: &ReaperEnv<'_>) -> bool {
-        let mut replicas = env.view.slot(slot).read_set().iter();
-        replicas.find(|node| **node == self.own || env.peers.is_reachable(**node)) == Some(&self.own)
+    fn is_driver(&self, slot: Slot, view: &RingView, peers: &dyn Peers) -> bool {
+        let mut replicas = view.slot(slot).read_set().iter();
+        replicas.find(|node| **node == self.own || peers.is_reachable(**node)) == Some(&self.own)
     }
 
     fn schedule(&mut self, slot: Slot, due: Moment, pause: Duration, why: ReapCause) {
@@ -356,7 +356,7 @@ impl Reaper {
 
     /// Starts a round, unless it is certain to fail.
     fn attempt(&mut self, slot: Slot, env: &mut ReaperEnv<'_>) {
-        if !self.is_driver(slot, env) {
+        if !self.is_driver(slot, env.view, env.peers) {
             return self.forget(slot);
         }
         let view = env.view.slot(slot);
@@ -554,7 +554,10 @@ impl Reaper {
                 for (slot, sum) in sums {
                     self.backlog.refresh(slot);
                     let is_new = !self.candidates.contains_key(&slot) && !self.rounds.contains_key(&slot);
-                    if sum.is_some_and(|sum| sum.count > 0) && is_new && self.is_driver(slot, env) {
+                    if sum.is_some_and(|sum| sum.count > 0)
+                        && is_new
+                        && self.is_driver(slot, env.view, env.peers)
+                    {
                         self.schedule(slot, env.now, RETRY_MIN, ReapCause::Due);
                     }
                 }

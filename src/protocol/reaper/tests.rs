@@ -289,7 +289,7 @@ fn tombstone_held_by_all_replicas_is_removed_everywhere() {
     let driver = owners.driver(&key());
     let counts = owners.owners[driver].reaper.counts();
     assert_eq!((counts.rounds, counts.agreed, counts.reaped), (1, 1, 1));
-    assert_eq!(owners.owners[driver].reaper.waiting(), 0);
+    assert_eq!(owners.owners[driver].reaper.waiting(&owners.view, &owners.up), 0);
 }
 
 #[test]

@@ -186,7 +186,8 @@ impl ClusterHealth {
         let change: Vec<&str> = change.into_iter().chain(copies.as_deref()).collect();
         let change = if change.is_empty() { String::new() } else { format!("\nring: {}", change.join("; ")) };
         let slots = format!(
-            "slots: {with_quorum} of {all} with quorum, {fully_replicated} fully replicated, {dirty} dirty{change}{short}{kept}{tombstones}"
+            "slots: {with_quorum} of {all} with quorum, {fully_replicated} fully replicated, {dirty} dirty\
+             {change}{short}{kept}{tombstones}"
         );
         let RepairWork { debt_keys, debt_bytes, .. } = self.repair;
         if debt_keys == 0 {

@@ -34,6 +34,8 @@ fn first_reachable_replica_deletes_an_expired_value_after_the_grace_period() {
 #[test]
 fn nothing_is_deleted_while_gc_works() {
     let (mut owners, ..) = with_expiring_value();
+    let waiting = owners.owners.iter().map(|owner| owner.reaper.waiting(&owners.view, &owners.up));
+    assert_eq!(waiting.sum::<usize>(), 1, "only the driver reports the slot");
     owners.pass(LONG, |_, _, _| true);
     assert_eq!((owners.held(&key()), owners.deletes), (vec![None; 3], vec![]));
 }
