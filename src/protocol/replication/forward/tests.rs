@@ -3,7 +3,7 @@ use std::time::Duration;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
-use starling_core::wire::peer::PeerRefusal;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use crate::output::Output;
 use crate::replication::harness::*;
@@ -85,20 +85,21 @@ fn forwarded_write_is_executed_once_and_never_forwarded_again() {
 }
 
 #[test]
-fn operation_start_time_is_checked_only_by_the_node_that_the_client_contacted() {
+fn operation_from_the_future_is_refused_even_if_it_was_forwarded() {
     let starting_in_an_hour = |attempt| {
         let started = starling_core::time::WallTime(WALL.0 + 3_600_000);
         let operation = starling_core::causality::OperationId { started, nonce: 1 };
         Request::Write(Write { operation, attempt, ..put("v1") })
     };
-    // The node that forwards the write may have another estimate of node time.
+    // The client cannot resynchronise with this node, so it is told to try another.
     for attempt in [1, 2] {
         let mut harness = Harness::new();
-        assert_eq!(
-            harness.receive_forwarded(STRANGER, 7, starting_in_an_hour(attempt)).len(),
-            attempt as usize - 1
-        );
-        assert_eq!(harness.coordinator.len(), 1);
+        let out = harness.receive_forwarded(STRANGER, 7, starting_in_an_hour(attempt));
+        let [Output::Send { message: PeerMessage::Forwarded { answer, .. }, .. }] = &out[..] else {
+            panic!("{out:?}")
+        };
+        assert_eq!(answer.problem().map(|problem| problem.code), Some(Code::NotReady));
+        assert!(answer.is_refusal() && harness.coordinator.is_empty());
     }
     // The node that receives the client's request checks the start time, whether or not it is a replica.
     for mut harness in [non_owner().0, Harness::new()] {
