@@ -1,4 +1,4 @@
-//! Which kinds of operation have met which fragile states. Most bugs show only in one such combination, so a
+//! The coverage matrix of operation kinds and fragile states. Most bugs show only in one such combination, so a
 //! combination that few seeds reach is a blind spot.
 
 use starling_core::wire::client::{Mutation, Request};

@@ -1,4 +1,4 @@
-//! What the loss of a disk excuses: only writes below a majority that the disk held, and only from then on.
+//! Lost disks. A loss excuses only writes below a majority that the disk held, and only in later reads.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
