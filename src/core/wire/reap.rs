@@ -144,6 +144,6 @@ pub struct ReapState {
     pub committed: ReapEpoch,
     /// If an operation started before this time (in node time), GC may have removed its key's record, and
     /// with it the operation's id. The node therefore cannot tell a retry of such an operation from a first
-    /// attempt.
+    /// attempt. It advances when the node agrees to a round, because the node may miss the commit.
     pub forgotten: WallTime,
 }

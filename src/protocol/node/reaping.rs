@@ -7,7 +7,7 @@ use starling_core::causality::{OperationId, VersionVector};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Now};
-use starling_core::wire::client::{Level, Mutation, Request, Write};
+use starling_core::wire::client::{Level, Mutation, Read, Request, Write};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::reap::{Obstacle, Reap, ReapState, ReapWait};
 
@@ -24,8 +24,8 @@ use crate::storage::op::{DiskReply, Stored};
 /// The maximum number of hint holders that this node names as the reason when it declines a GC round.
 const HOLDERS_NAMED_MAX: usize = 8;
 
-/// The timeout for deleting an expired value.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of the requests that tombstone GC makes.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl DrivenReapRounds for Reaper {
     fn wait(&self, slot: Slot, now: Moment) -> ReapWait {
@@ -142,6 +142,7 @@ impl Node {
                     self.disk_tracker.ask(DiskPurpose::Reap(token), request, out);
                 }
                 Effect::Delete { key, context } => self.delete_expired(now, key, &context, out),
+                Effect::Settle { key } => self.settle_register(now, key, out),
             }
         }
     }
@@ -156,6 +157,12 @@ impl Node {
         let mutation = Mutation::Delete { context: Some(env.keyring.sign(context, &key)) };
         // The other replicas get the tombstone too, but the delete must not depend on them.
         let write = Write { key, mutation, operation, attempt: 1, w: Level::One, sloppy: false, sent: None };
-        coordinator.start(Origin::Local, Request::Write(write), DELETE_TIMEOUT, &mut env);
+        coordinator.start(Origin::Local, Request::Write(write), REQUEST_TIMEOUT, &mut env);
+    }
+
+    fn settle_register(&mut self, now: Now, key: Bytes, out: &mut Vec<Output>) {
+        let Some((coordinator, mut env)) = self.replication_if_running(now, out) else { return };
+        let read = Read { key, r: Level::Majority, atomic: false };
+        coordinator.start(Origin::Local, Request::Read(read), REQUEST_TIMEOUT, &mut env);
     }
 }

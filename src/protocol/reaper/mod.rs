@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{Applied, Change, Compact, Record, RecordHash, VersionVector};
-use starling_core::config::ReapConfig;
+use starling_core::config::{CLOCK_SKEW_MAX, ReapConfig};
 use starling_core::id::{Actor, NodeId, ReapEpoch};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
@@ -113,6 +113,8 @@ pub enum Effect {
     },
     /// Delete the key's values that the context covers, because they have expired.
     Delete { key: Bytes, context: VersionVector },
+    /// Read the register from a majority, which replaces its abandoned promise with a completed ballot.
+    Settle { key: Bytes },
 }
 
 /// Counters since startup.
@@ -381,6 +383,9 @@ impl Reaper {
 
     /// Carries out the next step of a round.
     fn step(&mut self, slot: Slot, step: Step, env: &mut ReaperEnv<'_>) {
+        if let Some(round) = self.rounds.get_mut(&slot) {
+            env.out.extend(round.take_unsettled().into_iter().map(|key| Effect::Settle { key }));
+        }
         match step {
             Step::Wait => {}
             Step::Read(ask) => self.ask(RequestPurpose::Read(slot), ask, env.out),
@@ -454,7 +459,11 @@ impl Reaper {
                 self.participants
                     .insert(slot, RoundParticipant::new(from, (epoch, proposal), keys, env.writing));
                 self.ask(RequestPurpose::Compare(slot), read(names), env.out);
-                self.set_state(slot, ReapState { raised: epoch, ..state }, env);
+                // This replica may miss the commit, and then coordinate a write on records that the others have
+                // already cleared. So it counts the round's operations as forgotten from now on.
+                let forgotten =
+                    state.forgotten.max(env.node_time.minus(self.config.rest).plus(CLOCK_SKEW_MAX));
+                self.set_state(slot, ReapState { raised: epoch, forgotten, ..state }, env);
             }
             Reap::Commit { slot, digest, epoch, removed, compacted, writing, marks_before } => {
                 let view = env.view.slot(slot);

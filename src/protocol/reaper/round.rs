@@ -47,6 +47,8 @@ pub(super) struct Round {
     marks_before: WallTime,
     /// The records that the round proposes to remove or to compact.
     keys: Vec<(CertifiedKey, Kind)>,
+    /// Deleted registers that cannot be closed yet, because their last ballot has not completed.
+    unsettled: Vec<Bytes>,
     /// How long until the first of the tombstones that were too recent for this round can be collected.
     next_ready_in: Option<Duration>,
     /// Whether the slot may hold more than fits into one round.
@@ -117,6 +119,7 @@ impl Round {
             started: env.node_time,
             marks_before: env.node_time.minus(min_age),
             keys: Vec::new(),
+            unsettled: Vec::new(),
             next_ready_in: None,
             has_more: false,
             has_differences: false,
@@ -184,6 +187,11 @@ impl Round {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
             Kind::LongContext
+        } else if wait == Some(Duration::ZERO) && record.is_register() && !record.is_settled() {
+            // A delayed proposal could still be chosen at the promised ballot, and closing the register would
+            // void it.
+            self.next_ready_in = self.next_ready_in.into_iter().chain([self.min_age]).min();
+            return self.unsettled.push(key);
         } else if wait == Some(Duration::ZERO) && record.is_register() {
             // A deleted register (a key written with CAS) takes two rounds. This round only closes the
             // register, and the next round removes the record.
@@ -201,6 +209,11 @@ impl Round {
             Kind::LongContext
         };
         self.keys.push(((key, hash), kind));
+    }
+
+    /// The registers found since the last call that need a ballot before they can be closed.
+    pub(super) fn take_unsettled(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.unsettled)
     }
 
     /// Continues with the next part of the slot.

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, RecordAge};
 use starling_core::config::Limits;
+use starling_core::consensus::Ballot;
 use starling_core::id::{ClusterId, Incarnation, Lsn, Place};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{Weight, Zone};
@@ -75,6 +76,8 @@ struct Owners {
     clocks_agree: bool,
     /// The deletes of expired values, and the nodes that started them.
     deletes: Vec<(usize, Bytes, VersionVector)>,
+    /// The registers that drivers have asked to settle.
+    unsettled: Vec<Bytes>,
 }
 
 fn view() -> RingView {
@@ -117,6 +120,7 @@ impl Owners {
             available_at: Moment::default(),
             clocks_agree: true,
             deletes: Vec::new(),
+            unsettled: Vec::new(),
         }
     }
 
@@ -150,6 +154,7 @@ impl Owners {
             match effect {
                 Effect::Send { to, message } => self.network.push_back((at, to.0 as usize - 1, message)),
                 Effect::Delete { key, context } => self.deletes.push((at, key, context)),
+                Effect::Settle { key } => self.unsettled.push(key),
                 Effect::Disk { token, mut request } => {
                     // Small pages, so that a slot has several.
                     if let DiskRequest::List { keys_max, .. } = &mut request {
@@ -290,6 +295,34 @@ fn tombstone_held_by_all_replicas_is_removed_everywhere() {
     let counts = owners.owners[driver].reaper.counts();
     assert_eq!((counts.rounds, counts.agreed, counts.reaped), (1, 1, 1));
     assert_eq!(owners.owners[driver].reaper.waiting(&owners.view, &owners.up), 0);
+}
+
+#[test]
+fn replica_that_misses_the_commit_still_counts_the_operations_as_forgotten() {
+    let mut owners = Owners::new();
+    let (slot, lagging) = (Slot::of_key(&key()), (owners.driver(&key()) + 1) % 3);
+    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    owners.pass(LONG, |_, to, message| to != lagging || !matches!(message, Reap::Commit { .. }));
+    assert_eq!(owners.held(&key()).iter().flatten().count(), 1);
+    let (epochs, now) = (&owners.owners[lagging].epochs, owners.now);
+    assert_eq!(epochs.newest(slot).committed, ReapEpoch::default());
+    assert!(epochs.forgotten_before(slot, now, WallTime(BEGIN + now.0 / 1_000)).0 > BEGIN - 100_000);
+}
+
+#[test]
+fn register_is_closed_only_after_its_last_ballot_has_completed() {
+    let mut owners = Owners::new();
+    let ballot = Ballot { round: Timestamp::at(WallTime(BEGIN - 100_000)).0, actor: Actor(7) };
+    let promise = Record::promise(ballot, ReapEpoch::default());
+    (0..3).for_each(|at| owners.store(at, &key(), &promise));
+    owners.pass(Duration::from_secs(30), |_, _, _| true);
+    assert_eq!(owners.held(&key()), vec![Some(promise.clone()); 3], "the proposal may still arrive");
+    assert_eq!(owners.unsettled, [key()]);
+
+    let (state, _) = promise.next_state(ballot, None, WallTime(BEGIN));
+    (0..3).for_each(|at| owners.store(at, &key(), &state));
+    owners.pass(LONG, |_, _, _| true);
+    assert_eq!(owners.held(&key()), [None, None, None]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use super::env::{Origin, ReplicationEnv};
 use super::forward::{Forward, has_queue_elsewhere};
 use super::get;
 use super::key_request::KeyRequest;
-use super::put::{check, uncommitted};
+use super::put::{check, check_operation_is_remembered, uncommitted};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::register::{RegisterProposer, Step};
@@ -489,6 +489,13 @@ impl Operation for ConditionalPut {
                 self.on_read_status(status, env)
             }
             (State::Proposing(proposer), event) => {
+                // While the write waited, tombstone GC may have removed the decision on another attempt.
+                if proposer.is_preparing()
+                    && let Err((outcome, problem)) = check_operation_is_remembered(&self.write, env)
+                {
+                    let outcome = if proposer.may_be_done() { Outcome::Unknown } else { outcome };
+                    return self.finish(uncommitted(outcome, problem), env);
+                }
                 let step = proposer.on_event(event, env);
                 self.on_step(step, env)
             }

@@ -11,8 +11,8 @@ use starling_core::wire::peer::PeerRefusal;
 
 use self::answer::problem_of;
 pub(super) use self::answer::uncommitted;
-use self::check::{can_commit, check_operation_is_remembered, counts_hints, guard_of};
-pub(super) use self::check::{check, check_size};
+use self::check::{can_commit, counts_hints, guard_of};
+pub(super) use self::check::{check, check_operation_is_remembered, check_size};
 use super::conditional_put::ConditionalPut;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};

@@ -164,6 +164,11 @@ impl RegisterProposer {
         self.may_be_done
     }
 
+    /// Whether the proposer has yet to decide the write at its current ballot.
+    pub(super) fn is_preparing(&self) -> bool {
+        matches!(self.phase, Phase::Preparing { .. })
+    }
+
     /// When the current phase started. A state chosen in this phase was the register's latest at some point
     /// after that time.
     pub(super) fn phase_began(&self) -> Moment {
@@ -185,7 +190,10 @@ impl RegisterProposer {
         // If the clocks have jumped back since GC removed the register, only this limit keeps its fencing tokens
         // increasing.
         let collected = env.node.slots.reap_epochs.newest(Slot::of_key(&self.key)).forgotten;
-        let round = Timestamp::at(self.started.max(collected)).0;
+        // Ballots never fall, so one from a clock that is ahead would delay the register's GC for that long.
+        let client_time = self.write.as_ref().map(|write| write.operation.started).unwrap_or_default();
+        let time = if env.node.time().is_known() { self.started } else { client_time };
+        let round = Timestamp::at(time.max(collected)).0;
         planted!(BallotsBeginAnew => let round = 0);
         let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
         self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
@@ -301,7 +309,7 @@ impl RegisterProposer {
                 for record in replies.into_iter().filter_map(|(_, reply)| reply.record) {
                     merged.merge(&record);
                 }
-                // Tombstone GC treats old promises as abandoned, so do not propose at an old ballot.
+                // Tombstone GC in releases before 0.4.0 voids old promises, so do not propose at an old ballot.
                 if self.started.plus(BALLOT_LIFETIME) < env.node.node_time() {
                     self.begin_ballot(env);
                     return Step::Pending;

@@ -27,8 +27,8 @@ pub struct ReapTable {
     durable: BTreeMap<Slot, ReapState>,
     /// The states as of the latest disk request, which may not be synced yet.
     newest: BTreeMap<Slot, ReapState>,
-    /// When this process last learned of a completed round, for each slot.
-    committed_at: BTreeMap<Slot, Moment>,
+    /// When this process last agreed to a round or learned of its completion, for each slot.
+    forgotten_at: BTreeMap<Slot, Moment>,
     /// When this process started. All other rounds completed before then.
     started: Moment,
 }
@@ -42,7 +42,7 @@ impl ReapTable {
                 durable.insert(*slot, codec::decode(bytes)?);
             }
         }
-        Ok(ReapTable { newest: durable.clone(), durable, committed_at: BTreeMap::new(), started: now })
+        Ok(ReapTable { newest: durable.clone(), durable, forgotten_at: BTreeMap::new(), started: now })
     }
 
     /// The durable state of a slot, which is safe to send to other nodes.
@@ -65,15 +65,16 @@ impl ReapTable {
     #[must_use]
     pub fn forgotten_before(&self, slot: Slot, now: Moment, node_time: WallTime) -> WallTime {
         let Some(state) = self.newest.get(&slot) else { return WallTime::default() };
-        let since_round = now.since(self.committed_at.get(&slot).copied().unwrap_or(self.started));
+        let since_round = now.since(self.forgotten_at.get(&slot).copied().unwrap_or(self.started));
         state.forgotten.min(node_time.minus(since_round).plus(CLOCK_SKEW_MAX))
     }
 
     /// Updates the state of a slot. Returns the metadata entry to write.
     #[must_use]
     pub fn set(&mut self, slot: Slot, state: ReapState, now: Moment) -> (MetaKey, Option<Bytes>) {
-        if state.committed > self.newest(slot).committed {
-            self.committed_at.insert(slot, now);
+        let before = self.newest(slot);
+        if state.raised > before.raised || state.committed > before.committed {
+            self.forgotten_at.insert(slot, now);
         }
         self.newest.insert(slot, state);
         (MetaKey::Reaping(slot), Some(codec::encode(&state).into()))

@@ -5,12 +5,14 @@ use std::time::Duration;
 use starling_core::causality::{Condition, Record};
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write};
 use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::reap::ReapState;
 
 use crate::output::{Destination, Output};
 use crate::replication::harness::{
-    B, C, Harness, fetched, get, key, operation, outcome, put_with, write_of, written, written_answer,
+    B, C, Harness, WALL, fetched, get, key, operation, outcome, put_with, write_of, written, written_answer,
 };
 
 fn conditional(condition: Condition, value: &'static str) -> Write {
@@ -64,6 +66,23 @@ fn put_commits_when_a_majority_has_accepted_it() {
     assert_eq!((written.outcome, written.found), (Outcome::Committed, None));
     assert_eq!(harness.stored(), state);
     assert_eq!(state.values(), ["new"]);
+}
+
+#[test]
+fn put_is_not_proposed_if_gc_has_forgotten_its_operation_since_it_started() {
+    let mut harness = Harness::new();
+    harness.send_request(put_if(Condition::Absent, 1));
+    run_disk(&mut harness);
+    let promise = sent_to(B, &harness.fetched_from(B, None)).remove(0);
+    run_disk(&mut harness);
+
+    // The round may have removed the record in which a retry of this operation was refused.
+    let forgotten = WALL.plus(Duration::from_millis(1));
+    let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(0), forgotten };
+    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
+    let out = harness.fetched_from(B, Some(&promise));
+    assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::OperationExpired)));
+    assert!(sent_to(C, &out).is_empty());
 }
 
 #[test]

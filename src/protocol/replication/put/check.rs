@@ -74,7 +74,7 @@ pub(super) fn can_commit(quorum: &Quorum, write: &Write, node: &LocalNode<'_>) -
 
 /// Refuses a retry whose earlier attempts may have been forgotten, because it could apply the operation
 /// twice. Records remember operations for 60 s, and tombstone GC may have removed the whole record.
-pub(super) fn check_operation_is_remembered(
+pub(in crate::replication) fn check_operation_is_remembered(
     write: &Write,
     env: &ReplicationEnv<'_>,
 ) -> Result<(), (Outcome, Problem)> {
