@@ -1,5 +1,5 @@
 # A local three-node cluster for development. The nodes share a development CA, whose key is in the `config` volume.
-# See docs/containers.md for the commands.
+# See docs/operations/containers.md for the commands.
 name: starling
 
 x-node: &node

@@ -1,4 +1,4 @@
-# A three-node cluster. docs/containers.md explains how to create the Secret `starling` and how to scale.
+# A three-node cluster. docs/operations/containers.md explains how to create the Secret `starling` and how to scale.
 apiVersion: v1
 kind: ConfigMap
 metadata:

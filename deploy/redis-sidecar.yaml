@@ -1,5 +1,5 @@
 # An application that uses the cluster of kubernetes.yaml through a Redis client. Replace the `app` container with
-# your own. docs/containers.md explains how to create the Secret `shop-starling`.
+# your own. docs/operations/containers.md explains how to create the Secret `shop-starling`.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -40,7 +40,7 @@
 //! # Working on Starling
 //!
 //! This package only re-exports the member crates of its workspace, which are in `src/`.
-//! `docs/architecture.md` describes them. Start reading at `starling_protocol::node::Node`.
+//! `docs/contributing/architecture.md` describes them. Start reading at `starling_protocol::node::Node`.
 
 #[cfg(feature = "client")]
 #[doc(inline)]

@@ -19,16 +19,18 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The Markdown files directly in `folder`, as sorted paths relative to the repository root.
+/// The Markdown files under `folder`, as sorted paths relative to the repository root.
 fn pages(folder: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root().join(folder)).unwrap() {
         let path = entry.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "md") {
-            found.push(format!("{folder}/{}", path.file_name().unwrap().to_str().unwrap()));
+        let name = format!("{folder}/{}", path.file_name().unwrap().to_str().unwrap());
+        if path.is_dir() {
+            found.extend(pages(&name));
+        } else if name.ends_with(".md") {
+            found.push(name);
         }
     }
-    assert!(!found.is_empty(), "no pages in {folder}");
     found.sort();
     found
 }
@@ -67,17 +69,8 @@ fn functions(folder: &Path, found: &mut BTreeSet<String>) {
 fn files_named_in_docs_exist() {
     let mut missing = Vec::new();
     let mut seen = 0;
-    let mut documents = pages("docs/design");
-    for document in [
-        "README.md",
-        "docs/architecture.md",
-        "docs/patterns.md",
-        "docs/lab.md",
-        "docs/repair.md",
-        "docs/operations.md",
-    ] {
-        documents.push(document.to_owned());
-    }
+    let mut documents = pages("docs");
+    documents.push("README.md".to_owned());
     for document in &documents {
         for name in quoted(&read(document)) {
             if name.ends_with(".rs") && !name.contains(' ') {
@@ -111,7 +104,7 @@ fn tests_cited_in_docs_exist() {
     for folder in ["src", "tests"] {
         functions(&root().join(folder), &mut functions_found);
     }
-    let named = proofs("docs/patterns.md");
+    let named = proofs("docs/contributing/patterns.md");
     assert!(named.len() > 15, "only {} tests found: the check would prove nothing", named.len());
     let missing: Vec<&String> = named.iter().filter(|name| !functions_found.contains(*name)).collect();
     assert!(missing.is_empty(), "{missing:#?}");
@@ -126,7 +119,7 @@ fn scenarios() -> BTreeSet<String> {
 
 #[test]
 fn scenarios_on_the_patterns_page_exist() {
-    let text = read("docs/patterns.md");
+    let text = read("docs/contributing/patterns.md");
     let rows = text.lines().filter(|line| line.starts_with("| ")).skip(2);
     let named: BTreeSet<String> = rows.filter_map(|row| row.rsplit(" | ").nth(1)).flat_map(quoted).collect();
     assert!(named.len() > 10, "only {} scenarios found: the check would prove nothing", named.len());
@@ -180,10 +173,10 @@ fn scenarios_and_the_design_pages_name_each_other() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// The tree in `docs/architecture.md` lists every directory in `src`, `src/core` and `src/protocol`.
+/// The tree in `docs/contributing/architecture.md` lists every directory in `src`, `src/core` and `src/protocol`.
 #[test]
 fn the_architecture_lists_all_modules() {
-    let text = read("docs/architecture.md");
+    let text = read("docs/contributing/architecture.md");
     let tree = text.split("```text").nth(1).unwrap().split("```").next().unwrap();
     let listed: BTreeSet<&str> =
         tree.lines().filter_map(|line| line.split_once("── ")?.1.split(['/', ' ']).next()).collect();
@@ -199,9 +192,11 @@ fn the_architecture_lists_all_modules() {
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
 #[test]
 fn rust_examples_in_docs_are_excerpts_of_tested_files() {
-    for (page, source) in
-        [("README.md", "tests/examples/read_modify_write.rs"), ("docs/client.md", "tests/client/manual.rs")]
-    {
+    for (page, source) in [
+        ("README.md", "tests/examples/read_modify_write.rs"),
+        ("docs/applications/client.md", "tests/client/manual.rs"),
+        ("docs/applications/client-coordination.md", "tests/client/manual.rs"),
+    ] {
         let source: Vec<String> = read(source).lines().map(|line| line.trim().to_owned()).collect();
         let text = read(page);
         let programs: Vec<&str> =
@@ -231,7 +226,7 @@ fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
 #[cfg(feature = "cli")]
 #[test]
 fn metrics_page_lists_all_status_fields() {
-    let text = read("docs/metrics.md");
+    let text = read("docs/reference/metrics.md");
     // The Prometheus metrics earlier on the page are checked in `tests/system/operations`.
     let (_, text) = text.split_once("\n## Status\n").unwrap();
     let first_cells = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
@@ -268,7 +263,6 @@ fn anchors(text: &str) -> BTreeSet<String> {
 fn links_to_headings_resolve() {
     let mut documents = vec!["README.md".to_owned()];
     documents.extend(pages("docs"));
-    documents.extend(pages("docs/design"));
     let (mut seen, mut broken) = (0, Vec::new());
     for document in &documents {
         let path = root().join(document);

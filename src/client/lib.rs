@@ -271,7 +271,7 @@ impl Client {
     /// Watches the keys that start with `prefix`, from the moment the returned future resolves.
     ///
     /// Changes are delivered at least once, and in causal order for each key, even while nodes fail, join or
-    /// leave. See `docs/watch.md` for the limits.
+    /// leave. See `docs/applications/watches.md` for the limits.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,4 @@
-//! A scenario as a guided tour. Its comments are the explanations; `docs/scenarios.md` has their format.
+//! A scenario as a guided tour. Its comments are the explanations; `docs/lab/scenarios.md` has their format.
 
 use serde::Serialize;
 use starling_check::scenario::Scenario;

@@ -1,4 +1,4 @@
-//! Bounds on what clients can make the gateway store or compute. `docs/redis.md` lists them for users.
+//! Bounds on what clients can make the gateway store or compute. `docs/applications/redis-reference.md` lists them for users.
 
 use std::time::Duration;
 

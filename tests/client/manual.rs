@@ -1,4 +1,4 @@
-//! The examples of `docs/client.md`, run against real nodes. The page quotes them word for word.
+//! The examples of `docs/applications/client.md`, run against real nodes. The page quotes them word for word.
 
 use std::error::Error;
 

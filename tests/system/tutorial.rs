@@ -1,4 +1,4 @@
-//! Runs the commands in `docs/tutorial.md` on a real lab, and compares their output with the page.
+//! Runs the commands in `docs/start/tutorial.md` on a real lab, and compares their output with the page.
 //!
 //! The commands run in a single `sh`, as a reader would type them. Only `apt-cache` is replaced, by a script
 //! that prints a smaller package index. [`shape`] defines which words may differ between runs.
@@ -163,7 +163,7 @@ impl Drop for Shell {
 
 #[test]
 fn tutorial_commands_print_the_documented_output() {
-    let steps = steps(include_str!("../../docs/tutorial.md"));
+    let steps = steps(include_str!("../../docs/start/tutorial.md"));
     assert!(steps.len() > 30, "only {} commands found: the test would prove nothing", steps.len());
     let mut shell = Shell::new();
     for Step { line, command, shown } in steps {
@@ -175,7 +175,7 @@ fn tutorial_commands_print_the_documented_output() {
             }
             assert!(
                 only_reads(&command) && Instant::now() < deadline,
-                "docs/tutorial.md, line {line}: $ {command}\nshown:\n{}\n\nprinted:\n{}",
+                "docs/start/tutorial.md, line {line}: $ {command}\nshown:\n{}\n\nprinted:\n{}",
                 shown.join("\n"),
                 printed.join("\n")
             );

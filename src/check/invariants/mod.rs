@@ -1,7 +1,7 @@
 //! The store's invariants, with one checker per file for those that clients can observe.
 //!
 //! A checker needs only a [`History`], so it works on real clusters too. The numbers match
-//! `docs/simulator.md` and appear in every report.
+//! `docs/contributing/checkers.md` and appear in every report.
 //!
 //! | # | history checker | checker in `sim::invariants` | what it examines |
 //! | --- | --- | --- | --- |
@@ -145,7 +145,7 @@ pub enum Invariant {
 }
 
 impl Invariant {
-    /// Its number in `docs/simulator.md`; 0 for [`Invariant::NoMalfunction`].
+    /// Its number in `docs/contributing/checkers.md`; 0 for [`Invariant::NoMalfunction`].
     #[must_use]
     pub fn number(self) -> u8 {
         match self {

@@ -17,7 +17,7 @@
 //! * [`run`] runs the steps on a [`target::ScenarioTarget`], using [`clients`] to send requests and
 //!   [`report_text`] to format the report.
 //!
-//! The language is described in `docs/scenarios.md`.
+//! The language is described in `docs/lab/scenarios.md`.
 
 pub mod clients;
 pub mod command;

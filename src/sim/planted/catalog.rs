@@ -1,6 +1,6 @@
 //! The catalogue of planted bugs, with the checkers that find them.
 //!
-//! It drives the searches for seeds that expose each bug, and a test compares it with `docs/planted-bugs.md`.
+//! It drives the searches for seeds that expose each bug, and a test compares it with `docs/contributing/planted-bugs.md`.
 
 mod features;
 mod ring_changes;
@@ -17,7 +17,7 @@ use super::profiles::{self, Profile};
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) bug: Planted,
-    /// Its number in `docs/planted-bugs.md`. Most bugs from our own model have the prefix "own".
+    /// Its number in `docs/contributing/planted-bugs.md`. Most bugs from our own model have the prefix "own".
     pub(super) number: &'static str,
     pub(super) name: &'static str,
     /// The store that shipped it, or another source.

@@ -3,7 +3,7 @@
 //!
 //! `cargo test --lib planted` searches for each bug once.
 //! `STARLING_BANK=full cargo test --lib planted -- --nocapture` searches from [`STARTS`] starting seeds, and
-//! prints the table for `docs/planted-bugs.md`.
+//! prints the table for `docs/contributing/planted-bugs.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -314,7 +314,7 @@ fn budgets_are_within_the_documented_limit() {
 /// Compares the document with the catalogue, except for the measured columns, which come from a full run.
 #[test]
 fn document_lists_the_catalog() {
-    let document = include_str!("../../../docs/planted-bugs.md");
+    let document = include_str!("../../../docs/contributing/planted-bugs.md");
     let rows: Vec<Vec<&str>> =
         document.lines().map(|line| line.split('|').map(str::trim).collect()).collect();
     let is_there = |wanted: &[&str]| rows.iter().any(|row| wanted.iter().all(|cell| row.contains(cell)));

@@ -1,4 +1,4 @@
-"""The application in docs/testing.md. `deposit` has a retry bug, which `deposit_once` fixes."""
+"""The application in docs/applications/testing.md. `deposit` has a retry bug, which `deposit_once` fixes."""
 
 import os
 import time

@@ -1,5 +1,5 @@
 //! Benchmarks Starling against etcd and Valkey: three local nodes of each, the same workload from one
-//! generator, one store at a time. See `docs/performance.md` for how to run it and read the results.
+//! generator, one store at a time. See `docs/operations/performance.md` for how to run it and read the results.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 #![allow(clippy::disallowed_types, reason = "nothing here depends on the order of a hash map")]

@@ -1,4 +1,4 @@
-//! The certificate profile in `docs/certificates.md`: its OpenSSL example works, and certificates that deviate from it are
+//! The certificate profile in `docs/operations/certificates.md`: its OpenSSL example works, and certificates that deviate from it are
 //! rejected.
 
 use std::process::Command;
@@ -12,8 +12,9 @@ const DNS: &str = "DNS:node.starling.internal";
 
 /// Runs the documented example followed by `more`, which may call the example's `issue` function.
 fn run_example(place: &Place, more: &str) {
-    let (_, section) =
-        include_str!("../../../docs/certificates.md").split_once("## Certificate profile").unwrap();
+    let (_, section) = include_str!("../../../docs/operations/certificates.md")
+        .split_once("## Certificate profile")
+        .unwrap();
     let example = section.split_once("```sh").unwrap().1.split_once("```").unwrap().0;
     let script = format!("{}{more}", example.replace("192.0.2.1", "127.0.0.1"));
     let ran = Command::new("sh").args(["-ec", &script]).current_dir(place.path("")).output().unwrap();

@@ -63,13 +63,13 @@ fn curl_speaks_tls_with_the_role_of_its_certificate() {
     }
 }
 
-/// Runs the commands in `docs/http.md` and compares their output with the page. `…` matches anything.
+/// Runs the commands in `docs/applications/http.md` and compares their output with the page. `…` matches anything.
 #[test]
 fn curl_prints_what_the_manual_shows() {
     if !is_installed(&["curl", "--version"], "apt install curl") {
         return;
     }
-    let manual = include_str!("../../../docs/http.md");
+    let manual = include_str!("../../../docs/applications/http.md");
     let blocks: String =
         manual.split("```console").skip(1).map(|rest| rest.split("\n```").next().unwrap()).collect();
     let steps: Vec<(&str, &str)> =

@@ -1,4 +1,4 @@
-//! The nginx configuration of `docs/http.md`, in front of a real node.
+//! The nginx configuration of `docs/operations/http.md`, in front of a real node.
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
@@ -14,7 +14,7 @@ const NGINX: &str = "/usr/sbin/nginx";
 /// Starts nginx with the documented configuration and these two upstream servers.
 fn start_nginx(cluster: &Cluster, upstreams: [&str; 2]) -> (Process, Http) {
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let manual = include_str!("../../../docs/http.md");
+    let manual = include_str!("../../../docs/operations/http.md");
     let documented = manual.split_once("```nginx").unwrap().1.split_once("```").unwrap().0;
     let documented = documented
         .replace("192.0.2.1:7480", upstreams[0])

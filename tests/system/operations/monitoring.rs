@@ -70,7 +70,7 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
                 .replace("$__rate_interval", "1m"),
         );
     }
-    let words = [ALERTS, include_str!("../../../docs/metrics.md")]
+    let words = [ALERTS, include_str!("../../../docs/operations/monitoring.md")]
         .map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
     let names = words.into_iter().flatten().filter(|word| word.starts_with("starling_") && word.len() > 9);
     names.for_each(|name| has_series(&format!("{name} or {name}_bucket")));

@@ -81,7 +81,8 @@ fn redis_libraries_see_no_errors_while_a_node_is_killed_or_partitioned() {
 /// Runs the page's code blocks in one language as a single program. A comment `prints: TEXT` states a line of
 /// its output.
 fn run_recipes(language: &str, interpreter: &[&str]) {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis.md")).unwrap();
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/applications/redis.md")).unwrap();
     let program: String =
         page.split("```").filter_map(|block| block.strip_prefix(&format!("{language}\n"))).collect();
     let expected = Vec::from_iter(program.lines().filter_map(|line| Some(line.split_once(" prints: ")?.1)));

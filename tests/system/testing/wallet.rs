@@ -1,4 +1,4 @@
-//! The application in `docs/testing.md`.
+//! The application in `docs/applications/testing.md`.
 
 use std::fs;
 
@@ -40,7 +40,7 @@ fn python_on_the_page_is_taken_from_the_tested_files() {
     let read = |path: &str| fs::read_to_string(format!("{ROOT}/{path}")).unwrap();
     let files = ["wallet.py", "test_wallet.py", "test_lost_reply.py"];
     let source = files.map(|file| read(&format!("tests/examples/wallet/{file}"))).concat();
-    let page = read("docs/testing.md");
+    let page = read("docs/applications/testing.md");
     let blocks = Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("python\n")));
     assert!(blocks.len() >= 3);
     for excerpt in blocks.iter().flat_map(|block| block.split("\n\n\n")) {

@@ -95,7 +95,7 @@ pub(super) fn credentials_in(files: &CredentialFiles, config: &ServerConfig) -> 
     credentials.verify_as_server().map_err(|problem| {
         format!(
             "no peer or client could connect to a node with the certificate {file}: {problem}. Issue another one \
-             with `starling cert node`, or follow the certificate profile in docs/certificates.md"
+             with `starling cert node`, or follow the certificate profile in docs/operations/certificates.md"
         )
     })?;
     Ok(credentials)
