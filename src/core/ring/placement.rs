@@ -208,7 +208,8 @@ fn in_order(members: &[RingMember]) -> Vec<RingMember> {
 /// Random variation grows with the square root of the load, so it matters more when each node has few slots.
 /// At 1,000 nodes, a cap of 1.05 times the fair share would displace every third slot, and a join would move
 /// 1.7 times as many slots as necessary. The cap therefore widens as the ring grows. It starts wider when
-/// zones compete for slots, because zone quotas displace slots too.
+/// zones compete for slots, because zone quotas displace slots too. With a cap of 1.05 there, a join would move
+/// 1.3 to 1.45 times as many slots as necessary.
 ///
 /// Each cap is rounded up or down pseudo-randomly, based on the member's place. If all caps were rounded up,
 /// a join that lowers the cap from 56 slots to 55 would push a slot out of every full node at once. Measured

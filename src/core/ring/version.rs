@@ -5,6 +5,10 @@
 //! their slots in the background. In the *joint* stage, requests need a quorum under both lists, as in Raft's
 //! joint consensus. A change of the replication factor takes the same steps.
 //!
+//! The joint quorum is a majority of *each* list, at that list's own size. Take a change from A B C to A B C D E.
+//! One majority of the union would not do, because C, D and E are no majority of the old list. Nor would the old
+//! quorum size for both lists, because A and B are no majority of the new one.
+//!
 //! ```text
 //! stable(M) ──prepare──▶ preparing(M, M') ──enter_joint──▶ joint(M, M') ──finish──▶ stable(M')
 //!     ▲                        │                               │

@@ -16,7 +16,8 @@
 //!
 //! Members record a run only once it counts towards quorums, because until then it has acknowledged nothing.
 //! This matters when a copy is started while the original is still running. The members that know a later
-//! boot record reject the copy, so it is never confirmed, and the remaining members never record it.
+//! boot record reject the copy, so it is never confirmed, and the remaining members never record it. Confirming
+//! a run costs one sync per start. Until a rejected copy exits, members may send it replies meant for the original.
 //!
 //! Within one data directory, log positions and incarnations only increase. A node that returns without its
 //! disk creates a new directory, numbered higher than all previous ones.
@@ -30,11 +31,12 @@ use crate::id::{Incarnation, Lsn};
 /// own disk was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BootRecord {
-    /// The incarnation that created the data directory: the node's first start or its latest recovery.
+    /// The incarnation that created the data directory: the node's first start or its latest recovery. It is
+    /// needed because log positions restart at zero after a recovery.
     pub directory: Incarnation,
     /// The incarnation of this run.
     pub incarnation: Incarnation,
-    /// A random id for this run.
+    /// A random id for this run. It tells a copy from its original, since both continue from the same incarnation.
     pub nonce: u64,
     /// The position of the last durable log entry, ignoring entries that only record facts about other
     /// members.
@@ -83,6 +85,9 @@ impl BootClaim {
     /// `remembers` is a peer's boot record for this node. Returns whether this process has all the data that
     /// the node had made durable according to that record. If not, the process is running on an older copy of
     /// the directory, or alongside another process with the same identity.
+    ///
+    /// The record is compared with `last`, not with the current position. A stale copy in a crash loop writes a few
+    /// entries at every start, so its position would eventually overtake the one that the peer remembers.
     #[must_use]
     pub fn comes_after(&self, remembers: &BootRecord) -> bool {
         let BootClaim { now, last, .. } = self;

@@ -27,10 +27,13 @@
 //!
 //! A node that has lost its disk chooses its generation from what a majority of the members remember. So it
 //! opens no slot until every such majority includes a source that has stored the new generation. If it lost its
-//! disk again before that, it could choose the same generation twice.
+//! disk again before that, it could choose the same generation twice (`unannounced_recovery`).
 //!
 //! A slot is *copied* from a source once this node has merged everything that the source held at some moment
 //! after the fence. Later writes arrive through normal replication.
+//!
+//! A rebuild has its own messages, because anti-entropy's `Records` are not acknowledged and so cannot prove that a
+//! slot is complete. It also compares full 64-bit hashes, because a collision would make it skip missing data.
 //!
 //! A source whose own copy of the slot is not *readable* (cannot serve reads) does not count towards the
 //! replicas needed, since it may have lost acknowledged writes too. But once the slot has been copied from

@@ -226,7 +226,7 @@ impl RebuildSource {
         let is_open = |slot: &Slot| context.wanted.contains(*slot) && !self.copied.contains(*slot);
         while self.differing.pop_front_if(|slot| !is_open(slot)).is_some() {}
         // After a lost disk, a slot refuses writes until it has been compared, so comparisons take priority
-        // over pulls.
+        // over pulls. Comparing all slots takes up to 16 round trips.
         let is_urgent = |slot: &Slot| {
             context.rebuildable.contains(*slot) && !self.compared.contains(*slot) && is_open(slot)
         };

@@ -875,7 +875,9 @@ impl Membership {
     fn on_ping(&mut self, from: NodeId, known: (Incarnation, u32), health: Health, out: &mut Vec<Effect>) {
         let own = self.table.own().age();
         // If the sender holds a newer entry for this node, it answers the entry sent below with a correction.
-        // This node then decides whether to supersede the newer entry or to exit.
+        // This node then decides whether to supersede the newer entry or to exit. It must not decide on the ping
+        // alone, which omits the amnesia generation: an old process could mistake its replacement for an earlier
+        // start, and raise its own incarnation above the replacement's.
         if known == own && health != Health::Alive {
             self.refute();
         }

@@ -63,6 +63,7 @@ impl Node {
         self.synchronisation.note_copying(now.monotonic, self.antientropy.unsynchronised(), received);
         let mut entries: Vec<_> = gained.into_iter().collect();
         if let Some(ring) = self.ring.current() {
+            // Hints that this node holds for a gained slot become its own records (`hint_of_a_new_owner`).
             entries.extend(self.handoff.on_ring_change(own, ring, &view, before));
         }
         if !entries.is_empty() {
@@ -95,7 +96,8 @@ impl Node {
         self.finish_synchronisation(out);
     }
 
-    /// Stops this node if it has left the ring and its data is no longer needed.
+    /// Stops this node if it has left the ring and its data is no longer needed. The other nodes do not wait for a
+    /// released node, and refuse its late messages because those carry an older ring version.
     pub(super) fn stop_if_released(&mut self, out: &mut Vec<Output>) {
         let ring = self.ring().filter(|ring| ring.is_released(self.id()));
         if let Some(is_lost) = ring.map(|ring| ring.is_lost(self.id())) {
@@ -123,7 +125,8 @@ impl Node {
     }
 
     /// Whether the change makes this node the only replica of a slot that it is still rebuilding. The change
-    /// has to wait, because afterwards there would be no replica left to rebuild the slot from.
+    /// has to wait, because afterwards there would be no replica left to rebuild the slot from
+    /// (`last_replica_is_rebuilding`).
     fn rebuilds_last_replica(&self, view: &RingView) -> bool {
         planted!(LastReplicaNotRebuilt => return false);
         let rebuilding = view.changed_slots() & &self.recovery.slots().incomplete();

@@ -256,7 +256,8 @@ impl Recovery {
             Event::RingChanged => {
                 // The data directory may be a stale copy, in which case its slots were opened under an
                 // outdated ring. Close all slots and check them again, against their new replicas. Those that
-                // pass reopen within this call.
+                // pass reopen within this call. A gained slot stays closed until its replicas have confirmed
+                // (`backup_gains_slots`), even if other slots are already open (`backup_learns_ring_late`).
                 if !self.is_ring_confirmed(env.membership) {
                     self.slots.close_until_confirmed();
                     self.release_unowned(env);

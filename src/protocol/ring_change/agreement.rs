@@ -67,7 +67,10 @@ pub enum Effect {
 ///
 /// A member that loses its disk forgets its promises, so they must stop counting. A voter therefore promises
 /// only if it knows of the same data losses as the proposer, and a proposer that learns of another loss
-/// starts phase 1 again; see [`set_generations`](Agreement::set_generations).
+/// starts phase 1 again; see [`set_generations`](Agreement::set_generations). Otherwise, two rings could be chosen
+/// as one version (`forgotten_promise`). The rule is sufficient because every majority that includes the forgotten
+/// promise also includes a member that replied to the vote recovery, and so knows of the loss. Nodes of release
+/// 0.2.0 neither send nor check the digest of the losses.
 ///
 /// # Contract
 /// As for [`Membership`](crate::membership::Membership): call [`tick`](Agreement::tick) once
@@ -451,7 +454,8 @@ impl Agreement {
         self.voter = voter;
         if let Some(accepted) = self.voter.accepted() {
             // The version may be chosen, and this node may have moved past it before it lost its disk. It
-            // helps to decide the version, and then recovers its state for the one after.
+            // helps to decide the version, and then recovers its state for the one after. Without its vote, too
+            // few members might be left to choose the version (`two_disks_lost_in_a_vote`).
             self.propose(now, accepted.value.clone(), &[], out);
         } else {
             self.forgotten = None;

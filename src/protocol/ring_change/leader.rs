@@ -41,7 +41,8 @@ const BLOCKED_VALID: Duration = Duration::from_secs(2);
 /// How long the leader waits for stragglers once a majority of every slot's new replicas has synchronised.
 const STRAGGLERS_MAX: Duration = Duration::from_secs(10);
 
-/// The backoff after a cancelled change. It doubles each time.
+/// The backoff after a cancelled change. It doubles each time. Meanwhile the copied records are gradually removed, like
+/// any records of slots that a node does not store, and the next attempt continues from what is left.
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(60);
 

@@ -75,7 +75,8 @@ impl Synchronisation {
         // A write in flight may now be out of date, so write the current state again after it.
         let is_saving = self.being_saved.take().is_some();
         let before = self.gained.clone();
-        // Some slots may be left over from an earlier change that this node did not finish.
+        // Some slots may be left over from an earlier change that ended while this node was unreachable. They must
+        // still be copied, even if another change has begun (`owner_misses_two_changes`).
         self.gained.intersect(&view.owned_slots(own));
         let changed = view.changed_slots() & &view.next_slots(own);
         let gained = changed.clone() - &view.ring().slots_of(own);
