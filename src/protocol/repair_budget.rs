@@ -24,8 +24,8 @@ const EASE_MIN: u64 = 50;
 /// How much the rate recovers with each on-time timer, in thousandths of the configured rate.
 const EASE_STEP: u64 = 25;
 
-/// A lowered rate ends once no timer has measured the load for this long. Only anti-entropy and rebuilds
-/// report their timers, so tombstone GC would otherwise be left with whatever rate they ended on.
+/// A lowered rate ends once no timer has measured the load for this long. Only hint replay, anti-entropy and
+/// rebuilds report their timers, so tombstone GC would otherwise be left with whatever rate they ended on.
 const EASE_LASTS: Duration = Duration::from_secs(5);
 
 /// An adaptive rate limiter shared by all repair work: hint replay, read repair, anti-entropy, rebuilds,
@@ -142,6 +142,8 @@ impl RepairBudget {
     /// Charges one read repair. Returns false if the budget is in debt, in which case anti-entropy repairs
     /// the replica later. Read repairs are not queued: each would hold a whole record in memory, and another
     /// read may repair the key first.
+    ///
+    /// The write-back of an atomic read is not charged, because a client is waiting for it.
     pub fn charge_read_repair(&mut self, now: Moment, bytes: u64) -> bool {
         if self.available_at(now) > now {
             self.read_repairs.left += 1;

@@ -1,5 +1,7 @@
 //! Packs adjacent entries of an ordered map into *blocks*, because each sled value costs about a hundred
 //! bytes of memory, and a sled operation takes about as long for a block as for a single entry.
+//! With a million keys, compressed blocks of headers took less CPU time and memory than either uncompressed
+//! blocks or one sled entry per header.
 //!
 //! A block is stored under its last key, so a key belongs to the first block whose last key is greater than
 //! or equal to it.

@@ -135,6 +135,8 @@ impl FoundLog {
     ///
     /// Because every start begins a new segment, the bytes after a torn tail are never overwritten, and no
     /// later recovery can misinterpret them.
+    ///
+    /// A segment whose entries are not known to be synced is rewritten, since its last sync may have failed.
     pub(super) fn resume(mut self, segment_bytes: u64) -> io::Result<SegmentedLog> {
         fs::create_dir_all(&self.folder)?;
         for closed in &self.closed {

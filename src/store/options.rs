@@ -63,6 +63,9 @@ impl DiskOptions {
 
     /// The cache size to configure in sled: its largest share of `cache_bytes`. sled rejects a tiny cache,
     /// hence the minimum.
+    ///
+    /// sled cannot reload a page until its latest change is synced. If the headers far exceed this cache, a
+    /// request during a flush can therefore wait for one sync.
     pub(super) fn page_cache_bytes(&self) -> u64 {
         (self.cache_bytes / 5 * 3).max(1 << 20)
     }

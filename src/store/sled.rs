@@ -40,6 +40,8 @@ use super::opening::database_bytes;
 
 /// A block is split when it exceeds this size before compression. Larger blocks save memory, but every update
 /// rewrites its whole block, and every cache miss reads a page of up to 16 blocks.
+/// sled may have to read that page in up to ten fragments. A page typically holds about 80 headers, and a flipped
+/// bit in it costs all of their slots, whereas one in the value log costs a single record.
 const BLOCK_BYTES: u16 = 768;
 
 /// Blocks sort before this key. The keys after it hold the store's metadata.

@@ -2,6 +2,7 @@
 //!
 //! The store thread competes with requests for CPU time and for the disk. Its jobs are therefore short, and
 //! it rests after each one unless its work is urgent.
+//! At full speed a flush would occupy a core for seconds, and all replicas flush at about the same time.
 
 use std::time::{Duration, Instant};
 

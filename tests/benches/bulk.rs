@@ -8,6 +8,10 @@
 //! One request per millisecond is echoed while 256 KiB of bulk data is sent 64 times per second. That is 16
 //! MiB/s, the default limit for repair traffic. One run measures every mode, both on a clean loopback link
 //! and on one with 5 ms of delay and 1 % loss.
+//!
+//! The separate stream makes little difference on loopback, but lowers p99 many times over on the lossy link.
+//! There, p99 is even higher with no bulk data than with a separate stream, because QUIC is slow to notice a
+//! lost datagram when no other datagram follows it.
 #![expect(clippy::unwrap_used, reason = "a benchmark may panic on any error")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 

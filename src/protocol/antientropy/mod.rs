@@ -15,7 +15,8 @@
 //! ```
 //!
 //! A missing record is never interpreted as a deletion, so a replica that has lost data cannot erase it
-//! elsewhere.
+//! elsewhere. DottedDB, a research store, does infer deletion: a write that a node has seen but no longer stores
+//! counts as deleted. That keeps contexts short, but repair would spread one replica's silent loss to all others.
 //!
 //! This module also rebuilds lost slots and copies slots during ring changes; see `rebuild`.
 

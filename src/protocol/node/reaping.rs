@@ -148,6 +148,7 @@ impl Node {
     }
 
     /// Coordinates an ordinary delete. If the key is a register, the delete becomes a conditional one.
+    /// Its condition is that the register has no visible value. Like any delete, it is accepted on a full disk.
     fn delete_expired(&mut self, now: Now, key: Bytes, context: &VersionVector, out: &mut Vec<Output>) {
         let operation = OperationId { started: self.membership.time(now).now, nonce: self.rng.bits() };
         self.counts.expired_deletes += 1;

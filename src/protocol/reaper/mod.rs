@@ -53,6 +53,7 @@ use crate::slots::reap::ReapTable;
 use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
 /// The maximum number of concurrent rounds. Running several lets them share a log sync.
+/// A round costs each replica two small messages and two syncs.
 const ROUNDS_MAX: usize = 8;
 
 /// The backoff after a slot's first failed round; doubles up to `RETRY_MAX`.

@@ -240,6 +240,9 @@ impl Round {
 
     /// Returns the proposal for the other replicas, at most once. It is sent only after the driver's own
     /// agreement is durable, so that a crash cannot make the driver reuse the epoch.
+    ///
+    /// It is never resent under the same epoch, because a replica's reply must describe what it held *before*
+    /// raising the epoch.
     pub(super) fn take_proposal(&mut self, (round, proposal): (ReapEpoch, u64)) -> Option<Reap> {
         let is_current = self.is_current(round, proposal);
         let Stage::Proposed { message, is_sent, .. } = &mut self.stage else { return None };

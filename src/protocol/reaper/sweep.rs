@@ -13,6 +13,7 @@ const SLOTS_PER_STEP: u16 = 64;
 const STEPS_PER_PASS: u16 = SLOTS / SLOTS_PER_STEP;
 
 /// How much faster the first pass runs, to rediscover the candidates lost in the restart.
+/// With the default of one pass an hour, the first takes ten minutes.
 const FIRST_PASS_SPEEDUP: u32 = 6;
 
 /// The position of the sweep.

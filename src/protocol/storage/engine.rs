@@ -334,6 +334,10 @@ impl<S: Store> Engine<S> {
 
     /// Checks whether each key has the given hash. Also returns the latest LSN that the matching records
     /// depend on.
+    ///
+    /// A digest read does not set `verifies_values`, and so does not notice a corrupt body. That is safe: the
+    /// hash is still that of the latest record, and the value comes from a replica that has verified it. The
+    /// body must be verified before a former replica is allowed to delete its copy.
     fn compare(
         &mut self,
         records: PerKey<(Bytes, RecordHash)>,

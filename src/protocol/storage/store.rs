@@ -59,6 +59,9 @@ pub trait Store {
 
     /// Applies each replacement in order, then records that the log has been applied up to `through`. Not
     /// atomic, and not durable until the next checkpoint.
+    ///
+    /// Records are replaced, not merged. A merge could resurrect a value if the key was deleted,
+    /// garbage-collected and written again since the store was last written.
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError>;
 
     /// Writes key index entries, which must be sorted by key. Not durable until the next checkpoint.

@@ -7,6 +7,8 @@
 //! 3. Once requests use the new store, delete the old one.
 //!
 //! After a crash, the next start deletes whichever of the two stores is not current.
+//!
+//! Abandoning the copy is simpler than writing to both databases. During the copy, each has its own cache.
 
 use std::error::Error;
 use std::fs::File;

@@ -8,6 +8,11 @@
 //!
 //! The store thread does this in small steps between flush batches, so no key changes while it is being
 //! moved. The store is complete after every step, so a compaction can be abandoned at any time.
+//! It keeps no state on disk: the segments that it has partly emptied are the first choice of the next one.
+//!
+//! WiscKey scans the value log instead, and looks up each key. Scanning the headers reads no garbage, needs no
+//! keys in the log, and updates each block once for all victims. Reusing the gaps in place would avoid moving
+//! values, but would rewrite a whole page of the file for each small value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

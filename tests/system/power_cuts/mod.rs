@@ -4,8 +4,16 @@
 //! cut, a model replays the journal up to one call and writes out the data directory, minus some of the
 //! unsynced changes. A node must start on that directory and return every write that had been acknowledged.
 //!
-//! `STARLING_POWER_CUTS=100` runs 100 cuts for each workload profile. Set `STARLING_PROFILE` to run just one
-//! profile, and `STARLING_SEED` to select different workloads and cuts.
+//! The node is killed and restarted twice during the workload. `file_system::Loss` lists what can happen to the
+//! unsynced changes. The model assumes that a 512-byte sector is written atomically, and that changes to one
+//! directory persist in order.
+//!
+//! A plain `cargo test` runs 24 cuts with the `mixed` profile, and 12 each with `migration` and `shrink`. It also
+//! verifies that the test fails when syncs are disabled for the log, sled, the value log or their directories.
+//!
+//! `STARLING_POWER_CUTS=100` runs 100 cuts for each of the six workloads in `profiles`. Set `STARLING_PROFILE` to
+//! run just one profile, `STARLING_SEED` to select different workloads and cuts, and `STARLING_OLD=PATH` to test
+//! another binary. `TMPDIR=/dev/shm` speeds the test up.
 
 mod file_system;
 mod journal;
