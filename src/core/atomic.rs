@@ -18,6 +18,8 @@ use crate::wire::client::{Replace, Written};
 
 /// The reservation that a client asks for after one conflict. Each further conflict quadruples it, until it
 /// is long enough for the client's round trip.
+/// A nearby client thus commits within two passes through the key's queue, and one that needs a second, within
+/// five.
 const RESERVATION_MIN: Duration = Duration::from_millis(16);
 
 /// The longest time for which a coordinator reserves a key.
@@ -56,7 +58,8 @@ impl Updater {
         self.snapshot.as_ref()
     }
 
-    /// The request that replaces the [snapshot](Updater::snapshot), or fetches one if there is none.
+    /// The request that replaces the [snapshot](Updater::snapshot), or fetches one if there is none. The expiry
+    /// is an absolute time, so that a TTL does not drift when an update keeps it.
     #[must_use]
     pub fn replace(&self, value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
         let Some(snapshot) = &self.snapshot else { return Replace::FETCH };

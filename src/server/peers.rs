@@ -37,6 +37,9 @@ const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 /// retransmissions until the idle timeout, and recovery could take that long after a partition heals. A link
 /// does not become stale while nothing is sent on it: most pairs of nodes in a large cluster exchange few
 /// messages, so silence alone proves nothing.
+///
+/// Nodes thus reconnect within this time after a partition heals. The cost is at most one handshake per such
+/// interval to a peer that is down.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// A link is closed if nothing arrives within this time of sending. Its idle timeout is much longer.

@@ -13,7 +13,8 @@ use crate::wire::client::ReadAnswer;
 use crate::wire::keys::{KEYS_MAX, KeyRange, ListKeys, ListedKeys};
 
 /// The maximum total size of the *undecided* keys in a checkpoint: keys that the client still has to read.
-/// The limit exists because a checkpoint must fit into an HTTP header.
+/// They are saved with the cursor, so that a resumed watch still reads them. The limit exists because a
+/// checkpoint must fit into an HTTP header.
 const UNDECIDED_BYTES_MAX: usize = 2 << 10;
 
 /// The state of one watch.

@@ -290,7 +290,7 @@ pub struct Written {
     /// The dot that identifies the write, if known.
     pub dot: Option<Dot>,
     /// How many concurrent values the key has on the coordinator after the write, including the new one; 0 if
-    /// unknown.
+    /// unknown. As in a read, equal values count once, and a deletion next to a value does not count.
     pub siblings: u32,
     /// The replicas that stored the write durably.
     pub acks: Vec<NodeId>,

@@ -99,6 +99,7 @@ impl Kind {
     pub const CLIENT_FAULTS: Kind = Kind(19);
     /// Like [`Kind::RING`], for messages with a ring version that states the replication factor. Release 0.2.0
     /// would adopt such a version without that field, but it skips a message of an unknown kind.
+    /// Clients need no such protection, because they read the factor from each topology response.
     pub const RING_WITH_REPLICAS: Kind = Kind(20);
 }
 

@@ -59,6 +59,7 @@ pub enum Feature {
     ConditionalWrites,
     BulkInserts,
     RingChanges,
+    /// Release 0.2.0 can store and replicate the results of atomic updates, but cannot coordinate them.
     AtomicUpdates,
     IdempotencyKeys,
     ReplicaChanges,

@@ -22,7 +22,8 @@ pub struct Write {
     pub attempt: u32,
     /// How many replicas must store the write durably.
     pub w: Level,
-    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for.
+    /// Sloppy quorum: whether a hint counts towards `w` in place of the replica it is meant for. A node simply
+    /// follows this flag; it is the client that makes increments sloppy by default.
     pub sloppy: bool,
     /// The client's estimate of node time when it sent this attempt, so that the node can refuse a write that
     /// [depends](Write::depends_on_time) on a wrong estimate. Other writes do not carry it, and nodes before

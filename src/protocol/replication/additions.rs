@@ -5,6 +5,8 @@
 //! in-memory table (Idempotent Receiver, *Patterns of Distributed Systems*). Other writes are deduplicated by
 //! *marks*: each record lists the operations that recently changed it. That does not suit increments, because
 //! a busy counter would need thousands of marks.
+//!
+//! An attempt may go to another replica only once the first has confirmed that it did not apply the increment.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -38,7 +38,8 @@ const REPAIRS_MAX: u32 = 12;
 /// A key counts as busy for this long after the start of a ballot.
 const BUSY_FOR: Duration = Duration::from_millis(250);
 
-/// The precondition of a request that only fetches the state for an atomic update.
+/// The precondition of a request that only fetches the state for an atomic update. A fetch queues with the
+/// key's writes, because an ordinary read would have to wait for a pause between ballots, or pre-empt one.
 const FETCH: Guard = Guard::Atomic(Expected::Nothing);
 
 /// A conditional put or delete, coordinated by one of the key's replicas.
@@ -259,6 +260,7 @@ impl ConditionalPut {
         let only_reads =
             matches!(self.change.guard, Guard::Atomic(Expected::Nothing | Expected::AlreadyApplied));
         // An atomic update could lose to plain writes for ever. Turning the key into a register stops them.
+        // A request that only reads leaves the key plain, unless the replicas still differ after all repairs.
         if self.is_atomic() && !record.is_register() && (!only_reads || self.repairs == REPAIRS_MAX) {
             return self.propose(&record, env);
         }

@@ -12,8 +12,9 @@ use crate::storage::op::DiskRequest;
 
 /// Reads a page of the local index for a coordinator, which may be this node.
 ///
-/// # Errors Refuses if the two nodes disagree about the ring, if the disk is overloaded, or if this node
-/// cannot serve reads for one of its slots. In the last case the index may be missing keys.
+/// # Errors
+/// Refuses if the two nodes disagree about the ring, if the disk is overloaded, or if this node cannot serve
+/// reads for one of its slots. In the last case the index may be missing keys.
 pub fn read(
     from: NodeId,
     request: RequestId,

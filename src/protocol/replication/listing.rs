@@ -20,6 +20,7 @@ use super::key_pages;
 /// Keys are hashed across all slots, so the coordinator asks every node in the ring at once. The result is
 /// complete when a majority of the replicas of every slot has replied, because any key that a majority holds
 /// is then on at least one page.
+/// In the joint stage of a ring change, it needs a majority of both the old and the new replicas.
 #[derive(Debug)]
 pub(super) struct Listing {
     request: RequestId,

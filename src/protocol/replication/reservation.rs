@@ -12,6 +12,9 @@ use super::turns::ChosenState;
 /// The refusal tells the client the key's state. If the queued writes ran now, that state would be outdated
 /// again by the time the client had computed its next write. A reservation affects only the order of writes:
 /// Paxos still checks every precondition.
+///
+/// A reservation does not hold back plain writes, reads, or retries through another replica. A client that
+/// crashes delays the others by one reservation.
 #[derive(Debug)]
 pub(super) struct Reservation {
     /// The refused operation, which identifies the client's session.

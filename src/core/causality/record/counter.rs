@@ -179,6 +179,8 @@ impl Parts {
     /// Combines the partial sums of actors that no longer write into one. Only valid in a GC round, where all
     /// replicas start from equal records. The context still covers the removed sums, so they cannot come back
     /// from a replica that has not yet applied the round.
+    ///
+    /// Every start of a node begins a new partial sum, so without this a counter would keep growing.
     pub(super) fn merge_closed_subtotals(&mut self, writing: &[Actor]) {
         let (closed, total) = self.closed_subtotals(writing);
         let [first, rest @ ..] = &closed[..] else { return };

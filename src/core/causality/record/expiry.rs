@@ -2,6 +2,8 @@
 //!
 //! A value's expiry time never changes and is merged along with the value, so merging needs no clock. Expired
 //! values are filtered out only when a record is shown to a client.
+//!
+//! The expiry time is the start of the operation plus the TTL, so it is the same for all attempts of a write.
 
 use bytes::Bytes;
 

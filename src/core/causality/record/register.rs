@@ -18,7 +18,8 @@
 //! The first promise turns a key into a register, and from then on replicas do not acknowledge plain writes
 //! to it. The register's first state is built from the plain values that a majority held. When a record with
 //! an accepted state is merged with one that has only plain values, the state wins. The key becomes plain
-//! again only through tombstone GC, long after the register is deleted.
+//! again only through tombstone GC, long after the register is deleted. That takes two GC rounds: the first
+//! *closes* the register, and the second removes the record.
 
 use std::sync::Arc;
 
@@ -241,6 +242,8 @@ impl Record {
     ) -> (Record, Option<Decision>) {
         let mut next = self.clone();
         if self.accepted().is_none() {
+            // The first state keeps all concurrent values, since a plain write or an increment may have arrived
+            // between the coordinator's read and its first ballot.
             let parts = Arc::make_mut(&mut next.parts);
             parts.freeze_counter(dot_of(ballot));
             parts.renew_ambiguous_versions(dot_of(ballot));
@@ -343,6 +346,8 @@ impl Parts {
             self.siblings = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
             self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
         }
+        // A refused update with an idempotency key leaves no mark, because it runs again under the same id.
+        // Whichever attempt is applied first leaves the mark that stops all the others.
         if is_done || (write.is_retry && !write.guard.is_repeatable()) {
             let at = if is_done { dot.at } else { Timestamp::default() };
             let mark = OperationMark { operation: write.operation, dot: Dot { at, ..dot } };

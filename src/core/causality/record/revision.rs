@@ -16,6 +16,10 @@ pub struct Revision(u128);
 impl Revision {
     /// The revision of a key that has neither a value nor a tombstone. It is the only revision that can
     /// recur, because tombstone GC leaves no trace of a deleted key.
+    ///
+    /// That is harmless for a function of the current state. But Redis's `WATCH` asks whether anything has
+    /// happened, so the client first writes a tombstone to such a key. If that tombstone is later replaced or
+    /// collected, the key counts as changed.
     pub(crate) const UNWRITTEN: Revision = Revision(0);
 
     /// The revision of a key with these writes, each flagged with whether its value is visible.
@@ -41,7 +45,8 @@ pub enum Expected {
 }
 
 impl Record {
-    /// The key's revision at node time `now`.
+    /// The key's revision at node time `now`. A write therefore fails its condition if the value that it was
+    /// based on has expired.
     #[must_use]
     pub fn revision_at(&self, now: WallTime) -> Revision {
         let mut writes = self.shown_at(now).shown_writes();

@@ -17,6 +17,7 @@ use crate::replication::quorum::{Quorum, QuorumStatus};
 /// Tracks an increment that raced with a deletion: this node added it to a partial sum (one actor's total in
 /// the counter) that another replica had already deleted. The client may retry only once that deletion is
 /// durable on a majority. If it retried sooner, a read could count both this attempt and the retry.
+/// Until the increment is refused, a read may include it.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
     /// The replicas that have the deletion.

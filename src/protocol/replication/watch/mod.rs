@@ -35,6 +35,7 @@ pub fn read_history(
     mut query: HistoryQuery,
     env: &mut ReplicationEnv<'_>,
 ) {
+    // The cursor refers to a disk that has since been replaced, so read the new log from its beginning.
     if let HistoryQuery::Changes { after, .. } = &mut query
         && directory.is_some_and(|directory| directory != env.directory)
     {

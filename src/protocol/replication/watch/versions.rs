@@ -50,6 +50,8 @@ impl KeyVersions {
             self.before.iter().filter(|(owner, held)| !has_gap(**owner) && holds(held)).count()
         };
         let is_news = |record: &&Record| match record.accepted() {
+            // If only a minority had the record at the cursor, the client may not have seen it: those replicas
+            // may not have replied to the previous poll.
             None => held_before(&|held| covers(held, record)) < majority,
             // A register state may be news even if a majority held it at the cursor. The poll that read it
             // from their logs might not have seen a majority of votes for it, in which case that poll did not
@@ -68,9 +70,10 @@ impl KeyVersions {
         news.sort_by_cached_key(|record| {
             (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
         });
-        let mut report = match self.of_owners(owners).filter_map(|(_, record)| record.accepted()).min() {
-            Some(first) => self.of_register(news, first, owners),
-            None => Report { states: self.merged(&news), is_undecided: false },
+        let mut report = if self.of_owners(owners).any(|(_, record)| record.accepted().is_some()) {
+            self.of_register(news, owners)
+        } else {
+            Report { states: self.merged(&news), is_undecided: false }
         };
         // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
         let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
@@ -114,8 +117,8 @@ impl KeyVersions {
     }
 
     /// Builds the report for a register. Only chosen states are reported, because any other proposal may
-    /// still be discarded. `first` is the lowest accepted ballot among the records.
-    fn of_register(&self, news: Vec<&Record>, first: Ballot, owners: &[NodeId]) -> Report {
+    /// still be discarded.
+    fn of_register(&self, news: Vec<&Record>, owners: &[NodeId]) -> Report {
         let majority = owners.len() / 2 + 1;
         let owners_with = |holds: &dyn Fn(&Record) -> bool| {
             let holders = self.of_owners(owners).filter(|(_, record)| holds(record));
@@ -141,9 +144,13 @@ impl KeyVersions {
                 is_undecided |= owners_with(&|held| held.accepted() >= ballot) + silent >= majority;
             }
         }
-        // Report plain writes only if they happened before the key became a register.
+        // Report plain writes only if they happened before the key became a register. A replica that missed the
+        // first ballot can hold later ones, but the register ignores them.
         let was_plain = self.before.values().all(|held| held.accepted().is_none());
-        let predates_register = |record: &Record| written_at(record).0 < first.round;
+        // Timestamps cannot show that, because they come from different clocks.
+        let predates_register = |record: &Record| {
+            self.of_owners(owners).any(|(_, held)| held.accepted().is_some() && descends_from(held, record))
+        };
         plain.retain(|record| was_plain && predates_register(record));
         let mut states = self.merged(&plain);
         // The merge starts from the records at the cursor, where a replica that missed the first ballot may
