@@ -66,7 +66,8 @@ enum KeyOutcome {
 impl Client {
     /// Deletes every key that begins with `prefix`, including counters and compare-and-set keys. A key that
     /// stores a currently held lease is kept, because deleting it would let a second client acquire the
-    /// lease.
+    /// lease. Leases are recognised by their shape, so any expiring value that ends in a space and 16 hex digits is
+    /// kept too; remove such a key with [`delete`](Client::delete).
     ///
     /// The keys are deleted one by one, not atomically. A key that is written during the deletion may survive
     /// it. An empty prefix is refused unless you call [`DeletePrefix::allow_empty_prefix`].

@@ -56,10 +56,16 @@ impl Get {
     /// Always sends the read through a coordinator, for example to test whether that node can reach the
     /// replicas.
     ///
-    /// By default, a client switches to *direct reads* after about thirty reads: it queries a majority of the
+    /// By default, a client switches to *direct reads* after its first 32 reads: it queries a majority of the
     /// replicas itself, and falls back to a coordinator only if they disagree or are slow. This saves a round
-    /// trip and gives the same guarantees. Atomic reads, and reads at other consistency levels, always use a
-    /// coordinator.
+    /// trip and gives the same guarantees. The client still uses a coordinator if:
+    ///
+    /// * the read is atomic, uses a consistency level other than a majority, or allows only one attempt;
+    /// * `ConnectOptions::via` is set, or `ConnectOptions::hedge` is false;
+    /// * the nearest replicas are not connected yet, or are not a majority, as when each site has one;
+    /// * more writes than reads are in flight, because sending them together keeps the batches large;
+    /// * too few replicas are eligible. A replica is not eligible if it runs 0.1.0, or has declined a direct read in
+    ///   the last 200 ms, for example because the key is a compare-and-set key or a ring change is moving it.
     pub fn coordinated(mut self) -> Get {
         self.options.coordinated = true;
         self

@@ -418,7 +418,7 @@ impl Client {
     /// total as text.
     ///
     /// No increment is lost or counted twice, however many clients increment concurrently, even on both sides
-    /// of a partition.
+    /// of a partition. Each side needs a replica of the key, and enough other nodes to make up the quorum.
     ///
     /// Retries go to the node that received the first attempt, which deduplicates them. If that node restarts
     /// before it replies, the result is [`Unknown`](WriteError::Unknown): the increment may or may not have
@@ -427,6 +427,7 @@ impl Client {
     /// Increments use a [sloppy](Put::sloppy) quorum by default: a hint that another node stores for an
     /// unreachable replica counts towards the majority, so reads and backups can miss a committed increment
     /// until its hints are delivered. [`Put::strict`] counts only replicas, and so does `w(Level::All)`.
+    /// [`Receipt::acks`] lists the replicas that have the increment, and [`Receipt::hinted`] the nodes with a hint.
     ///
     /// To reset a counter, subtract the value you read. A delete, or a put with the context of a read,
     /// discards the counter along with any concurrent increments. A put without a context is rejected.
@@ -461,7 +462,8 @@ impl Client {
     /// ```
     ///
     /// After the first conditional write, majority reads of the key are linearizable too, and a plain write
-    /// succeeds only if the key has not changed since the client read it.
+    /// succeeds only if the key has not changed since the client read it. If the condition fails on a plain key, the
+    /// key stays plain. Conditional writes always use a majority, and are refused for a counter or a key with siblings.
     pub fn put_if(
         &self,
         key: impl AsRef<[u8]>,

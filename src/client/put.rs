@@ -155,6 +155,8 @@ impl Put {
     }
 
     /// Sets the time limit, including retries. Default: [`Deadlines::request`](super::Deadlines::request).
+    ///
+    /// While the cluster is overloaded, a write may spend up to 80 % of this time in the client's queue.
     pub fn deadline(mut self, deadline: Duration) -> Put {
         self.options.common.deadline = deadline;
         self

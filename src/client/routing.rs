@@ -1,4 +1,8 @@
-//! Chooses the node for the next attempt.
+//! Chooses the node for the next attempt. See `docs/design/routing.md`.
+//!
+//! A response time includes the coordinator's own round trips, and measuring it at a distant node would delay a real
+//! request. Response times therefore only rule out slow nodes, such as a nearby one that is stalled or far from its
+//! peers. The choice among the rest uses the network round trip, which QUIC measures without any requests.
 
 use std::time::Duration;
 

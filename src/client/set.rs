@@ -29,8 +29,8 @@ pub struct Set {
 
 impl Client {
     /// Sets the value of a key: reads the key, and writes `value` in place of whatever the read returned,
-    /// including all siblings or a counter. If the new value depends on the old one, use
-    /// [`update`](Client::update) instead.
+    /// including all siblings, a counter or a lease. If `value` is a number, later increments add to it. If the new
+    /// value depends on the old one, use [`update`](Client::update) instead.
     ///
     /// A value that another client writes between the read and the write is kept as a sibling, and
     /// [`Receipt::siblings`] is then more than 1. A key that has had a conditional write cannot have

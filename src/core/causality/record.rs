@@ -56,7 +56,8 @@ pub struct Sibling {
 /// ones.
 ///
 /// Cloning is cheap, because clones share their contents until one is modified. A record is sent to all
-/// replicas of its key and is rarely modified twice.
+/// replicas of its key and is rarely modified twice. It is always sent whole: a replica that missed one delta and
+/// merged the next would have a context that covers values it never received.
 ///
 /// # Invariants
 /// * The context covers the dot of every sibling and of every remembered operation.

@@ -410,6 +410,7 @@ impl Coordinator {
         self.run(request, operation, None, None, work, env);
     }
 
+    /// Urgent writes, whose `work` is zero, bypass [`Admission`], but `requests_max` applies to them too.
     fn check_load(&mut self, work: u64, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
         if self.running.len() < env.config.requests_max
             && (work == 0 || self.admission.has_room(env.node.now.monotonic, env.config.resend_after))
@@ -517,7 +518,7 @@ impl Coordinator {
     }
 
     /// Restarts every operation whose slot digest has changed. Acknowledgements from before and after the
-    /// change must not count towards the same quorum.
+    /// change must not count towards the same quorum. They carry no digest, so a fresh request id tells them apart.
     pub fn on_ring_change(&mut self, env: &mut ReplicationEnv<'_>) {
         let is_affected =
             |running: &RunningOperation| digest_of(running.slot, env.node.slots.view) != running.digest;

@@ -9,6 +9,10 @@
 //! The client only compares hashes. If they differ, or a replica declines, it falls back to a coordinator,
 //! which merges and repairs. GC epochs are not needed, because nothing is merged: the result is exactly what
 //! each replica holds.
+//!
+//! Atomic reads and reads of registers promise that no later read returns an older value. A replica that is restored
+//! from a backup could break that promise. A coordinator detects such a replica from the log position in its
+//! replies, but a client cannot, so those reads are never direct.
 
 use starling_core::causality::Record;
 use starling_core::id::{Lsn, SessionId};
@@ -26,7 +30,8 @@ use crate::output::Output;
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskRequest, HashedRecord};
 
-/// Handles a client's direct read by reading the local record, or declining.
+/// Handles a client's direct read by reading the local record. Declines if the disk is backlogged, or if this node
+/// does not count towards a majority for the slot.
 pub fn on_request(session: SessionId, id: u64, read: DirectRead, env: &mut ReplicationEnv<'_>) {
     let DirectRead { key, wants_values } = read;
     let can_read = check_key(&key, env.limits.key_bytes_max).is_ok() && !env.node.is_disk_behind();

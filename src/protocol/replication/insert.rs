@@ -166,6 +166,7 @@ impl BulkInsert {
         *applied += 1;
     }
 
+    /// A key that exists on any replica that replied to the probe is dropped, even if a majority has no record.
     fn on_reply(&mut self, from: NodeId, reply: InsertReply, env: &mut ReplicationEnv<'_>) {
         match (&self.state, reply) {
             (State::Probing, InsertReply::Absent(is_absent)) => {
@@ -236,6 +237,9 @@ impl BulkInsert {
 
 impl Entry {
     /// Returns `None` unless the write is valid, this node can coordinate it, and all replicas are reachable.
+    ///
+    /// The probe needs a majority. If the local replica alone had missed a write to the key, the new value would
+    /// become a sibling.
     fn admit(place: usize, write: Write, env: &ReplicationEnv<'_>) -> Option<Entry> {
         let slot = Slot::of_key(&write.key);
         let view = env.node.slots.view.slot(slot);

@@ -1,7 +1,9 @@
 //! Tracks the latency of each peer, to ask the nearest replicas and to decide when a reply is late.
 //!
 //! The samples are the round trips of reads and of the failure detector's pings. Reads show how fast the
-//! replicas in use really respond. Pings cover the others, so that no client request has to explore them.
+//! replicas in use really respond. Pings cover the others, so that no client request has to explore them. Only a
+//! request triggers such a ping, so an idle node sends none. Listings and watches ask every member, so they do not
+//! choose by latency.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -15,7 +15,8 @@ use super::env::ReplicationEnv;
 use super::quorum::{Owners, Quorum, QuorumStatus};
 use crate::disk_tracker::{EqualReply, Reply};
 
-/// If the local record is not durable after this long, the disk may be hung, and all replicas are asked.
+/// If the local record is not durable after this long, the disk may be hung, and all replicas are asked. They
+/// make up the quorum, so a coordinator with a hung disk keeps responding and does not count as stalled.
 const LOCAL_SYNC_MAX: Duration = Duration::from_millis(20);
 
 /// Reads a key from the nearest replicas that make a quorum. If one of them refuses or is slower
@@ -75,6 +76,8 @@ impl QuorumRead {
     /// Like [`start`](QuorumRead::start), but as a [digest read](starling_core::wire::digest_read): reads
     /// the local record first, then sends its hash to the other replicas. Events must be passed to
     /// [`on_event`](QuorumRead::on_event).
+    ///
+    /// No hash is sent if the local record is absent or not yet durable. Hedged requests and resends omit it too.
     pub(super) fn start_digest_read(
         request: RequestId,
         key: &Bytes,

@@ -21,7 +21,8 @@ use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskRequest, Stored};
 
 /// Merges a coordinator's record into the local store. Timestamps ahead of this node's clock are accepted,
-/// because merging never compares the clocks of different actors.
+/// because merging never compares the clocks of different actors. Refusing them would block the keys that a fast
+/// clock has written until this node's clock had caught up.
 pub fn on_replicate(
     from: NodeId,
     request: RequestId,
@@ -214,7 +215,8 @@ pub fn on_fetch_compared(
 }
 
 /// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
-/// that a crash cannot undo what a client has read.
+/// that a crash cannot undo what a client has read. It does not wait for later versions: if it did, a read of a hot
+/// key might never finish.
 pub fn on_read(
     from: NodeId,
     request: RequestId,
@@ -226,7 +228,7 @@ pub fn on_read(
     let record = match stored {
         Stored::Absent => None,
         Stored::Present(record) => Some(record),
-        // A corrupt record must not be reported as absent.
+        // A corrupt record must not be reported as absent, or a majority read could miss a committed write.
         Stored::Lost => {
             return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Lost });
         }

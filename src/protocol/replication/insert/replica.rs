@@ -79,7 +79,8 @@ pub fn on_probe(
     );
 }
 
-/// Builds the reply to a probe from the disk's result.
+/// Builds the reply to a probe from the disk's result. A key counts as absent only if this node serves reads for
+/// its slot, and has neither a value nor a tombstone.
 #[must_use]
 pub fn probed(to: NodeId, request: RequestId, is_readable: &[bool], is_absent: &[bool]) -> SyncWaiter {
     let is_absent =
@@ -87,7 +88,8 @@ pub fn probed(to: NodeId, request: RequestId, is_readable: &[bool], is_absent: &
     SyncWaiter::Insert { to, request, reply: InsertReply::Absent(is_absent.collect()) }
 }
 
-/// Merges a batch of records from a coordinator. Each record passes the same checks as a single write.
+/// Merges a batch of records from a coordinator. Each record passes the same checks as a single write. The
+/// acknowledgement has a zero timestamp for each record that was refused.
 pub fn on_replicate(
     from: NodeId,
     request: RequestId,
