@@ -42,6 +42,8 @@ pub(crate) fn scenario(text: &str, replay_options: ReplayOptions) -> Result<Run,
 }
 
 /// Runs the first part of a scenario, followed by steps that the user added.
+///
+/// If the branch adds a different number of nodes than the original, they may get other IDs, and so another ring.
 pub(crate) fn branch(text: &str, replay_options: ReplayOptions) -> Result<Run, String> {
     play(text, BRANCH_PAUSE, replay_options)
 }

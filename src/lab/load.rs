@@ -151,6 +151,7 @@ impl Load {
         self.state().checker.end(key);
     }
 
+    /// Counts an operation, and records its latency only if it succeeds.
     async fn timed<T, E>(&self, operation: impl IntoFuture<Output = Result<T, E>>) -> Option<T> {
         let began = Instant::now();
         let result = operation.await.ok();

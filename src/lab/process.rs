@@ -67,7 +67,7 @@ pub struct NodeProcess {
     paused: bool,
     /// Whether to start the node with `--join manual`.
     waits_to_join: bool,
-    /// The TCP port of the last start, or 0 before the first.
+    /// The TCP port of the last start, or 0 before the first. A restart keeps it unless another process has taken it.
     http_port: u16,
     /// The state to report while there is no process.
     ended: State,

@@ -290,6 +290,7 @@ impl Nemesis {
     }
 
     /// Adds, decommissions or replaces a node. The cluster stays between its initial size and two nodes more.
+    /// Membership changes run one at a time.
     fn change_members(&mut self, fault: &Fault) {
         let known = self.lab.record().names();
         let free = known.iter().find(|name| !self.nodes.contains(name)).cloned();

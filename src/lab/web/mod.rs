@@ -78,7 +78,8 @@ pub fn serve(
 ) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("cannot serve the web page: {error}");
     let token = Token::random()?;
-    // Browsers never send the URL fragment to a server.
+    // Browsers never send the URL fragment to a server. The lab does not launch a browser itself, because other users
+    // could read the token from the browser's command line.
     let address = format!("http://{}/#{}", listener.local_addr().map_err(failed)?, token.as_str());
     let server = Arc::new(Server { token, api: Api::new(monitor, load, commands) });
     async_std::task::spawn(server.accept(Async::new(listener).map_err(failed)?));

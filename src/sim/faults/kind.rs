@@ -55,7 +55,7 @@ pub enum FaultKind {
     /// Condition: monotonic clocks run too fast or too slow.
     Drift,
     /// A bit flips in a stored record, or a record is missing when the store is opened. Affects one node at a
-    /// time, and only records that all other replicas have.
+    /// time, and only records that all other replicas have, unless faults are aimed.
     Rot,
     /// Condition: machines restart with an empty disk. A second disk is not lost until the first has been
     /// rebuilt, except with four or more replicas.
