@@ -20,21 +20,21 @@ pub enum OperationKind {
 /// A state of a key, at the moment when a request for it reaches a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FragileState {
-    /// The request needs a quorum of both the old and the new replicas.
+    /// The request needs a quorum of both the old and the new replicas. Column `joint`.
     Joint,
-    /// A former replica still stores the key.
+    /// A former replica still stores the key. Column `handover`.
     Handover,
-    /// A replica is rebuilding the key's slot.
+    /// A replica is rebuilding the key's slot. Column `rebuild`.
     Rebuild,
-    /// A running replica is missing a write that another has had for a while.
+    /// A running replica is missing a write that another has had for a while. Column `stale`.
     Stale,
-    /// A replica's record is corrupt or missing, and has not been dropped yet.
+    /// A replica's record is corrupt or missing, and has not been dropped yet. Column `corrupt`.
     Corrupt,
-    /// A replica has agreed to a GC round for the key's slot, and is waiting for the commit.
+    /// A replica has agreed to a GC round for the key's slot, and is waiting for the commit. Column `gc`.
     GcRound,
-    /// The key's latest value with a TTL is just expiring.
+    /// The key's latest value with a TTL is just expiring. Column `expiry`.
     Expiry,
-    /// The request is an attempt of a write that a later write has overtaken.
+    /// The request is an attempt of a write that a later write has overtaken. Column `late`.
     LateAttempt,
 }
 

@@ -18,6 +18,10 @@
 //! account for it. A value is settled when a later atomic read returns its successor, or when a committed
 //! write supersedes it. In the second case, [`regular_reads`](super::regular_reads) requires reads to account
 //! for that write instead.
+//!
+//! Linear time has a price. The check misses a violation that depends on a write that no read returns, but that an
+//! atomic read must have seen because it omits the value that the write replaced. Finding that takes a search.
+//! `tests/outside` bounds how often this happens, and shows why atomic reads of siblings are not linearizable.
 
 use std::collections::{BTreeMap, BTreeSet};
 

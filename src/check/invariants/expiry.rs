@@ -1,4 +1,6 @@
 //! Invariant 27: a committed value is visible until it expires, and never afterwards.
+//!
+//! Every read of a value with a TTL is checked, unless most clocks disagree or have stepped since the write.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
 //! Invariant 31: a bulk insert must skip any key that was on a majority before the insert started. Imports
 //! rely on this: they overwrite skipped keys with a get and a put. If the insert wrote an existing key
 //! instead of skipping it, the imported value would become a sibling of the old one.
+//!
+//! Every key that a bulk insert committed is checked here, and also counts as an ordinary write for the other checkers.
 
 use super::super::history::{History, IndexedWrite};
 use super::{Invariant, Violation, seconds};

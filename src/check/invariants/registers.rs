@@ -1,4 +1,6 @@
 //! Invariant 29: registers (CAS keys) are linearizable, and their versions increase.
+//!
+//! Every operation on a register is checked, including each step of an atomic update.
 
 use std::collections::{BTreeMap, BTreeSet};
 

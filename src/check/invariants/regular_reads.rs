@@ -13,6 +13,9 @@
 //! The check is linear in the number of writes that no committed write has superseded. Once a committed write
 //! has superseded a value, directly or indirectly, later reads are no longer checked for that value, because
 //! a read that satisfies rule 1 for the successor also satisfies it for the value.
+//!
+//! Direct reads are checked like any other. With aimed faults, the simulator also checks this invariant on the disks,
+//! in `sim::world::quorum_check`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -16,6 +16,8 @@
 //!
 //! The rules are checked against every *observation*: a read, a successful CAS (which saw the state that its
 //! condition names), a bulk insert (which saw no value), and a listing.
+//! Each observed value can be decoded into the writes that produced it: the increment with index `i` adds `±4^i`, and a
+//! put writes either a multiple of `4^26` or a string.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

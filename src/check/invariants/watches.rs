@@ -1,5 +1,8 @@
 //! Invariant 30: a watch reports every committed write or a later state of its key, in order, and its last
 //! report matches what a read returns.
+//!
+//! The watch covers all keys. For a register it may report only values that Paxos has chosen. The last report of
+//! each key is compared with a final read, even if the value has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 

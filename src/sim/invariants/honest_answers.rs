@@ -3,7 +3,7 @@
 //! A write response lists the replicas that have the write (`acks`) and the nodes that hold a hint for it
 //! (`hinted`). Operators rely on these lists when machines fail. When the response is sent, each listed
 //! node's durable record must therefore cover the write. If a hint has already been delivered, all replicas
-//! must have the write instead.
+//! must have the write instead. The response to a bulk insert is checked against all disks.
 //!
 //! Not checked for machines that have ever lost their disk or this record.
 
