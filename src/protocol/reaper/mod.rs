@@ -36,7 +36,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Change, Compact, Record, RecordHash, VersionVector};
+use starling_core::causality::{
+    Applied, Change, Compact, Record, RecordHash, START_ERROR_MAX, VersionVector,
+};
 use starling_core::config::{CLOCK_SKEW_MAX, ReapConfig};
 use starling_core::id::{Actor, NodeId, ReapEpoch};
 use starling_core::ring::slot::Slot;
@@ -481,9 +483,11 @@ impl Reaper {
                 if epoch <= state.committed || epoch > state.raised {
                     return;
                 }
+                // A round that only drops marks from the future forgets none of the current operations.
+                let is_ahead = removed.is_empty() && marks_before > env.node_time.plus(START_ERROR_MAX);
+                let forgotten = if is_ahead { state.forgotten } else { state.forgotten.max(marks_before) };
                 // Write the epoch before removing any key. In the opposite order, a stale message could
                 // recreate a removed key.
-                let forgotten = state.forgotten.max(marks_before);
                 self.set_state(slot, ReapState { committed: epoch, forgotten, ..state }, env);
                 for (key, hash) in removed {
                     let request = DiskRequest::Remove { slot, key, certified: hash };

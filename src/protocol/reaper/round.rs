@@ -82,6 +82,7 @@ enum Kind {
     Tombstone,
     DeletedRegister,
     LongContext,
+    MarksAhead,
 }
 
 /// The driver's next action.
@@ -186,7 +187,7 @@ impl Round {
         let kind = if has_marks_ahead(record, self.started) {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
-            Kind::LongContext
+            Kind::MarksAhead
         } else if wait == Some(Duration::ZERO) && record.is_register() && !record.is_settled() {
             // A delayed proposal could still be chosen at the promised ballot, and closing the register would
             // void it.
@@ -229,6 +230,11 @@ impl Round {
     /// Starts a proposal. The driver handles it locally first.
     pub(super) fn propose(&mut self, epoch: ReapEpoch, proposal: u64, now: Moment) -> Reap {
         self.proposals += 1;
+        // Such a round drops all marks of its records, including those of operations that are still in flight.
+        if self.keys.iter().any(|(_, kind)| *kind == Kind::MarksAhead) {
+            self.keys.retain(|(_, kind)| *kind == Kind::MarksAhead);
+            self.has_more = true;
+        }
         let certified = vec![true; self.keys.len()];
         let keys = self.keys.iter().map(|(certified, _)| certified.clone()).collect();
         let message = Reap::Propose { slot: self.slot, digest: self.digest, epoch, proposal, keys };
@@ -291,7 +297,7 @@ impl Round {
                 .collect()
         };
         let removed = of_kinds(&[Kind::Tombstone]);
-        let compacted = of_kinds(&[Kind::DeletedRegister, Kind::LongContext]);
+        let compacted = of_kinds(&[Kind::DeletedRegister, Kind::LongContext, Kind::MarksAhead]);
         if removed.is_empty() && compacted.is_empty() {
             return Step::Failed(ReapCause::Unequal);
         }

@@ -310,6 +310,18 @@ fn replica_that_misses_the_commit_still_counts_the_operations_as_forgotten() {
 }
 
 #[test]
+fn dropping_marks_from_the_future_forgets_no_current_operation() {
+    let mut owners = Owners::new();
+    let ahead = write(&Record::default(), 7, Some("v"), BEGIN + 3_600_000);
+    (0..3).for_each(|at| owners.store(at, &key(), &ahead));
+    owners.pass(Duration::from_secs(1), |_, _, _| true);
+    assert_eq!(owners.held(&key()).iter().flatten().filter(|held| held.operations().is_empty()).count(), 3);
+    let (now, time) = (owners.now, WallTime(BEGIN + owners.now.0 / 1_000));
+    let forgotten = owners.owners[0].epochs.forgotten_before(Slot::of_key(&key()), now, time);
+    assert!(forgotten < time.minus(OPERATION_LIFETIME), "{forgotten:?}");
+}
+
+#[test]
 fn register_is_closed_only_after_its_last_ballot_has_completed() {
     let mut owners = Owners::new();
     let ballot = Ballot { round: Timestamp::at(WallTime(BEGIN - 100_000)).0, actor: Actor(7) };

@@ -45,6 +45,8 @@ pub(super) struct Forward {
     check_at: Moment,
     /// How long to wait for the current replica. Doubles after each timeout.
     pause: Duration,
+    /// A replica's reply that it cannot deduplicate the write, held back while another replica may commit it.
+    expired: Option<Answer>,
 }
 
 #[derive(Debug)]
@@ -79,6 +81,7 @@ impl Forward {
             sent_at: Moment::NEVER,
             check_at: Moment::NEVER,
             pause,
+            expired: None,
         };
         if let Some(owner) = forward.next_unasked(env) {
             forward.send(owner, env);
@@ -184,8 +187,17 @@ impl Forward {
             return Progress::Pending;
         };
         asked.has_answered = true;
-        if !answer.is_refusal() {
+        // The client does not retry after this code, and the replica's time may just be wrong.
+        let is_expired = matches!(&answer, Answer::Written(written) if written.outcome == Outcome::Unknown)
+            && answer.problem().is_some_and(|problem| problem.code == Code::OperationExpired);
+        if is_expired {
+            self.expired = Some(answer.clone());
+        } else if !answer.is_refusal() {
             return self.finish(answer, env);
+        }
+        if self.expired.is_some() {
+            let expired = self.expired.take_if(|_| self.asked.iter().all(|asked| asked.has_answered));
+            return expired.map_or(Progress::Pending, |expired| self.finish(expired, env));
         }
         if answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
             && let Some(next) = self.next_unasked(env)

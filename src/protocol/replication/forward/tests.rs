@@ -158,6 +158,18 @@ fn forwarded_write_is_not_applied_only_if_every_contacted_replica_refuses() {
 }
 
 #[test]
+fn replica_that_finds_a_retry_too_old_does_not_end_the_wait_for_the_first() {
+    let expired = Answer::Written(uncommitted(Outcome::Unknown, Problem::new(Code::OperationExpired, "no")));
+    for (first, expected) in [(committed(), committed()), (refused(Code::NotReady), expired.clone())] {
+        let (mut harness, owners) = non_owner();
+        harness.send_request(write());
+        harness.wait_for(FIRST_PAUSE);
+        assert_eq!(harness.answered_by(owners[1], expired.clone()), []);
+        assert_eq!(harness.answered_by(owners[0], first), [harness.respond(expected)]);
+    }
+}
+
+#[test]
 fn forwarded_write_is_unknown_when_one_replica_refuses_and_another_is_silent() {
     let (mut harness, owners) = non_owner();
     harness.send_request(write());

@@ -85,7 +85,8 @@ fn plain_write_after_the_first_ballot_is_not_reported() {
     let none = &Record::default();
     let plain = &put(none, 5);
     let logged = [(OWN, plain), (OWN, &swap(plain, 6))];
-    assert_eq!(report(&[none, &put(none, 4)], &logged), "4+5 ?");
+    assert_eq!(report(&[none, none], &logged), "5 ?");
+    assert_eq!(report(&[none, &put(none, 4)], &logged), "?", "its writer's clock may be behind");
     assert_eq!(report(&[none, &put(none, 7)], &logged), "?");
 }
 
