@@ -60,7 +60,7 @@ pub(super) enum PlantMode {
     Alone(Planted),
 }
 
-/// The bug's number in `docs/contributing/planted-bugs.md`.
+/// The bug's number in `docs/reference/planted-bugs.md`.
 pub(super) fn number_of(bug: Planted) -> &'static str {
     catalog::entry(bug).number
 }

@@ -104,13 +104,11 @@ fn every_golden_trace_has_a_scenario() {
 }
 
 #[test]
-fn scenarios_are_commented_and_documented() {
-    let list = std::fs::read_to_string(folder().join("../../docs/reference/scenarios.md")).unwrap();
+fn scenarios_are_commented() {
     for (name, path) in scenarios() {
         let text = std::fs::read_to_string(&path).unwrap();
         let heading = text.lines().take_while(|line| line.starts_with('#')).count();
         assert!(heading >= 4, "{name} needs an explanatory comment at the top");
-        assert!(list.contains(&format!("`{name}`")), "{name} is not in docs/reference/scenarios.md");
     }
 }
 

@@ -1,6 +1,6 @@
 //! The catalogue of planted bugs, with the checkers that find them.
 //!
-//! It drives the searches for seeds that expose each bug, and a test compares it with `docs/contributing/planted-bugs.md`.
+//! It drives the searches for seeds that expose each bug, and `docs/reference/planted-bugs.md` is generated from it.
 
 mod features;
 mod ring_changes;
@@ -17,7 +17,7 @@ use super::profiles::{self, Profile};
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) bug: Planted,
-    /// Its number in `docs/contributing/planted-bugs.md`. Most bugs from our own model have the prefix "own".
+    /// Its number in `docs/reference/planted-bugs.md`. Most bugs from our own model have the prefix "own".
     pub(super) number: &'static str,
     pub(super) name: &'static str,
     /// The store that shipped it, or another source.
@@ -49,6 +49,8 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue],
         budget: 200,
     },
+    // The profile restores a backup of a cleanly stopped node, which ordinary runs do not. The check for stale data
+    // directories is disabled. With it, the node would exit before the bug did any harm.
     Entry {
         bug: Planted::ActorInTheBackup,
         number: "1b",
@@ -67,6 +69,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoLostWrite, RegularReads, NoResurrection],
         budget: 50,
     },
+    // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     Entry {
         bug: Planted::DurableBeforeTheSync,
         number: "4",
@@ -166,6 +169,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[OneDotOneValue],
         budget: 50,
     },
+    // The dot checker is disabled, to show that the client history is enough.
     Entry {
         bug: Planted::EqualDotsDropped,
         number: "17b",
@@ -193,6 +197,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[Incarnations],
         budget: 20,
     },
+    // Such a request is only delayed by a second, so the profile requires responses within 800 ms.
     Entry {
         bug: Planted::HearsayRoutes,
         number: "21",
@@ -265,6 +270,8 @@ const CATALOG: &[Entry] = &[
         checkers: &[OneDotOneValue],
         budget: 100,
     },
+    // A node picks a new actor at every start, which makes this harmless. The profile therefore drops a record before
+    // it reaches a replica's disk, and the replica acknowledges it with the entry from its old record.
     Entry {
         bug: Planted::AckUnchecked,
         number: "own 2",
@@ -274,6 +281,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
     },
+    // Operations still succeed. The bug is found by counting how often an attempt is forwarded.
     Entry {
         bug: Planted::ForwardedAgain,
         number: "own 3",
@@ -319,6 +327,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoResurrection, RegularReads, Convergence, Liveness, ExactSiblings],
         budget: 400,
     },
+    // The hint's GC epoch is a second defence, so the profile delivers hints under an epoch that no round has reached.
     Entry {
         bug: Planted::HintsAreNoObstacle,
         number: "9",
@@ -328,6 +337,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
     },
+    // The GC epoch in the recreated key's record is a second defence against this bug.
     Entry {
         bug: Planted::LateMeetsRecreated,
         number: "10",
@@ -346,6 +356,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
     },
+    // The store must lag so far that a delete, its tombstone GC and a new write are flushed together.
     Entry {
         bug: Planted::FlushMerges,
         number: "29",
@@ -355,6 +366,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
     },
+    // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     Entry {
         bug: Planted::LogCutInTheMiddle,
         number: "30",
@@ -391,6 +403,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
     },
+    // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     Entry {
         bug: Planted::BackupsUnnoticed,
         number: "own 8",
@@ -400,6 +413,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoMalfunction],
         budget: 200,
     },
+    // The checker requires a stale copy to be detected if it is missing a write that a client was told it had.
     Entry {
         bug: Planted::SilentAcks,
         number: "own 9",
@@ -418,6 +432,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[NoMalfunction],
         budget: 200,
     },
+    // The checker for resurrected values ignores majority reads, so these clients read from all replicas.
     Entry {
         bug: Planted::AttemptsAfterTheReap,
         number: "own 11",
@@ -445,6 +460,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[Bounds],
         budget: 50,
     },
+    // Disks are slow, because with a fast one the scan ends before the node is asked to hold new hints.
     Entry {
         bug: Planted::HintsBeforeTheScan,
         number: "own 14",
@@ -454,6 +470,7 @@ const CATALOG: &[Entry] = &[
         checkers: &[Bounds],
         budget: 400,
     },
+    // This is hard to catch, because anti-entropy soon repairs the missing records.
     Entry {
         bug: Planted::RebuildOfOnePage,
         number: "own 15",

@@ -24,7 +24,7 @@ use super::super::workload::Profile as Clients;
 /// The parameters of a search. A field that is `None` is derived from the seed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
-    /// The description in `docs/contributing/planted-bugs.md`.
+    /// The description in `docs/reference/planted-bugs.md`.
     pub(super) description: &'static str,
     pub(super) nodes: Option<u16>,
     pub(super) replicas: u8,

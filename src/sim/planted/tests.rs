@@ -3,10 +3,8 @@
 //!
 //! `cargo test --lib planted` searches for each bug once.
 //! `STARLING_BANK=full cargo test --lib planted -- --nocapture` searches from [`STARTS`] starting seeds, and
-//! prints the table for `docs/contributing/planted-bugs.md`.
+//! prints how many seeds each search took.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use starling_check::invariants::Invariant;
@@ -24,15 +22,6 @@ const STARTS: u64 = 10;
 
 /// The distance between starting seeds. It exceeds every budget, so searches do not overlap.
 const START_DISTANCE: u64 = 1_000_000;
-
-/// The measurements of a full run.
-static MEASURED: Mutex<BTreeMap<Planted, Measured>> = Mutex::new(BTreeMap::new());
-
-struct Measured {
-    median: u64,
-    worst: u64,
-    checkers: Vec<u8>,
-}
 
 struct Find {
     /// How many seeds it took.
@@ -146,30 +135,6 @@ fn hunt(bug: Planted) {
     checkers.sort_unstable();
     checkers.dedup();
     println!("{bug:?}: found by {checkers:?}, median {median}, worst {worst}");
-    let mut measured = MEASURED.lock().unwrap();
-    measured.insert(bug, Measured { median, worst, checkers });
-    if measured.len() == all().count() {
-        print_table(&measured);
-    }
-}
-
-fn print_table(measured: &BTreeMap<Planted, Measured>) {
-    println!("\n| # | planted bug | seen in | profile | found by | median | worst | budget |");
-    println!("| --- | --- | --- | --- | --- | --- | --- | --- |");
-    let mut medians = Vec::new();
-    for entry in all() {
-        let Some(Measured { median, worst, checkers }) = measured.get(&entry.bug) else { continue };
-        medians.push(*median);
-        let checkers: Vec<String> = checkers.iter().map(ToString::to_string).collect();
-        let Entry { number, name, seen_in, profile, budget, .. } = entry;
-        let checkers = checkers.join(", ");
-        println!(
-            "| {number} | {name} | {seen_in} | {} | {checkers} | {median} | {worst} | {budget} |",
-            profile.description
-        );
-    }
-    medians.sort_unstable();
-    println!("\nThe median across all bugs is {} seeds.", medians[medians.len() / 2]);
 }
 
 /// Generates one test per bug, so that the searches run in parallel.
@@ -311,17 +276,31 @@ fn budgets_are_within_the_documented_limit() {
     assert!(budgets[budgets.len() / 2] <= 200);
 }
 
-/// Compares the document with the catalogue, except for the measured columns, which come from a full run.
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/planted-bugs.md");
+
+const INTRODUCTION: &str = "\
+# List of planted bugs
+
+<!-- Generated from src/sim/planted/catalog.rs by `STARLING_BLESS=1 cargo test --lib planted::tests::reference`. -->
+
+The simulator must find each of these [planted bugs](../contributing/planted-bugs.md) within its *budget* of seeds. The
+*profile* is the cluster, faults and workload of that search, and *found by* lists the
+[invariants](../contributing/checkers.md#invariants) whose violation counts as finding the bug.
+
+| # | planted bug | seen in | profile | found by | budget |
+| --- | --- | --- | --- | --- | --- |
+";
+
 #[test]
-fn document_lists_the_catalog() {
-    let document = include_str!("../../../docs/contributing/planted-bugs.md");
-    let rows: Vec<Vec<&str>> =
-        document.lines().map(|line| line.split('|').map(str::trim).collect()).collect();
-    let is_there = |wanted: &[&str]| rows.iter().any(|row| wanted.iter().all(|cell| row.contains(cell)));
-    for Entry { number, name, seen_in, profile, budget, .. } in all() {
-        assert!(
-            is_there(&[number, name, seen_in, profile.description, &budget.to_string()]),
-            "{number} {name}"
-        );
+fn reference_page_is_current() {
+    let mut page = INTRODUCTION.to_owned();
+    for Entry { number, name, seen_in, profile, checkers, budget, .. } in all() {
+        let checkers = Vec::from_iter(checkers.iter().map(|checker| checker.number().to_string())).join(", ");
+        page +=
+            &format!("| {number} | {name} | {seen_in} | {} | {checkers} | {budget} |\n", profile.description);
     }
+    if std::env::var_os("STARLING_BLESS").is_some() {
+        std::fs::write(PAGE, &page).unwrap();
+    }
+    assert!(std::fs::read_to_string(PAGE).unwrap() == page, "STARLING_BLESS=1 regenerates {PAGE}");
 }

@@ -70,8 +70,12 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_majority() {
                 .replace("$__rate_interval", "1m"),
         );
     }
-    let words = [ALERTS, include_str!("../../../docs/operations/monitoring.md")]
-        .map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
+    let words = [
+        ALERTS,
+        include_str!("../../../docs/operations/monitoring.md"),
+        include_str!("../../../docs/reference/metrics.md"),
+    ]
+    .map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
     let names = words.into_iter().flatten().filter(|word| word.starts_with("starling_") && word.len() > 9);
     names.for_each(|name| has_series(&format!("{name} or {name}_bucket")));
     has_series(r#"absent(ALERTS{severity="critical"})"#);
