@@ -113,7 +113,7 @@ pub const VERBS: &[(&str, &str, &str)] = &[
     ("duplicate", "duplicate 5% [n1 > n2]", "send this share of datagrams twice"),
     ("reorder", "reorder 5% [n1 > n2]", "deliver this share of datagrams out of order"),
     ("rtt", "rtt 40ms [east <> west]", "set the round-trip time between two zones, or between all"),
-    ("heal", "heal", "remove all network faults"),
+    ("heal", "heal", "remove all network and client faults"),
     ("kill", "kill n2", "send SIGKILL"),
     ("wipe", "wipe n2", "kill the node and delete its data; restart rebuilds it"),
     ("backup", "backup n2", "copy the node's data directory"),

@@ -172,7 +172,7 @@ impl Profile {
         }
     }
 
-    /// Enables all features on a few keys, with quick tombstone GC, for a run with aimed faults.
+    /// Enables most features on a few keys, with quick tombstone GC, for a run with aimed faults.
     pub(crate) fn for_aiming(mut self) -> Profile {
         // More deletes, with and without a context, which also give GC more to do.
         self.weights[4..6].fill(8);

@@ -82,7 +82,7 @@ pub(crate) struct NodeArgs {
     /// with `starling members set` [default: 1]
     #[arg(long)]
     weight: Option<u16>,
-    /// Replicas per key; fixed when the cluster is bootstrapped [default: 3]
+    /// Replicas per key in a new cluster; `members set --replicas` changes it later [default: 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u8>,
     /// Cluster name, which must match the node certificates [default: starling]
