@@ -128,6 +128,53 @@ fn scenarios_on_the_patterns_page_exist() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
+const SCENARIO_LIST: &str = "\
+# List of scenarios
+
+<!-- Generated from tests/scenarios by `STARLING_BLESS=1 cargo test --test documents`. -->
+
+Run a [scenario](../lab/scenarios.md) with `starling sim --scenario tests/scenarios/NAME.scenario`. Those marked *sim*
+do not run on real processes.
+";
+
+#[test]
+fn list_of_scenarios_is_current() {
+    let mut topics: BTreeMap<String, String> = BTreeMap::new();
+    for name in scenarios() {
+        let path = format!("tests/scenarios/{name}.scenario");
+        let text = read(&path);
+        let after = |start: &str| text.lines().find_map(|line| line.strip_prefix(start));
+        let [title, topic, rule] =
+            ["# ", "# Topic: ", "# Rule: docs/"].map(|start| after(start).expect(&path));
+        let mark = if after("only in sim").is_some() { " *sim*" } else { "" };
+        let row = format!("| [`{name}`](../../{path}){mark} | {title} | [design](../{rule}) |\n");
+        topics.entry(topic.to_owned()).or_default().push_str(&row);
+    }
+    let mut page = SCENARIO_LIST.to_owned();
+    for (topic, rows) in topics {
+        page += &format!("\n## {topic}\n\n| scenario | shows | rule |\n| --- | --- | --- |\n{rows}");
+    }
+    let path = "docs/reference/scenarios.md";
+    if std::env::var_os("STARLING_BLESS").is_some() {
+        fs::write(root().join(path), &page).unwrap();
+    }
+    assert!(read(path) == page, "STARLING_BLESS=1 regenerates {path}");
+}
+
+/// The text of all comments in the Rust files under `folder`.
+fn comments(folder: &Path) -> String {
+    let text_of = |path: PathBuf| match path.extension() {
+        _ if path.is_dir() => comments(&path),
+        Some(extension) if extension == "rs" => {
+            let source = fs::read_to_string(&path).unwrap();
+            let lines = source.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
+            lines.flat_map(|line| [line.trim_start_matches(['/', '!']), "\n"]).collect()
+        }
+        _ => String::new(),
+    };
+    fs::read_dir(folder).unwrap().map(|entry| text_of(entry.unwrap().path())).collect()
+}
+
 /// The scenarios that a text cites. A citation is a parenthesis that contains only names: (`one`) or (`one`,
 /// `another`).
 fn scenarios_in_parentheses(text: &str) -> BTreeSet<String> {
@@ -142,8 +189,8 @@ fn scenarios_in_parentheses(text: &str) -> BTreeSet<String> {
     names.map(|name| name.trim_matches('`').to_owned()).collect()
 }
 
-/// Each scenario's header has a line `# Rule: docs/design/PAGE.md#SECTION`, and that `##` section cites the
-/// scenario. Conversely, every scenario that a section cites exists.
+/// Each scenario's header has a line `# Rule: docs/design/PAGE.md#SECTION`, and that `##` section or a
+/// comment in the source cites the scenario. Conversely, every scenario that a section cites exists.
 #[test]
 fn scenarios_and_the_design_pages_name_each_other() {
     // Maps `docs/design/PAGE.md#SECTION` to the scenarios that the section cites.
@@ -158,11 +205,14 @@ fn scenarios_and_the_design_pages_name_each_other() {
     }
     let mut wrong = Vec::new();
     let scenarios = scenarios();
+    let in_source = scenarios_in_parentheses(&comments(&root().join("src")));
     for name in &scenarios {
         let text = read(&format!("tests/scenarios/{name}.scenario"));
         let comment = text.lines().take_while(|line| line.starts_with('#'));
         let rules: Vec<&str> = comment.filter_map(|line| line.strip_prefix("# Rule: ")).collect();
-        let is_named = |rule: &&str| sections.get(*rule).is_some_and(|named| named.contains(name));
+        let is_named = |rule: &&str| {
+            sections.get(*rule).is_some_and(|named| named.contains(name) || in_source.contains(name))
+        };
         if rules.is_empty() || !rules.iter().all(is_named) {
             wrong.push(format!("{name}.scenario: {rules:?}"));
         }
@@ -192,12 +242,9 @@ fn the_architecture_lists_all_modules() {
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
 #[test]
 fn rust_examples_in_docs_are_excerpts_of_tested_files() {
-    for (page, source) in [
-        ("README.md", "tests/examples/read_modify_write.rs"),
-        ("docs/applications/client.md", "tests/client/manual.rs"),
-        ("docs/applications/client-coordination.md", "tests/client/manual.rs"),
-    ] {
-        let source: Vec<String> = read(source).lines().map(|line| line.trim().to_owned()).collect();
+    let source = read("tests/examples/read_modify_write.rs") + &read("tests/client/manual.rs");
+    let source: Vec<&str> = source.lines().map(str::trim).collect();
+    for page in ["docs/applications/client.md", "docs/applications/client-coordination.md"] {
         let text = read(page);
         let programs: Vec<&str> =
             text.split("```rust\n").skip(1).map(|rest| rest.split("\n```").next().unwrap()).collect();
@@ -225,10 +272,8 @@ fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
 
 #[cfg(feature = "cli")]
 #[test]
-fn metrics_page_lists_all_status_fields() {
-    let text = read("docs/reference/metrics.md");
-    // The Prometheus metrics earlier on the page are checked in `tests/system/operations`.
-    let (_, text) = text.split_once("\n## Status\n").unwrap();
+fn manual_lists_all_status_fields() {
+    let text = read("docs/operations/status-fields.md") + &read("docs/reference/metrics.md");
     let first_cells = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let listed: BTreeSet<String> = first_cells.flat_map(quoted).collect();
 

@@ -35,7 +35,7 @@ Ctrl-C, it answers the requests that it has received and exits. The token file a
 reloaded when they change.
 
 Strings, hashes, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys; \
-see docs/applications/redis.md. Without --prefix, FLUSHDB also deletes the keys of the cluster's other clients.
+see docs/applications/redis-reference.md. Without --prefix, FLUSHDB also deletes the keys of the cluster's other clients.
 
 Examples:
   starling gateway --lab ./lab
