@@ -377,12 +377,15 @@ impl Run<'_> {
     /// Sends the next attempt to the best node for it, and returns how long to wait for it.
     fn begin_attempt<O: Operation>(&mut self, operation: &O, now: Moment) -> Duration {
         let in_doubt = if operation.stays_with_node() { self.withdraw_unsent() } else { Vec::new() };
+        let is_in_doubt = self.attempts.outcome() != OperationOutcome::NotApplied;
         let number = self.attempts.begin();
         let known_number = match () {
             () if operation.stays_with_node() => in_doubt.len() as u32 + 1,
             // Nodes forward a first attempt to the key's first replica, which this client has failed to reach.
             () if operation.prefers_first_owner() => number,
-            () => number - self.attempts.unsent(),
+            () if is_in_doubt => number - self.attempts.unsent(),
+            // A node that cannot deduplicate a retry would have to reply that the outcome is unknown.
+            () => 1,
         };
         let attempt = Attempt {
             number,

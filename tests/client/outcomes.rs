@@ -2,11 +2,13 @@
 
 use super::*;
 
-/// Replies to a write's attempts in this order, repeating the last entry.
-fn reply_in_order(replies: Vec<ScriptedReply>) -> impl Fn(usize, &ClientFrame) -> Reaction + Send + Sync {
-    move |_, frame| {
-        let index = (write_of(frame).attempt as usize - 1).min(replies.len() - 1);
-        replies[index].reaction()
+/// Returns how many requests for the same write have arrived before this one.
+fn arrivals() -> impl Fn(&ClientFrame) -> usize + Send + Sync {
+    let seen = std::sync::Mutex::new(Vec::new());
+    move |frame| {
+        let (mut seen, operation) = (seen.lock().unwrap(), write_of(frame).operation);
+        seen.push(operation);
+        seen.iter().filter(|earlier| **earlier == operation).count() - 1
     }
 }
 
@@ -72,12 +74,14 @@ impl ScriptedReply {
 fn retried_write_keeps_its_operation_id_and_counts_attempts() {
     let replies =
         [ScriptedReply::Overloaded, ScriptedReply::Unknown, ScriptedReply::HangUp, ScriptedReply::Committed];
-    let cluster = Cluster::start(3, reply_in_order(replies.to_vec()));
+    let earlier = arrivals();
+    let cluster = Cluster::start(3, move |_, frame| replies[earlier(frame).min(3)].reaction());
     let client = cluster.client();
     let receipt = block_on(client.put_blind("k", "v").w(Level::All).sloppy().into_future()).unwrap();
     assert_eq!(receipt.attempt, 4);
     let writes = cluster.writes();
-    assert_eq!(writes.iter().map(|(_, write)| write.attempt).collect::<Vec<_>>(), [1, 2, 3, 4]);
+    // After a refusal, nodes have nothing to deduplicate.
+    assert_eq!(writes.iter().map(|(_, write)| write.attempt).collect::<Vec<_>>(), [1, 1, 3, 4]);
     let operation = writes[0].1.operation;
     assert!(writes.iter().all(|(_, write)| write.operation == operation));
     assert!(writes.iter().all(|(_, write)| write.w == Level::All && write.sloppy));
@@ -99,10 +103,8 @@ fn retried_write_keeps_its_operation_id_and_counts_attempts() {
 #[test]
 fn write_outcome_is_correct_for_every_sequence_of_attempts() {
     let reactions: Arc<std::sync::Mutex<Vec<ScriptedReply>>> = Arc::default();
-    let script = Arc::clone(&reactions);
-    let cluster = Cluster::start(3, move |_, frame| {
-        script.lock().unwrap()[write_of(frame).attempt as usize - 1].reaction()
-    });
+    let (script, earlier) = (Arc::clone(&reactions), arrivals());
+    let cluster = Cluster::start(3, move |_, frame| script.lock().unwrap()[earlier(frame)].reaction());
     let client = cluster.client();
     let mut sequences: Vec<Vec<ScriptedReply>> = vec![vec![]];
     for _ in 0..3 {
@@ -132,8 +134,7 @@ fn check_outcome(
     let put = client.put_blind("k", "v").attempts(replies.len() as u32);
     let outcome = block_on(put.deadline(Duration::from_secs(20)).into_future());
     // An attempt may be sent on a connection that an earlier one has just broken, and never arrive.
-    let arrived: Vec<ScriptedReply> =
-        cluster.writes()[before..].iter().map(|(_, write)| replies[write.attempt as usize - 1]).collect();
+    let arrived = &replies[..cluster.writes().len() - before];
     let all_arrived = arrived.len() == replies.len();
     let all_refused = arrived.iter().all(|reply| reply.is_explicit_refusal());
     match outcome {

@@ -16,9 +16,9 @@ pub struct Write {
     pub mutation: Mutation,
     /// Identifies the operation across retries.
     pub operation: OperationId,
-    /// The attempt number, starting at 1. For an increment, it stays at 1 as long as every earlier attempt
-    /// was *not applied*. Once an attempt of an increment may have been applied, all retries must go to the
-    /// same node, because only that node can deduplicate them.
+    /// The attempt number, starting at 1. Except for a conditional write, it stays at 1 as long as every earlier
+    /// attempt was *not applied*. Once an attempt of an increment may have been applied, all retries must go to
+    /// the same node, because only that node can deduplicate them.
     pub attempt: u32,
     /// How many replicas must store the write durably.
     pub w: Level,

@@ -22,9 +22,9 @@ const ROUND_TRIPS_MAX: u32 = 5;
 /// An operation that another node coordinates on behalf of this node's client.
 ///
 /// If a replica does not respond, the next one is tried, wrapping around after the last. That happens much
-/// sooner if the replica has [stalled](starling_core::latency::Stall). For a write, each
-/// further request carries a higher attempt number, which makes the replica check whether an earlier attempt
-/// was applied. A write is reported as *not applied* only if every replica that was asked has said so.
+/// sooner if the replica has [stalled](starling_core::latency::Stall). While an earlier request
+/// for a write is unanswered, the next carries a higher attempt number, which makes the replica check whether that
+/// one was applied. A write is reported as *not applied* only if every replica that was asked has said so.
 ///
 /// An increment goes to a second replica only after the first has refused it; see
 /// [`additions`](super::additions).
@@ -152,7 +152,12 @@ impl Forward {
         let asked_before = self.asked.iter().find(|asked| asked.owner == owner);
         let requests = asked_before.map_or(0, |asked| asked.requests);
         let mut ask = self.operation.clone();
-        let earlier_attempts = if self.is_increment() { requests } else { self.sends };
+        // Refused requests do not make this one a retry, which a replica might be unable to deduplicate.
+        let earlier_attempts = if self.is_increment() || (requests == 0 && self.is_fully_answered()) {
+            requests
+        } else {
+            self.sends
+        };
         if let KeyRequest::Write(write) = &mut ask {
             write.attempt = write.attempt.saturating_add(earlier_attempts);
         }

@@ -21,6 +21,11 @@ pub struct ForwardCounts {
 }
 
 impl ForwardCounts {
+    /// Records that a client sent this attempt. It may repeat an attempt's number after a refusal.
+    pub fn requested(&mut self, write: &Write) {
+        self.times.remove(&(write.operation, write.attempt));
+    }
+
     /// Records that a node forwarded this attempt.
     pub fn forwarded(&mut self, write: &Write) -> Option<Violation> {
         let times = self.times.entry((write.operation, write.attempt)).or_default();

@@ -73,6 +73,9 @@ impl Checkers {
         input: &Input,
     ) -> Option<Admission> {
         if let Some(view) = node.ring_view() {
+            if let Input::Client { request: Request::Write(write), .. } = input {
+                self.forward_counts.requested(write);
+            }
             self.observer.set_owners(view.fewest_owners());
         }
         self.violations.extend(node.ring().and_then(|ring| self.rings.check(index, ring)));

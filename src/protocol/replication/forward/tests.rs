@@ -208,7 +208,7 @@ fn next_replica_is_tried_after_a_replica_specific_refusal() {
     for code in [Code::NotReady, Code::Overloaded, Code::DiskFull, Code::RecordLost, Code::Unavailable] {
         let (mut harness, owners) = non_owner();
         harness.send_request(write());
-        let next = harness.forward(owners[1], TIMEOUT * 7 / 8, attempt(2));
+        let next = harness.forward(owners[1], TIMEOUT * 7 / 8, attempt(1));
         assert_eq!(harness.answered_by(owners[0], refused(code)), [next]);
     }
 }
