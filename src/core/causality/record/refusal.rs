@@ -73,7 +73,7 @@ pub enum Refusal {
     UnseenCounter,
     /// A plain write to a register.
     #[error(
-        "the key is a CAS register, so it accepts neither plain puts nor increments: use if-absent, \
+        "the key is a CAS register, so it accepts neither blind puts nor plain increments: use if-absent, \
          if-value, if-version or an atomic increment, or pass the context from a read"
     )]
     Register,
