@@ -8,6 +8,9 @@
 //! the value back on some replicas. A replica recognises such a retry only if it has the operation ID of the
 //! earlier attempt, and that ID may so far be on only one replica.
 //!
+//! After a ring change, a write below a majority may still be on a former replica. In runs with ring changes, only
+//! the last read must reflect such a write.
+//!
 //! Deduplication has two documented limits, and the checker allows for both:
 //!
 //! * If node clocks differ by more than the deduplication window, records forget operations too early, and a
@@ -20,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::time::Moment;
 
-use super::super::history::{Basis, History, WriteId};
+use super::super::history::{Basis, History, IndexedWrite, WriteId};
 use super::supersession::Writes;
 use super::{Invariant, Violation, seconds};
 
@@ -33,19 +36,16 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for (key, operations) in history.by_key() {
         let writes = Writes::of(history, &operations);
-        // For each superseded value: when it was superseded, and by which write.
-        let mut dead: BTreeMap<WriteId, (Moment, WriteId)> = BTreeMap::new();
-        for write in writes.iter().filter(|write| write.is_committed()) {
-            let Basis::Shown(shown) = write.basis else { continue };
-            for id in shown {
-                let by = (write.operation.ended, write.id);
-                let since = dead.entry(*id).or_insert(by);
-                *since = by.min(*since);
-            }
-        }
+        let dead = superseded(&writes, |_| true);
+        let dead_at_majority = superseded(&writes, |write| history.is_at_majority(write));
+        let read_of_all = |index: usize| {
+            history.operations[index].as_answered().filter(|(r, _)| r.of(history.owners) == history.owners)
+        };
+        let last = operations.iter().rev().find(|index| read_of_all(**index).is_some());
         let back = operations.iter().find_map(|&index| {
             let read = &history.operations[index];
-            let (_, seen) = read.as_answered().filter(|(r, _)| r.of(history.owners) == history.owners)?;
+            let (_, seen) = read_of_all(index)?;
+            let dead = if history.owners_change && last != Some(&index) { &dead_at_majority } else { &dead };
             let visible: BTreeSet<WriteId> = seen.ids();
             let mut back = visible.iter().filter_map(|id| dead.get(id).map(|by| (*id, *by)));
             back.find(|(id, (since, _))| *since < read.invoked && writes.is_remembered(*id, read.ended))
@@ -64,6 +64,23 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
     }
     violations
+}
+
+/// For each value that a committed write superseded: when that first happened, and by which write.
+fn superseded(
+    writes: &Writes<'_>,
+    counts: impl Fn(&IndexedWrite<'_>) -> bool,
+) -> BTreeMap<WriteId, (Moment, WriteId)> {
+    let mut dead = BTreeMap::new();
+    for write in writes.iter().filter(|write| write.is_committed() && counts(write)) {
+        let Basis::Shown(shown) = write.basis else { continue };
+        for id in shown {
+            let by = (write.operation.ended, write.id);
+            let since = dead.entry(*id).or_insert(by);
+            *since = by.min(*since);
+        }
+    }
+    dead
 }
 
 #[cfg(test)]
@@ -99,6 +116,17 @@ mod tests {
         builder.put(3, &[], 40..50).unknown_put(4, &[3], 52..55).read_of(Level::All, &[2, 3], 60..70);
         builder.read(&[1], 80..90).final_reads(&[2, 4]);
         assert_eq!(check(&builder.history), []);
+    }
+
+    #[test]
+    fn after_a_ring_change_only_the_last_read_must_reflect_a_write_below_a_majority() {
+        for (w, last, violations) in [(Level::One, 2, 0), (Level::One, 1, 1), (Level::Majority, 2, 1)] {
+            let mut builder = HistoryBuilder::new(3);
+            builder.history.owners_change = true;
+            builder.put(1, &[], 0..10).put_of(w, 2, &[1], 20..30).read_of(Level::All, &[1], 40..50);
+            builder.final_reads(&[last]);
+            assert_eq!(check(&builder.history).len(), violations, "{w:?} {last}");
+        }
     }
 
     #[test]

@@ -60,8 +60,8 @@ impl ReapTable {
     /// The node time before which an operation must have started to have lost its mark in a GC round.
     ///
     /// This is normally [`ReapState::forgotten`]. But that time is in the future if the clocks were ahead during
-    /// the round. No round can have dropped the mark of an
-    /// operation that started after it, and the monotonic clock says when that was.
+    /// the round. No round can have dropped the mark of an operation that started after it, and the monotonic clock
+    /// says when that was.
     #[must_use]
     pub fn forgotten_before(&self, slot: Slot, now: Moment, node_time: WallTime) -> WallTime {
         let Some(state) = self.newest.get(&slot) else { return WallTime::default() };
