@@ -23,7 +23,7 @@ const ELECTORATE_MAX: usize = 5;
 /// After node time has jumped, the other nodes get this long to follow.
 const SETTLING: Duration = Duration::from_secs(5);
 
-/// After its start, a node expects to hear a majority of the clocks within this time.
+/// Once it is running and has a ring, a node expects to hear a majority of the clocks within this time.
 const LEARNING: Duration = Duration::from_secs(10);
 
 const SKEW_MS: i128 = CLOCK_SKEW_MAX.as_millis() as i128;
@@ -80,7 +80,7 @@ pub(super) struct NodeClock {
     agreed: Option<Offset>,
     /// Whether a majority still agrees.
     has_majority: bool,
-    /// When the local clocks were first read.
+    /// When this process first knew the ring.
     started: Option<Moment>,
     /// When `agreed` was first set, or last jumped.
     jumped_at: Moment,
@@ -95,7 +95,6 @@ fn offset_of(wall: WallTime, monotonic: Moment) -> Offset {
 impl NodeClock {
     /// Records a reading of the local clocks.
     pub(super) fn observe(&mut self, now: Now) {
-        self.started.get_or_insert(now.monotonic);
         let own = offset_of(now.wall, now.monotonic);
         // The two clocks tick at different instants, so their difference wavers by a millisecond.
         if (own - self.own).abs() > 1 {
@@ -106,6 +105,7 @@ impl NodeClock {
 
     pub(super) fn set_members(&mut self, members: usize, now: Now) {
         self.observe(now);
+        self.started.get_or_insert(now.monotonic);
         self.members = Some(members);
         self.update(now.monotonic);
     }

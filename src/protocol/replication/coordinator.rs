@@ -332,6 +332,11 @@ impl Coordinator {
         }
         let request = self.next_request();
         let is_forwarded = is_closed || write.is_some_and(|write| should_forward(write, env));
+        if let (Origin::Client { .. }, Some(write)) = (origin, write.filter(|_| is_owner && !is_forwarded))
+            && let Err(problem) = time::check_unforwarded(write, &env.node)
+        {
+            return env.answer(origin, operation.refusal(problem));
+        }
         let mut turn = None;
         let operation = if is_owner && !(is_from_client && is_forwarded) {
             match operation {

@@ -42,6 +42,16 @@ pub(super) fn check_not_ahead(operation: OperationId, node: &LocalNode<'_>) -> R
     Err(Problem::new(Code::NotReady, message))
 }
 
+/// Refuses a client's write that a node which has only just started cannot forward. No second clock would get a
+/// say, and the node is about to learn the time.
+pub(super) fn check_unforwarded(write: &Write, node: &LocalNode<'_>) -> Result<(), Problem> {
+    let has_other_replicas = || node.slots.of_key(&write.key).read_set().len() > 1;
+    if node.time().source == TimeSource::Starting && !write.mutation.is_increment() && has_other_replicas() {
+        return Err(unknown_time("write on its own yet", node));
+    }
+    Ok(())
+}
+
 /// Refuses a bulk insert unless its start can be verified. Inserts are not forwarded.
 pub(super) fn check_insert(operation: OperationId, node: &LocalNode<'_>) -> Result<(), Problem> {
     if node.time().is_known() { check_start(operation, 1, node) } else { Err(unknown_time("import", node)) }
