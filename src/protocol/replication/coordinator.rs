@@ -23,22 +23,21 @@ use starling_core::wire::reap::ReapWait;
 
 use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::conditional_put::ConditionalPut;
+use super::dispatch::{Dispatch, dispatch};
 use super::env::{Origin, ReplicationEnv};
 use super::explain::Explain;
-use super::forward::{Forward, should_forward};
+use super::forward::Forward;
 use super::get::{Get, check_key};
 use super::insert::{self, BulkInsert};
 use super::key_request::KeyRequest;
 use super::listing::Listing;
 use super::local_read::LocalRead;
-use super::put::addition::forgotten;
 use super::put::{Put, uncommitted};
 use super::receiver::IdempotentReceiver;
 use super::time;
 use super::turns::{ChosenState, Turns};
 use super::watch::Poll;
 use crate::disk_tracker::{EqualReply, Reply};
-use crate::slots::table::SlotStatus;
 
 /// An event addressed to one operation.
 #[derive(Debug)]
@@ -273,8 +272,7 @@ impl Coordinator {
         }
     }
 
-    /// Coordinates an operation on one key, or forwards it to a replica. A request that another node has
-    /// forwarded is never forwarded again.
+    /// Coordinates an operation on one key, or forwards it to a replica.
     fn start_on_key(
         &mut self,
         origin: Origin,
@@ -311,52 +309,32 @@ impl Coordinator {
         }
         let view = env.node.slots.of_key(key);
         let slot = view.slot;
-        let is_owner = view.is_owner(env.node.id);
-        if is_owner && let Err(problem) = check_disk_queue(env) {
-            return env.answer(origin, operation.refusal(problem));
-        }
-        // A new replica must not coordinate writes until it has copied the slot. If it did, its records would
-        // appear to predate the slot's last GC round, and the other replicas would refuse them.
-        let is_new = write.is_some() && env.node.slots.gained.contains(slot);
-        let is_closed = is_owner && (is_new || env.node.slots.status_of(key) == SlotStatus::Closed);
-        let is_from_client = matches!(origin, Origin::Client { .. });
-        if is_closed && !is_from_client && !matches!(operation, KeyRequest::Explain { .. }) {
-            let message = "the node has not copied the key's slot yet, or has lost it; try another replica";
-            return env.answer(origin, operation.refusal(Problem::new(Code::NotReady, message)));
-        }
-        planted!(ForwardedAgain => let is_from_client = true);
-        if operation.increment().is_some_and(|write| write.attempt > 1) && (!is_owner || is_closed) {
-            // Forwarding a retried increment might send it to a different replica than the first attempt.
-            let (outcome, problem) = forgotten();
-            return env.answer(origin, operation.failure(outcome, problem));
-        }
-        let request = self.next_request();
-        let is_forwarded = is_closed || write.is_some_and(|write| should_forward(write, env));
-        if let (Origin::Client { .. }, Some(write)) = (origin, write.filter(|_| is_owner && !is_forwarded))
-            && let Err(problem) = time::check_unforwarded(write, &env.node)
+        if view.is_owner(env.node.id)
+            && let Err(problem) = check_disk_queue(env)
         {
             return env.answer(origin, operation.refusal(problem));
         }
+        let request = self.next_request();
         let mut turn = None;
-        let operation = if is_owner && !(is_from_client && is_forwarded) {
-            match operation {
-                KeyRequest::Write(write) => match write.mutation.guard() {
-                    None => boxed(Put::start(request, origin, write, deadline, env)),
-                    Some(guard) => {
-                        let is_free = self.turns.is_free(&write.key);
-                        turn = Some((write.key.clone(), write.operation));
-                        boxed(ConditionalPut::start(request, origin, (write, guard), deadline, is_free, env))
-                    }
-                },
-                KeyRequest::Read(read) => boxed(Get::start(request, origin, read, deadline, env)),
-                KeyRequest::Explain { key } => boxed(Explain::start(request, origin, key, deadline, env)),
+        let operation = match (dispatch(&operation, origin, env), operation) {
+            (Dispatch::Refuse(answer), _) => return env.answer(origin, answer),
+            (Dispatch::Forward, operation) => {
+                boxed(Forward::start(request, origin, operation, deadline, env))
             }
-        } else if is_from_client {
-            boxed(Forward::start(request, origin, operation, deadline, env))
-        } else {
-            let message = "the request was forwarded to a node that is not a replica of the key, because \
-                           the ring has changed; try again";
-            return env.answer(origin, operation.refusal(Problem::new(Code::RingChanged, message)));
+            (Dispatch::Coordinate, KeyRequest::Write(write)) => match write.mutation.guard() {
+                None => boxed(Put::start(request, origin, write, deadline, env)),
+                Some(guard) => {
+                    let is_free = self.turns.is_free(&write.key);
+                    turn = Some((write.key.clone(), write.operation));
+                    boxed(ConditionalPut::start(request, origin, (write, guard), deadline, is_free, env))
+                }
+            },
+            (Dispatch::Coordinate, KeyRequest::Read(read)) => {
+                boxed(Get::start(request, origin, read, deadline, env))
+            }
+            (Dispatch::Coordinate, KeyRequest::Explain { key }) => {
+                boxed(Explain::start(request, origin, key, deadline, env))
+            }
         };
         self.run(request, operation, Some(slot), turn.clone().map(|(key, _)| key), work, env);
         if let Some((key, write)) = turn {

@@ -23,6 +23,7 @@ mod admission;
 mod conditional_put;
 pub mod coordinator;
 pub mod direct_read;
+mod dispatch;
 pub mod dot_issuer;
 pub mod env;
 mod explain;
