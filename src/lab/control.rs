@@ -38,16 +38,16 @@ pub struct ControlRequest {
     pub json: bool,
     /// Whether keys and values are base64.
     pub base64: bool,
-    /// Whether the command is interactive.
-    #[serde(default)]
-    pub is_for_person: bool,
+    /// Whether a person is waiting at a terminal. A running lab of an earlier release expects the old name.
+    #[serde(default, rename = "is_for_person")]
+    pub is_interactive: bool,
 }
 
 impl ControlRequest {
     /// A command from a program that wants the reply as text.
     #[must_use]
     pub fn plain(line: &str) -> ControlRequest {
-        ControlRequest { line: line.to_owned(), json: false, base64: false, is_for_person: false }
+        ControlRequest { line: line.to_owned(), json: false, base64: false, is_interactive: false }
     }
 }
 
@@ -239,7 +239,7 @@ mod tests {
                 line: "put k 'a b'\nc".to_owned(),
                 json: true,
                 base64: false,
-                is_for_person: true,
+                is_interactive: true,
             };
             assert_eq!(ask(dir, &request).unwrap().out, request.line);
             assert_eq!(served.join().unwrap(), request);
@@ -252,7 +252,7 @@ mod tests {
         fs::write(dir.path().join("lab.lock"), "4711").unwrap();
         let listener = listen(dir.path()).unwrap();
         let request =
-            ControlRequest { line: "status".to_owned(), json: false, base64: false, is_for_person: false };
+            ControlRequest { line: "status".to_owned(), json: false, base64: false, is_interactive: false };
         let error = ask_within(Duration::from_millis(50), dir.path(), &request).unwrap_err().to_string();
         assert!(error.contains("not responded for 50ms") && error.contains("kill -CONT 4711"), "{error}");
         // The client also times out if the lab does not even read the request.
@@ -277,7 +277,7 @@ mod tests {
     fn error_without_a_lab_explains_how_to_start_one() {
         let dir = tempfile::tempdir().unwrap();
         let request =
-            ControlRequest { line: "status".to_owned(), json: false, base64: false, is_for_person: false };
+            ControlRequest { line: "status".to_owned(), json: false, base64: false, is_interactive: false };
         let error = ask(dir.path(), &request).unwrap_err().to_string();
         assert!(error.contains("no lab is running in") && error.contains("--detach"), "{error}");
     }

@@ -119,14 +119,14 @@ impl Session {
         &self.names
     }
 
-    /// Runs one operation. `is_for_person` marks it as interactive, so that it fails sooner if too few
+    /// Runs one operation. `is_interactive` marks it as interactive, so that it fails sooner if too few
     /// replicas are available; see [`INTERACTIVE_OWNER_WAIT`].
-    pub(crate) fn run(&mut self, operation: &Operation, is_for_person: bool) -> Answer {
+    pub(crate) fn run(&mut self, operation: &Operation, is_interactive: bool) -> Answer {
         let client = match self.client_for(&operation.options) {
             Ok(client) => client,
             Err(problem) => return Answer::failed(operation, problem),
         };
-        let wait = self.wait_for_owners(&operation.options, is_for_person);
+        let wait = self.wait_for_owners(&operation.options, is_interactive);
         let answer = match &self.interrupted {
             None => block_on(run(&client, operation, wait)),
             Some(flag) => block_on(or(run(&client, operation, wait), interrupted(flag, operation))),
@@ -136,7 +136,7 @@ impl Session {
     }
 
     /// Runs operations that share the same options concurrently, and returns their results in order.
-    pub(crate) fn run_all(&mut self, operations: &[Operation], is_for_person: bool) -> Vec<Answer> {
+    pub(crate) fn run_all(&mut self, operations: &[Operation], is_interactive: bool) -> Vec<Answer> {
         let Some(first) = operations.first() else { return Vec::new() };
         let client = match self.client_for(&first.options) {
             Ok(client) => client,
@@ -147,16 +147,16 @@ impl Session {
                     .collect();
             }
         };
-        let wait = self.wait_for_owners(&first.options, is_for_person);
+        let wait = self.wait_for_owners(&first.options, is_interactive);
         let runs = operations.iter().map(|operation| run(&client, operation, wait));
         let answers = block_on(client.batch(runs));
         answers.iter().for_each(|answer| self.learn_names(answer, &client));
         answers
     }
 
-    fn wait_for_owners(&self, options: &Options, is_for_person: bool) -> Duration {
+    fn wait_for_owners(&self, options: &Options, is_interactive: bool) -> Duration {
         let has_deadline = self.has_deadline || options.deadline.is_some();
-        if is_for_person && !has_deadline { INTERACTIVE_OWNER_WAIT } else { Duration::MAX }
+        if is_interactive && !has_deadline { INTERACTIVE_OWNER_WAIT } else { Duration::MAX }
     }
 
     /// Refreshes the names if a result contains an unknown node.

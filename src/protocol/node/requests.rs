@@ -250,7 +250,7 @@ impl Node {
         if let Some((coordinator, mut env)) = self.replication_if_running(now, out) {
             return coordinator.start(Origin::Client { session, id }, request, time_left, &mut env);
         }
-        let answer = Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready()));
+        let answer = Answer::Refused(Problem::new(Code::NotReady, self.why_not_serving()));
         out.push(Output::Respond { session, id, answer });
     }
 

@@ -207,7 +207,7 @@ impl Node {
         out: &mut Vec<Output>,
     ) -> Answer {
         let Some(current) = self.ring().cloned().filter(|_| self.is_serving()) else {
-            return Answer::Refused(Problem::new(Code::NotReady, self.why_not_ready()));
+            return Answer::Refused(Problem::new(Code::NotReady, self.why_not_serving()));
         };
         match self.with_ring(now, out, |ring, env, effects| ring.on_request(current, request, env, effects)) {
             Ok(answer) => Answer::Ring(answer),

@@ -45,7 +45,7 @@ impl Node {
     }
 
     /// A human-readable reason why the node is refusing requests.
-    pub(super) fn why_not_ready(&self) -> String {
+    pub(super) fn why_not_serving(&self) -> String {
         match self.run_state {
             RunState::Starting => "the node is starting".to_owned(),
             RunState::Stopping | RunState::Stopped => "the node is stopping; use another one".to_owned(),
@@ -60,7 +60,7 @@ impl Node {
     #[must_use]
     pub fn why_unready(&self) -> Option<String> {
         let Some(view) = self.view.as_ref().filter(|_| self.is_serving()) else {
-            return Some(self.why_not_ready());
+            return Some(self.why_not_serving());
         };
         let members = view.ring().members().len();
         let reached = members - self.unreachable_members().len();
@@ -184,7 +184,7 @@ impl Node {
             name: self.config.name.clone(),
             address: self.membership.own().addresses.first().copied(),
             cluster: self.cluster(),
-            waiting_for: (!self.is_serving()).then(|| self.why_not_ready()),
+            waiting_for: (!self.is_serving()).then(|| self.why_not_serving()),
             incarnation: self.incarnation,
             uptime_ms: u64::try_from(now.monotonic.since(self.started_at).as_millis()).unwrap_or(u64::MAX),
             slots_owned,

@@ -64,7 +64,7 @@ impl Harness {
             harness.now.monotonic = due;
             harness.handle(Input::Deadline);
         }
-        panic!("the node never started serving: {:?}", harness.node.why_not_ready());
+        panic!("the node never started serving: {:?}", harness.node.why_not_serving());
     }
 
     /// Queues the disk requests from the outputs and returns the rest.

@@ -47,12 +47,13 @@ impl Replies {
         }
         let found = Merged::of(&records);
         let seen: VersionVector = records.iter().flat_map(|record| record.context().iter()).collect();
-        let (most, least) = (shown(found.surely.iter().chain(&found.perhaps)), shown(found.surely.iter()));
+        let (most, least) =
+            (shown(found.required.iter().chain(&found.optional)), shown(found.required.iter()));
         let is_in_between = || {
             let holds = |all: &[Sibling], some: &[Sibling]| {
                 some.iter().all(|s| all.iter().any(|o| o.value == s.value))
             };
-            !found.perhaps.is_empty() && holds(&most, &answer.values) && holds(&answer.values, &least)
+            !found.optional.is_empty() && holds(&most, &answer.values) && holds(&answer.values, &least)
         };
         if answer.values != least && !is_in_between() {
             let held: Vec<String> =
@@ -64,8 +65,8 @@ impl Replies {
                 held.join("; ")
             ));
         }
-        let is_deleted = least.is_empty() && !found.surely.is_empty();
-        if found.perhaps.is_empty() && answer.deleted != is_deleted {
+        let is_deleted = least.is_empty() && !found.required.is_empty();
+        if found.optional.is_empty() && answer.deleted != is_deleted {
             return Some(format!(
                 "it returned deleted: {}, but the replies merge to {}",
                 answer.deleted,
@@ -81,11 +82,11 @@ impl Replies {
 /// The merge of several records, computed with set operations as a reference for the real merge.
 struct Merged {
     /// Values that are certainly alive.
-    surely: Vec<Sibling>,
+    required: Vec<Sibling>,
     /// Values that may be either alive or dead: another attempt of the same operation has been superseded. A
     /// merge normally drops such a value too. But a record remembers only its most recent operations, so the
     /// merge may not have recognised the value as a retry.
-    perhaps: Vec<Sibling>,
+    optional: Vec<Sibling>,
 }
 
 impl Merged {
@@ -93,11 +94,11 @@ impl Merged {
     /// of an operation is dead, the operation is dead.
     fn of(records: &[&Record]) -> Merged {
         let Some((first, others)) = records.split_first() else {
-            return Merged { surely: Vec::new(), perhaps: Vec::new() };
+            return Merged { required: Vec::new(), optional: Vec::new() };
         };
         // Usually all records are equal.
         if others.iter().all(|other| other == first) {
-            return Merged { surely: first.siblings().to_vec(), perhaps: Vec::new() };
+            return Merged { required: first.siblings().to_vec(), optional: Vec::new() };
         }
         let holds = |record: &Record, dot: Dot| record.siblings().iter().any(|sibling| sibling.dot == dot);
         let is_dead = |dot: Dot| records.iter().any(|r| r.context().covers(dot) && !holds(r, dot));
@@ -123,15 +124,15 @@ impl Merged {
             let all = attempts.len() <= starling_core::causality::OPERATIONS_MAX;
             all && attempts.keys().all(|operation| operation.started.0 + lifetime >= newest)
         };
-        let (mut surely, mut perhaps) = (Vec::new(), Vec::new());
+        let (mut required, mut optional) = (Vec::new(), Vec::new());
         for (dot, value) in alive {
             match buried.contains(&dot) {
-                false => surely.push(Sibling { dot, value }),
-                true if !is_in_window => perhaps.push(Sibling { dot, value }),
+                false => required.push(Sibling { dot, value }),
+                true if !is_in_window => optional.push(Sibling { dot, value }),
                 true => {}
             }
         }
-        Merged { surely, perhaps }
+        Merged { required, optional }
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) fn run(
     session: &mut Session,
     journal: &Journal,
     operation: &Operation,
-    is_for_person: bool,
+    is_interactive: bool,
 ) -> Answer {
     let mut operation = operation.clone();
     let Operation { action, key, options } = &mut operation;
@@ -32,7 +32,7 @@ pub(super) fn run(
     let via = options.via.as_ref().map(|via| via.as_str().to_lowercase());
     journal.begin(client.as_deref().unwrap_or(OTHER_CLIENT), via, key, &request_text(action));
 
-    let answer = session.run(&operation, is_for_person);
+    let answer = session.run(&operation, is_interactive);
     match (&client, &answer) {
         (Some(client), Answer::Written(written)) if answer.is_success() && written.context.is_some() => {
             journal.set_context(client, &operation.key, written.context.clone());

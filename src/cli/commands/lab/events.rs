@@ -165,8 +165,8 @@ impl Events {
                 if command.is_empty() || command.starts_with('#') {
                     continue;
                 }
-                let is_for_person = origin == Origin::Person;
-                let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_for_person };
+                let is_interactive = origin == Origin::Person;
+                let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_interactive };
                 let show = |progress| match progress {
                     Progress::Working => true,
                     Progress::Finished(reply) => super::print(&reply),
@@ -226,7 +226,7 @@ impl starling_lab::web::Commands for WebCommands {
     }
 
     fn run(&self, line: String) -> Option<ControlReply> {
-        let request = ControlRequest { line, json: false, base64: false, is_for_person: true };
+        let request = ControlRequest { line, json: false, base64: false, is_interactive: true };
         let mut replied = None;
         submit(&self.0, request, Origin::WebPage, |progress| {
             if let Progress::Finished(reply) = progress {

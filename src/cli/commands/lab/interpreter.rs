@@ -131,7 +131,7 @@ pub(super) struct Interpreter {
     /// Set by Ctrl-C to interrupt the current operation.
     interrupted: Option<Arc<AtomicBool>>,
     /// Whether the current command is interactive.
-    is_for_person: bool,
+    is_interactive: bool,
     stopping: bool,
 }
 
@@ -179,7 +179,7 @@ impl Interpreter {
             redis_url: None,
             load: Load::default(),
             interrupted,
-            is_for_person: false,
+            is_interactive: false,
             stopping: false,
         }
     }
@@ -225,7 +225,7 @@ impl Interpreter {
     pub(super) fn run(&mut self, request: &ControlRequest, origin: Origin) -> ControlReply {
         let shown = OutputOptions { json: request.json, base64: request.base64 };
         let mut assumed = Vec::new();
-        self.is_for_person = request.is_for_person;
+        self.is_interactive = request.is_interactive;
         match self.try_run(without_prompt(&request.line), shown, origin, &mut assumed) {
             Ok(outcome) => {
                 let err = if matches!(origin, Origin::Person | Origin::WebPage) {
@@ -448,9 +448,9 @@ impl Interpreter {
             Origin::WebPage => self.web_contexts.fill_in(operation)?,
             Origin::Person | Origin::Script => self.contexts.fill_in(operation)?,
         };
-        let (is_for_person, journal) = (self.is_for_person, self.journal.clone());
+        let (is_interactive, journal) = (self.is_interactive, self.journal.clone());
         let session = self.session()?;
-        let answer = clients::run(session, &journal, &operation, is_for_person);
+        let answer = clients::run(session, &journal, &operation, is_interactive);
         let out = if shown.json {
             answer.json(&operation, session.names(), shown.base64)
         } else {

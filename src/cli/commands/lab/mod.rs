@@ -256,8 +256,8 @@ fn ask(dir: &std::path::Path, command: &[String], shown: OutputOptions) -> Comma
         words => (shell_words::join(words), words.to_vec()),
     };
     let line = starling_text::request::with_full_path(&words).unwrap_or(line);
-    let is_for_person = std::io::stdout().is_terminal();
-    let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_for_person };
+    let is_interactive = std::io::stdout().is_terminal();
+    let request = ControlRequest { line, json: shown.json, base64: shown.base64, is_interactive };
     let mut reply = control::ask(dir, &request).map_err(Failure::failed)?;
     if !std::io::stdout().is_terminal() {
         // The reply is coloured if the lab itself runs on a terminal.
