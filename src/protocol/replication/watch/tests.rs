@@ -1,4 +1,6 @@
-use starling_core::causality::{Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record};
+use starling_core::causality::{
+    Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, Record,
+};
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, NodeId, ReapEpoch};
 use starling_core::time::{Timestamp, WallTime};
@@ -88,6 +90,18 @@ fn plain_write_after_the_first_ballot_is_not_reported() {
     assert_eq!(report(&[none, none], &logged), "5 ?");
     assert_eq!(report(&[none, &put(none, 4)], &logged), "?", "its writer's clock may be behind");
     assert_eq!(report(&[none, &put(none, 7)], &logged), "?");
+}
+
+#[test]
+fn register_that_was_collected_before_a_majority_showed_its_deletion_is_undecided() {
+    let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
+    let last = &swap(first, 2);
+    let (certified, marks_before) = (last.hash(b"k"), WallTime(9));
+    let close =
+        Change::Compact(Compact { certified, epoch: ReapEpoch(1), writing: Vec::new(), marks_before });
+    let Applied::Changed { record: closed, .. } = Record::apply(&close, Some(last)) else { panic!() };
+    assert_eq!(report(&[first, none, none], &[(OWN, last), (OWN, &closed)]), "?");
+    assert_eq!(report(&[last, last, none], &[(OWN, &closed)]), "");
 }
 
 #[test]

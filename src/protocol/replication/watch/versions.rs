@@ -79,7 +79,18 @@ impl KeyVersions {
         let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
         let is_old =
             report.states.last().is_some_and(|last| written_at(last).millis().plus(OPERATION_LIFETIME) < now);
-        report.is_undecided |= !elsewhere.is_empty()
+        // GC has closed the register, so its deletion was chosen. But the votes for it may be in the logs of former
+        // replicas, and the new ones will never get it.
+        let is_deletion_unseen = |closed: Option<Ballot>| {
+            let has_seen = |record: &Record| record.accepted().max(record.closed()) >= closed;
+            held_before(&has_seen) < majority && !report.states.iter().any(has_seen)
+        };
+        let mut closings =
+            self.logged.iter().filter(|(_, record)| record.context().is_empty() && !record.is_register());
+        let misses_deletion =
+            closings.any(|(_, record)| record.closed().is_some() && is_deletion_unseen(record.closed()));
+        report.is_undecided |= misses_deletion
+            || !elsewhere.is_empty()
             || (is_lone && is_old && held_before(&|held| held.context().is_empty()) >= majority);
         report
     }
