@@ -317,7 +317,7 @@ impl Coordinator {
         let request = self.next_request();
         let mut turn = None;
         let operation = match (dispatch(&operation, origin, env), operation) {
-            (Dispatch::Refuse(answer), _) => return env.answer(origin, answer),
+            (Dispatch::Refuse(answer), _) => return env.answer(origin, *answer),
             (Dispatch::Forward, operation) => {
                 boxed(Forward::start(request, origin, operation, deadline, env))
             }

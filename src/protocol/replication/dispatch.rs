@@ -15,7 +15,7 @@ use crate::slots::table::SlotStatus;
 pub(super) enum Dispatch {
     Coordinate,
     Forward,
-    Refuse(Answer),
+    Refuse(Box<Answer>),
 }
 
 /// This node's relation to the key.
@@ -80,7 +80,7 @@ pub(super) fn dispatch(request: &KeyRequest, origin: Origin, env: &ReplicationEn
         _ => Kind::Ordinary,
     };
     let is_from_client = matches!(origin, Origin::Client { .. });
-    let refuse = |problem| Dispatch::Refuse(request.refusal(problem));
+    let refuse = |problem| Dispatch::Refuse(Box::new(request.refusal(problem)));
     match (decide(role(request, env), kind, is_from_client), request) {
         (Decision::Coordinate, KeyRequest::Write(write)) if is_from_client => {
             time::check_unforwarded(write, &env.node).map_or_else(refuse, |()| Dispatch::Coordinate)
@@ -98,7 +98,7 @@ pub(super) fn dispatch(request: &KeyRequest, origin: Origin, env: &ReplicationEn
         )),
         (Decision::Forgotten, _) => {
             let (outcome, problem) = forgotten();
-            Dispatch::Refuse(request.failure(outcome, problem))
+            Dispatch::Refuse(Box::new(request.failure(outcome, problem)))
         }
     }
 }
