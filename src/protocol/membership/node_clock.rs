@@ -26,6 +26,9 @@ const SETTLING: Duration = Duration::from_secs(5);
 /// Once it is running and has a ring, a node expects to hear a majority of the clocks within this time.
 const LEARNING: Duration = Duration::from_secs(10);
 
+/// The first replies to a node's pings normally arrive within this time.
+const FIRST_REPLIES: Duration = Duration::from_secs(1);
+
 const SKEW_MS: i128 = CLOCK_SKEW_MAX.as_millis() as i128;
 
 /// Node time, and how far it can be trusted.
@@ -42,7 +45,9 @@ pub struct NodeTime {
 /// The basis of a node's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeSource {
-    /// The local wall clock, because the node has only just started.
+    /// The local wall clock, because the node is waiting for the replies to its first pings.
+    FirstPings,
+    /// The local wall clock, because the node has started recently.
     Starting,
     /// The local wall clock, because no majority of the clocks has agreed since the node started.
     Unverified,
@@ -146,8 +151,11 @@ impl NodeClock {
 
     pub(super) fn time(&self, now: Now) -> NodeTime {
         let Some(agreed) = self.agreed else {
-            let is_starting = self.started.is_none_or(|started| now.monotonic < started + LEARNING);
-            let source = if is_starting { TimeSource::Starting } else { TimeSource::Unverified };
+            let source = match self.started.map_or(Duration::ZERO, |started| now.monotonic.since(started)) {
+                age if age < FIRST_REPLIES => TimeSource::FirstPings,
+                age if age < LEARNING => TimeSource::Starting,
+                _ => TimeSource::Unverified,
+            };
             return NodeTime { now: now.wall, source, is_settled: false };
         };
         let off = offset_of(now.wall, now.monotonic) - agreed;
@@ -261,8 +269,10 @@ mod tests {
     fn source_says_how_far_the_time_can_be_trusted() {
         let source = |node: &Node| node.clock.time(node.now()).source;
         let mut node = Node::new(3, 0);
+        assert_eq!(source(&node), TimeSource::FirstPings);
+        node.wait(1);
         assert_eq!(source(&node), TimeSource::Starting);
-        node.wait(10);
+        node.wait(9);
         assert_eq!(source(&node), TimeSource::Unverified);
         node.hear(2, 0);
         assert_eq!(source(&node), TimeSource::Majority);

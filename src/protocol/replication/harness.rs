@@ -79,6 +79,7 @@ pub(super) struct TestPeers {
     /// How far the local wall clock is ahead of node time, in milliseconds.
     pub(super) clock_offset: i64,
     pub(super) is_time_unknown: bool,
+    pub(super) awaits_first_pings: bool,
 }
 
 impl Peers for TestPeers {
@@ -106,6 +107,7 @@ impl Peers for TestPeers {
         let (now, is_known) =
             (WallTime(now.wall.0.saturating_add_signed(-self.clock_offset)), !self.is_time_unknown);
         let source = if is_known { TimeSource::Majority } else { TimeSource::Unverified };
+        let source = if self.awaits_first_pings { TimeSource::FirstPings } else { source };
         NodeTime { now, source, is_settled: is_known && self.clock_offset == 0 }
     }
 }

@@ -46,7 +46,8 @@ pub(super) fn check_not_ahead(operation: OperationId, node: &LocalNode<'_>) -> R
 /// say, and the node is about to learn the time.
 pub(super) fn check_unforwarded(write: &Write, node: &LocalNode<'_>) -> Result<(), Problem> {
     let has_other_replicas = || node.slots.of_key(&write.key).read_set().len() > 1;
-    if node.time().source == TimeSource::Starting && !write.mutation.is_increment() && has_other_replicas() {
+    if node.time().source == TimeSource::FirstPings && !write.mutation.is_increment() && has_other_replicas()
+    {
         return Err(unknown_time("write on its own yet", node));
     }
     Ok(())

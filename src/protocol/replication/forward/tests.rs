@@ -111,6 +111,17 @@ fn operation_from_the_future_is_refused_even_if_it_was_forwarded() {
 }
 
 #[test]
+fn write_that_cannot_be_forwarded_waits_for_the_first_pings() {
+    let mut harness = Harness::new();
+    let write = Request::Write(Write { w: starling_core::wire::client::Level::One, ..put("v1") });
+    (harness.peers.unreachable, harness.peers.awaits_first_pings) = (vec![B, C], true);
+    assert_eq!(outcome(&harness.send_request(write.clone())), (Outcome::NotApplied, Some(Code::NotReady)));
+    (harness.peers.is_time_unknown, harness.peers.awaits_first_pings) = (true, false);
+    harness.send_request(write);
+    assert_eq!(harness.coordinator.len(), 1);
+}
+
+#[test]
 fn late_copy_of_a_refused_write_is_not_applied() {
     let mut harness = Harness::new();
     harness.peers.unreachable = vec![B, C];
