@@ -10,7 +10,7 @@ use super::put::addition::forgotten;
 use super::time;
 use crate::slots::table::SlotStatus;
 
-/// What to do with a request.
+/// The next step for a request.
 #[derive(Debug)]
 pub(super) enum Dispatch {
     Coordinate,
