@@ -90,7 +90,12 @@ fn failed_deletion_reports_its_progress_and_can_be_repeated() {
     let deleted = reply.is(504, "incomplete").json()["deleted"].as_u64().unwrap();
     assert!(deleted < 60);
 
-    fill(&client, "l", 60);
+    // The deletion stops at its first failure, so the key that sorts first must be one that it can delete.
+    let avoids_stopped_node =
+        |key: &String| wait(client.get(key).r(Level::All).wait_for_owners(Duration::ZERO)).is_ok();
+    let first = (0..200).map(|number| format!("l-{number}")).find(avoids_stopped_node).unwrap();
+    wait(client.put_blind(first, "x").deadline(PATIENCE)).unwrap();
+    fill(&client, "l", 59);
     let error = wait(client.delete_prefix("l").w(Level::All).wait_for_owners(Duration::ZERO)).unwrap_err();
     let left = wait(client.delete_prefix("l").deadline(PATIENCE).count()).unwrap();
     assert!(
