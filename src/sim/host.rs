@@ -50,8 +50,7 @@ pub(super) struct Host {
     pub(super) started_at: Moment,
     /// Whether the next sync fails.
     pub(super) sync_fails: bool,
-    /// Whether the next sync never returns.
-    #[cfg(test)]
+    /// Whether syncs do not return.
     pub(super) has_hung_disk: bool,
 }
 
@@ -136,7 +135,6 @@ impl Host {
             copied: CopyState::Original,
             started_at: Moment::default(),
             sync_fails: false,
-            #[cfg(test)]
             has_hung_disk: false,
         }
     }

@@ -228,8 +228,9 @@ impl World {
             | Event::PowerLoss { host, boot, .. }
             | Event::StopTimeout { host, boot, .. }
                 if !cluster.hosts[host].runs(boot) => {}
-            #[cfg(test)]
-            Event::DiskSynced { host, .. } if cluster.hosts[host].has_hung_disk => {}
+            Event::DiskSynced { host, .. } if cluster.hosts[host].has_hung_disk => {
+                cluster.queue.push_after(Duration::from_millis(100), event);
+            }
             // All faults end at once when the safety phase ends.
             Event::NextFault | Event::EndFault(_) | Event::PowerLoss { .. } | Event::ZombieStart
                 if !cluster.in_safety_phase => {}

@@ -96,6 +96,8 @@ pub enum DiskState {
     Slow,
     /// Synced log entries are not flushed to the store.
     Lagging,
+    /// Syncs do not return.
+    Hung,
     /// Normal speed, and the store has caught up with the log.
     Well,
     /// A bit flips in the log while the node is down. The bit is never at the very end of the log, because

@@ -161,6 +161,7 @@ impl SimTarget {
         let flush_per_mille = self.world.cluster.swarm.flush_per_mille;
         let host = &mut self.world.cluster.hosts[host];
         host.slowness = 0;
+        host.has_hung_disk = false;
         if host.disk.flush_per_mille != flush_per_mille {
             host.disk.flush_per_mille = flush_per_mille;
             host.disk.catch_up()?;
@@ -308,6 +309,7 @@ impl ScenarioTarget for SimTarget {
                             disk.catch_up()?;
                             disk.flush_per_mille = 0;
                         }
+                        DiskState::Hung => self.world.cluster.hosts[host].has_hung_disk = true,
                         DiskState::Well => self.disk_is_well(host)?,
                         DiskState::Damaged => {
                             if !self.world.disk_faults.corrupt_log(&mut self.world.cluster, host) {

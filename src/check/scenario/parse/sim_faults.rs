@@ -12,16 +12,16 @@ pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Par
     match verb.text.as_str() {
         "disk" => {
             let nodes = words.node_list(names)?.0;
-            let word = words.word("slow, lagging, healthy or corrupt")?.lowercase();
+            let word = words.word("slow, lagging, hung, healthy or corrupt")?.lowercase();
             let state = match word.text.as_str() {
                 "slow" => DiskState::Slow,
                 "lagging" => DiskState::Lagging,
+                "hung" => DiskState::Hung,
                 "healthy" | "well" => DiskState::Well,
                 "corrupt" | "damaged" => DiskState::Damaged,
                 _ => {
-                    return Err(
-                        words.wrong(&word, "is not a disk state: use slow, lagging, healthy or corrupt")
-                    );
+                    return Err(words
+                        .wrong(&word, "is not a disk state: use slow, lagging, hung, healthy or corrupt"));
                 }
             };
             Ok(SimFault::Disk(nodes, state))
