@@ -141,15 +141,9 @@ impl HintHolders {
     /// Removes former members whose data is no longer needed. Anything that they still send is refused,
     /// because they do not know the current ring version. Returns the entries for the disk to write.
     pub fn release(&mut self, is_released: impl Fn(NodeId) -> bool) -> Vec<(MetaKey, Option<Bytes>)> {
-        let mut changed = Vec::new();
-        self.by_slot.retain(|slot, holders| {
-            let before = holders.len();
-            holders.retain(|node, _| !is_released(*node));
-            changed.extend((holders.len() < before).then_some(*slot));
-            !holders.is_empty()
-        });
-        let suspects = self.suspects.remove(is_released).then(|| self.suspects_entry());
-        changed.into_iter().map(|slot| self.slot_entry(slot)).chain(suspects).collect()
+        let mut entries = self.remove_holders(|node, _| is_released(node));
+        entries.extend(self.suspects.remove(is_released).then(|| self.suspects_entry()));
+        entries
     }
 
     /// Ignores replies to all polls sent so far, because nodes may have gained or lost copies since.
@@ -234,16 +228,39 @@ impl HintHolders {
         self.next_round_at = node.now.monotonic + ASK_EVERY;
         // This node's own records never block its tombstone GC, which only covers slots that it replicates.
         self.has_unsaved_suspects |= self.suspects.remove(|suspect| suspect == node.id);
-        if self.has_unsaved_suspects {
-            node.ask_disk(
-                DiskPurpose::RemoveHintHolders,
-                DiskRequest::Meta { entries: vec![self.suspects_entry()] },
-            );
+        let mut entries = self.remove_replicas(node.slots.view);
+        entries.extend(self.has_unsaved_suspects.then(|| self.suspects_entry()));
+        if !entries.is_empty() {
+            node.ask_disk(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries });
         }
         let listed = self.by_slot.values().flat_map(BTreeMap::keys).copied();
         let all: BTreeSet<NodeId> = listed.chain(self.suspects.iter().map(|(suspect, _)| suspect)).collect();
         // After a ring change all nodes poll at the same time, so each starts at a different member.
         self.round = all.range(node.id..).chain(all.range(..node.id)).copied().collect();
+    }
+
+    /// Removes the nodes that have become replicas of their slots, and so never report that they have no
+    /// hints. They take part in GC rounds, and are suspected again if they lose the slot. Returns the entries
+    /// for the disk to write.
+    fn remove_replicas(&mut self, view: &RingView) -> Vec<(MetaKey, Option<Bytes>)> {
+        if view.is_changing() {
+            return Vec::new();
+        }
+        let is_replica = |node, slot| view.slot(slot).is_owner(node);
+        self.has_unsaved_suspects |= self.suspects.remove_slots(is_replica);
+        self.remove_holders(is_replica)
+    }
+
+    /// Returns the entries for the disk to write.
+    fn remove_holders(&mut self, is_removed: impl Fn(NodeId, Slot) -> bool) -> Vec<(MetaKey, Option<Bytes>)> {
+        let mut changed = Vec::new();
+        self.by_slot.retain(|slot, holders| {
+            let before = holders.len();
+            holders.retain(|node, _| !is_removed(*node, *slot));
+            changed.extend((holders.len() < before).then_some(*slot));
+            !holders.is_empty()
+        });
+        changed.into_iter().map(|slot| self.slot_entry(slot)).collect()
     }
 
     fn poll(&mut self, holder: NodeId, node: &mut LocalNode<'_>) {

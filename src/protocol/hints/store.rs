@@ -309,13 +309,10 @@ impl HintStore {
     }
 
     /// Whether this node has a hint for the slot, is storing one, or may have one that the scan has not
-    /// found. Always true for a slot that this node is acquiring in a ring change, because the scan skips
-    /// such slots.
+    /// found. Always true for a slot that this node stores or is acquiring: its ring may be outdated, and its
+    /// records become hints when it learns that it has lost the slot (`former_replica_blocks_gc`).
     fn may_hold_any_of(&self, slot: Slot, node: &LocalNode<'_>) -> bool {
-        let is_copied = node.slots.view.is_changing()
-            && node.is_holder(slot)
-            && !node.slots.view.slot(slot).is_owner(node.id);
-        is_copied
+        node.is_holder(slot)
             || !self.is_scan_complete()
             || self.comparison.postponed().contains(&slot)
             || self.being_stored.contains_key(&slot)

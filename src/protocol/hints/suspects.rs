@@ -50,6 +50,18 @@ impl Suspects {
         }
     }
 
+    /// Clears the suspicion for each matching node and slot. Returns whether anything changed.
+    pub(super) fn remove_slots(&mut self, is_removed: impl Fn(NodeId, Slot) -> bool) -> bool {
+        let mut has_changed = false;
+        self.0.retain(|node, slots| {
+            let before = slots.len();
+            slots.retain(|slot| !is_removed(*node, *slot));
+            has_changed |= slots.len() < before;
+            !slots.is_empty()
+        });
+        has_changed
+    }
+
     /// Clears a node's suspicion for these slots. Returns whether anything changed.
     pub(super) fn clear(&mut self, node: NodeId, slots: &[Slot]) -> bool {
         let Some(suspected) = self.0.get_mut(&node) else { return false };
