@@ -7,7 +7,7 @@
 //! came with it. The checkers never trust the contexts themselves, because a context that covers too much is
 //! exactly the kind of bug that loses acknowledged writes.
 //!
-//! Identifiers call a key's replicas its `owners`.
+//! Identifiers call a key's replicas its `replicas`.
 
 mod lost_disks;
 mod registers;
@@ -103,12 +103,12 @@ pub struct History {
     /// The number of replicas per key: the replication factor, capped at the number of nodes. If it changes
     /// during the run, this is its largest value, since a level that is a majority of that many replicas is also
     /// a majority of fewer.
-    pub owners: usize,
+    pub replicas: usize,
     /// Each number of replicas per key, and when it took effect. Empty if the number never changed.
-    pub owner_counts: Vec<(Moment, usize)>,
+    pub replica_counts: Vec<(Moment, usize)>,
     /// Whether the run has ring changes, which move keys between nodes. If it does, only majority reads and
     /// writes are guaranteed to overlap.
-    pub owners_change: bool,
+    pub replicas_change: bool,
     /// All operations, in order of invocation.
     pub operations: Vec<Operation>,
     /// The indexes of the writes that were part of a bulk insert, in ascending order.
@@ -152,10 +152,10 @@ pub struct History {
     pub hints: Vec<(String, u64)>,
     /// For each key, the final read from all replicas after healing.
     pub final_reads: BTreeMap<Bytes, FinalReads>,
-    /// For each key, the dots that tombstone GC ("reaping") removed in rounds that all replicas agreed to. A
+    /// For each key, the dots that tombstone GC removed in rounds that all replicas agreed to. A
     /// record's context need not cover these dots. `None` if the run could not observe GC rounds, as on a
     /// real cluster.
-    pub reaped: Option<BTreeMap<Bytes, BTreeSet<Dot>>>,
+    pub collected: Option<BTreeMap<Bytes, BTreeSet<Dot>>>,
 }
 
 /// One client operation, including all its attempts.
@@ -210,16 +210,16 @@ pub struct LeaseTerm {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counter {
     pub key: Bytes,
-    /// The increments and decrements, at most [`ADDITIONS_MAX`].
-    pub additions: Vec<Addition>,
+    /// The increments and decrements, at most [`INCREMENTS_MAX`].
+    pub increments: Vec<Increment>,
     /// The deletes. Each removes the part of the counter that its coordinator knows about.
-    pub deletions: Vec<Addition>,
+    pub deletions: Vec<Increment>,
     /// The successful reads.
     pub sums: Vec<Sum>,
 }
 
 /// The maximum number of increments per counter, so that the sum of their amounts does not overflow.
-pub const ADDITIONS_MAX: usize = 30;
+pub const INCREMENTS_MAX: usize = 30;
 
 impl Counter {
     /// The amount of the increment with this index. It is a power of four, so a sum reveals how often each
@@ -244,9 +244,9 @@ impl Counter {
     }
 }
 
-/// An increment of a counter (an "addition"), or a delete of the counter.
+/// An increment of a counter, or a delete of the counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Addition {
+pub struct Increment {
     pub started: Moment,
     /// When the client learned the outcome.
     pub ended: Moment,
@@ -254,9 +254,9 @@ pub struct Addition {
     pub outcome: Outcome,
 }
 
-impl Default for Addition {
-    fn default() -> Addition {
-        Addition { started: Moment::default(), ended: Moment::NEVER, outcome: Outcome::Unknown }
+impl Default for Increment {
+    fn default() -> Increment {
+        Increment { started: Moment::default(), ended: Moment::NEVER, outcome: Outcome::Unknown }
     }
 }
 
@@ -415,7 +415,7 @@ pub struct FinalReads {
     pub read: usize,
     /// Each replica's record. `None` means that the replica did not reply, and `Some(None)` that it has no
     /// record.
-    pub owners: Vec<(NodeId, Option<Option<Record>>)>,
+    pub replicas: Vec<(NodeId, Option<Option<Record>>)>,
 }
 
 /// A view of a write operation, with its index in the history.
@@ -488,9 +488,9 @@ impl Operation {
 impl History {
     /// Whether tombstone GC may have removed this dot. Always true if the history has no record of GC rounds.
     #[must_use]
-    pub fn may_be_reaped(&self, key: &Bytes, dot: Dot) -> bool {
-        let of_key = self.reaped.as_ref().map(|reaped| reaped.get(key));
-        of_key.is_none_or(|reaped| reaped.is_some_and(|dots| dots.contains(&dot)))
+    pub fn may_be_collected(&self, key: &Bytes, dot: Dot) -> bool {
+        let of_key = self.collected.as_ref().map(|collected| collected.get(key));
+        of_key.is_none_or(|collected| collected.is_some_and(|dots| dots.contains(&dot)))
     }
 
     /// Whether most clocks may have jumped at some point of the run.
@@ -520,28 +520,28 @@ impl History {
     }
 
     /// Records the number of replicas per key from this time on.
-    pub fn set_owners(&mut self, at: Moment, owners: usize) {
-        if self.owners_since(at).any(|current| current != owners) {
-            if self.owner_counts.is_empty() {
-                self.owner_counts.push((Moment::default(), self.owners));
+    pub fn set_replica_count(&mut self, at: Moment, replicas: usize) {
+        if self.replicas_since(at).any(|current| current != replicas) {
+            if self.replica_counts.is_empty() {
+                self.replica_counts.push((Moment::default(), self.replicas));
             }
-            self.owner_counts.push((at, owners));
-            self.owners = self.owners.max(owners);
+            self.replica_counts.push((at, replicas));
+            self.replicas = self.replicas.max(replicas);
         }
     }
 
     /// The number of replicas per key at this time, followed by its later values.
-    pub fn owners_since(&self, time: Moment) -> impl Iterator<Item = usize> {
+    pub fn replicas_since(&self, time: Moment) -> impl Iterator<Item = usize> {
         let (earlier, later) =
-            self.owner_counts.split_at(self.owner_counts.partition_point(|(at, _)| *at <= time));
-        let first = earlier.last().map_or(self.owners, |(_, owners)| *owners);
-        std::iter::once(first).chain(later.iter().map(|(_, owners)| *owners))
+            self.replica_counts.split_at(self.replica_counts.partition_point(|(at, _)| *at <= time));
+        let first = earlier.last().map_or(self.replicas, |(_, replicas)| *replicas);
+        std::iter::once(first).chain(later.iter().map(|(_, replicas)| *replicas))
     }
 
     /// Whether a majority of the replicas acknowledged the write, not counting hints.
     #[must_use]
     pub fn is_at_majority(&self, write: &IndexedWrite<'_>) -> bool {
-        let has_majority = write.w.of(self.owners) >= Level::Majority.of(self.owners);
+        let has_majority = write.w.of(self.replicas) >= Level::Majority.of(self.replicas);
         write.is_committed() && !write.sloppy && has_majority
     }
 
@@ -549,14 +549,14 @@ impl History {
     /// needed then. Does nothing in runs with ring changes, where a write also needs a quorum of the new
     /// replicas.
     pub fn set_acks(&mut self, index: usize, acks: usize) {
-        if self.owners_change {
+        if self.replicas_change {
             return;
         }
-        let owners = self.owners;
+        let replicas = self.replicas;
         if let Some(Operation { action: Action::Write { w, sloppy, .. }, .. }) =
             self.operations.get_mut(index)
         {
-            *sloppy &= acks < w.of(owners);
+            *sloppy &= acks < w.of(replicas);
         }
     }
 
@@ -573,10 +573,10 @@ impl History {
     /// Whether every read at level `r` and every write at level `w` have a replica in common.
     #[must_use]
     pub fn quorums_overlap(&self, r: Level, w: Level) -> bool {
-        let (r, w, majority) = (r.of(self.owners), w.of(self.owners), Level::Majority.of(self.owners));
+        let (r, w, majority) = (r.of(self.replicas), w.of(self.replicas), Level::Majority.of(self.replicas));
         // A ring change copies the writes that a majority acknowledged. Other writes reach the new replicas
         // only later, as hints. With ring changes, only majorities are therefore sure to overlap.
-        if self.owners_change { r.min(w) >= majority } else { r + w > self.owners }
+        if self.replicas_change { r.min(w) >= majority } else { r + w > self.replicas }
     }
 }
 

@@ -217,7 +217,7 @@ impl Cluster {
         now: Moment,
     ) -> Candidates {
         let state = self.state();
-        let owners = key.map(|key| state.view.owners(key)).unwrap_or_default();
+        let replicas = key.map(|key| state.view.replicas_of(key)).unwrap_or_default();
         let nearest = OnceCell::new();
         // Nodes in the nearest known zone are worth trying before they have been measured.
         let guess_distance = |node| {
@@ -236,7 +236,7 @@ impl Cluster {
             } = entry.map(|entry| entry.connection.load(kind, now)).unwrap_or_default();
             Candidate {
                 node,
-                is_owner: owners.contains(&node),
+                is_replica: replicas.contains(&node),
                 reachability: if is_stalled { Reachability::Doubtful } else { state.reachability(node, now) },
                 is_connected: state.connection(node).is_some(),
                 distance: distance.or_else(|| entry?.last_distance).or_else(|| guess_distance(node)),
@@ -250,9 +250,12 @@ impl Cluster {
         };
         // Ranking every member on each request would be slow in a large cluster. Consider only the key's
         // replicas, as long as one of them is reachable and untried.
-        let from_owners: Candidates = owners.iter().copied().map(candidate).collect();
-        if from_owners.iter().any(|owner| owner.reachability == Reachability::Good && owner.attempts == 0) {
-            return from_owners;
+        let from_replicas: Candidates = replicas.iter().copied().map(candidate).collect();
+        if from_replicas
+            .iter()
+            .any(|replica| replica.reachability == Reachability::Good && replica.attempts == 0)
+        {
+            return from_replicas;
         }
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
     }

@@ -50,8 +50,8 @@ impl ClusterView {
     }
 
     /// A key's replicas in ring order. Empty until the cluster has bootstrapped.
-    pub(super) fn owners(&self, key: &[u8]) -> &[NodeId] {
-        self.ring.owners(Slot::of_key(key))
+    pub(super) fn replicas_of(&self, key: &[u8]) -> &[NodeId] {
+        self.ring.replicas_of(Slot::of_key(key))
     }
 
     pub(super) fn member(&self, node: NodeId) -> Option<&MemberView> {

@@ -20,11 +20,11 @@ use super::replies::{Reply, ReplyReceiver};
 use super::routing::{self, Preference, Reachability};
 
 /// The replicas that a direct read queries. The first returns the values; the others return only a hash.
-pub(super) type Owners = SmallVec<[NodeId; 3]>;
+pub(super) type ReplicaIds = SmallVec<[NodeId; 3]>;
 
 /// The in-flight requests of one direct read.
 pub(super) struct DirectRequests {
-    owners: Owners,
+    replicas: ReplicaIds,
     replies: ReplyReceiver,
 }
 
@@ -39,12 +39,12 @@ pub(super) enum DirectResult {
 
 /// Picks the least busy majority of the key's nearest replicas, and says when their responses count as late.
 /// Returns `None` if the read is better left to a coordinator.
-pub(super) fn choose_owners(
+pub(super) fn choose_replicas(
     cluster: &Cluster,
     key: &[u8],
     r: Level,
     now: Moment,
-) -> Option<(Owners, Duration)> {
+) -> Option<(ReplicaIds, Duration)> {
     let (reads, writes) = (cluster.read_throttle.running(), cluster.write_throttle.running());
     // In a write-heavy workload, send reads to the coordinator that gets the writes, which keeps the batches
     // large; see `Preference::Together`.
@@ -52,31 +52,31 @@ pub(super) fn choose_owners(
         return None;
     }
     let mut candidates = cluster.candidates(Some(key), RequestKind::DirectRead, &[], now);
-    candidates.retain(|candidate| candidate.is_owner);
+    candidates.retain(|candidate| candidate.is_replica);
     let majority = Level::Majority.of(candidates.len());
     // `r` is not capped at the number of replicas here, because that number may have just been raised.
     if majority < 2 || (r != Level::Majority && r.of(usize::MAX) != majority) {
         return None;
     }
-    candidates.retain(|owner| owner.reachability == Reachability::Good);
+    candidates.retain(|replica| replica.reachability == Reachability::Good);
     // If the majority spans sites, a nearby coordinator is as fast, and needs no second round trip when the
     // replicas differ.
     routing::keep_nearest(&mut candidates);
     // Direct reads use only replicas that are already connected, and never open a connection. If a replica is
     // not connected yet, keep using coordinated reads, which will eventually dial it.
-    if candidates.iter().any(|owner| !owner.is_connected) {
+    if candidates.iter().any(|replica| !replica.is_connected) {
         return None;
     }
-    candidates.retain(|owner| owner.takes_direct_reads);
+    candidates.retain(|replica| replica.takes_direct_reads);
     // The hedged request may need any of these replicas, so the slowest of them sets the limit.
-    let late_after = candidates.iter().filter_map(|owner| owner.late_after).max()?;
+    let late_after = candidates.iter().filter_map(|replica| replica.late_after).max()?;
     cluster.with_rng(|rng| {
         let choose_next = |_| {
             let node = routing::choose(&candidates, Preference::LeastBusy, rng)?;
-            candidates.retain(|owner| owner.node != node);
+            candidates.retain(|replica| replica.node != node);
             Some(node)
         };
-        Some(((0..majority).map(choose_next).collect::<Option<Owners>>()?, late_after))
+        Some(((0..majority).map(choose_next).collect::<Option<ReplicaIds>>()?, late_after))
     })
 }
 
@@ -84,22 +84,22 @@ impl DirectRequests {
     pub(super) fn send(
         cluster: &Arc<Cluster>,
         key: &Bytes,
-        owners: Owners,
+        replicas: ReplicaIds,
         now: Moment,
         deadline: Moment,
     ) -> DirectRequests {
         let replies = ReplyReceiver::new();
-        for (owner, number) in owners.iter().zip(1..) {
+        for (replica, number) in replicas.iter().zip(1..) {
             let request = Request::DirectRead(DirectRead { key: key.clone(), wants_values: number == 1 });
             let replies = Arc::clone(replies.sender());
-            cluster.send(*owner, Attempt { number, request, deadline, replies }, now);
+            cluster.send(*replica, Attempt { number, request, deadline, replies }, now);
         }
-        DirectRequests { owners, replies }
+        DirectRequests { replicas, replies }
     }
 
     /// Waits for all responses, or until `until`.
     pub(super) async fn result(&self, cluster: &Cluster, until: Moment) -> DirectResult {
-        let Some(replies) = self.replies.all(self.owners.len(), cluster.platform.sleep_until(until)).await
+        let Some(replies) = self.replies.all(self.replicas.len(), cluster.platform.sleep_until(until)).await
         else {
             return DirectResult::Pending;
         };
@@ -111,14 +111,17 @@ impl DirectRequests {
     }
 
     /// The replica that was asked for the values.
-    pub(super) fn first_owner(&self) -> NodeId {
-        self.owners[0]
+    pub(super) fn first_replica(&self) -> NodeId {
+        self.replicas[0]
     }
 
     /// The replicas that have not responded yet.
-    pub(super) fn slow_owners(&self) -> Owners {
-        let numbered = self.owners.iter().zip(1..);
-        numbered.filter(|(_, number)| !self.replies.has_arrived(*number)).map(|(owner, _)| *owner).collect()
+    pub(super) fn slow_replicas(&self) -> ReplicaIds {
+        let numbered = self.replicas.iter().zip(1..);
+        numbered
+            .filter(|(_, number)| !self.replies.has_arrived(*number))
+            .map(|(replica, _)| *replica)
+            .collect()
     }
 }
 
@@ -127,7 +130,7 @@ impl Client {
     /// `None` unless they agree.
     #[doc(hidden)]
     pub async fn get_from(&self, key: &Bytes, names: &[String], deadline: Duration) -> Option<ReadAnswer> {
-        let mut nodes = Owners::new();
+        let mut nodes = ReplicaIds::new();
         for name in names {
             nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
         }

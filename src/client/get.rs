@@ -115,24 +115,27 @@ impl Get {
             return None;
         }
         let (now, deadline) = (cluster.now(), started + options.common.deadline);
-        let (owners, late_after) = direct_read::choose_owners(cluster, key, options.r, now)?;
+        let (replicas, late_after) = direct_read::choose_replicas(cluster, key, options.r, now)?;
         // Leave at least half of the time for the coordinator.
         let hedge_at = now + hedge_within_limits(late_after, cluster).min(deadline.since(now) / 2);
-        Some(DirectAttempt { requests: DirectRequests::send(cluster, key, owners, now, deadline), hedge_at })
+        Some(DirectAttempt {
+            requests: DirectRequests::send(cluster, key, replicas, now, deadline),
+            hedge_at,
+        })
     }
 
     /// Waits for a direct read. If it fails, falls back to a coordinator. If it is slow, also asks a
     /// coordinator and takes the first result.
     async fn finish_directly(&self, started: Moment, direct: DirectAttempt) -> ReadResult {
         let DirectAttempt { requests, hedge_at } = &direct;
-        let succeed = |answer| Ok((answer, requests.first_owner()));
+        let succeed = |answer| Ok((answer, requests.first_replica()));
         let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
         match requests.result(&self.cluster, *hedge_at).await {
             DirectResult::Agreed(answer) => return succeed(answer),
             DirectResult::Failed => return self.ask_coordinator(started, options, &[]).await,
             DirectResult::Pending => {}
         }
-        let (slow_owners, deadline) = (requests.slow_owners(), started + options.deadline);
+        let (slow_replicas, deadline) = (requests.slow_replicas(), started + options.deadline);
         let mut has_ended = false;
         let late = async {
             if let DirectResult::Agreed(answer) = requests.result(&self.cluster, deadline).await {
@@ -142,7 +145,7 @@ impl Get {
             future::pending().await
         };
         // Boxed, so that this rare case does not inflate the future of every read.
-        let first = Box::pin(future::or(late, self.ask_coordinator(started, options, &slow_owners))).await;
+        let first = Box::pin(future::or(late, self.ask_coordinator(started, options, &slow_replicas))).await;
         // The coordinated read has failed, but the direct read may still succeed before the deadline.
         if matches!(first, Err(ReadError::Unavailable(_)))
             && !has_ended

@@ -31,7 +31,7 @@ impl Client {
     pub async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
         let nonce = self.cluster.with_rng(|rng| rng.bits());
         let operation = OperationId { started: self.cluster.time().at(self.cluster.now()), nonce };
-        let groups = group_by_owner(&self.cluster, entries);
+        let groups = group_by_replica(&self.cluster, entries);
         let requests = groups.iter().map(|(node, places)| {
             let entries = places.iter().map(|place| entries[*place].clone()).collect();
             run(&self.cluster, *node, Insert { entries, operation, w })
@@ -48,12 +48,12 @@ impl Client {
 /// Groups the entries by the node that they are sent to, and returns each node with the indices of its
 /// entries. The grouping is greedy: an entry joins the first group whose node is a replica of its key. If
 /// there is no such group, it starts a new one on the key's least busy replica, or on the `via` node.
-fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId, Vec<usize>)> {
+fn group_by_replica(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId, Vec<usize>)> {
     let (view, via) = (cluster.view(), cluster.via());
     let mut groups: Vec<(NodeId, Vec<usize>)> = Vec::new();
     for (place, (key, _)) in entries.iter().enumerate() {
-        let owners = view.owners(key);
-        if let Some((_, places)) = groups.iter_mut().find(|(node, _)| owners.contains(node)) {
+        let replicas = view.replicas_of(key);
+        if let Some((_, places)) = groups.iter_mut().find(|(node, _)| replicas.contains(node)) {
             places.push(place);
             continue;
         }
@@ -61,11 +61,11 @@ fn group_by_owner(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId,
             let candidates = cluster.candidates(Some(key), RequestKind::Other, &[], cluster.now());
             cluster.with_rng(|rng| routing::choose(&candidates, Preference::LeastBusy, rng))
         };
-        let chosen = || cluster.platform.coordinator(1).filter(|node| owners.contains(node));
+        let chosen = || cluster.platform.coordinator(1).filter(|node| replicas.contains(node));
         groups.extend(
             via.or_else(chosen)
                 .or_else(best)
-                .filter(|node| owners.contains(node))
+                .filter(|node| replicas.contains(node))
                 .map(|node| (node, vec![place])),
         );
     }

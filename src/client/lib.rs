@@ -8,7 +8,8 @@
 //! The futures work on any async runtime. Background tasks run on async-std's threads.
 //!
 //! This is the only module that an application needs: it re-exports every type that its functions take or
-//! return. In identifiers, an *owner* is a replica: one of the nodes that store a key.
+//! return. In its names, an *owner* is a replica: one of the nodes that store a key. To *reap* is to garbage-collect
+//! tombstones, and a *subtotal* is a counter's partial sum.
 //!
 //! | purpose | types |
 //! | --- | --- |
@@ -116,15 +117,17 @@ pub use starling_core::time::{Timestamp, WallTime};
 pub use starling_core::wire::client::{Code, Level, Outcome, Problem, Written};
 
 // Nodes, the ring and its state.
-pub use starling_core::id::{Actor, ClusterId, Incarnation, NodeId, Place, ReapEpoch};
+pub use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, Place};
 pub use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 pub use starling_core::ring::member::{BadWeight, BadZone, Weight, Zone};
 pub use starling_core::ring::replicas::{BadReplicas, Replicas};
 pub use starling_core::ring::slot::{NoSuchSlot, Slot};
 pub use starling_core::wire::client::{
-    AdminAnswer, AdminRequest, Direction, Explanation, Fault, FaultRule, Health, Injected, MemberView,
-    Obstacle, ReapCause, ReapWait, Reaping, ReplicaView, Status, Topology,
+    AdminAnswer, AdminRequest, Direction, Explanation, Fault, FaultRule, GcCause, GcStatus, GcWait, Health,
+    Injected, MemberView, Obstacle, ReplicaView, Status, Topology,
 };
+/// The names of the tombstone GC types in earlier releases.
+pub use {GcCause as ReapCause, GcEpoch as ReapEpoch, GcStatus as Reaping, GcWait as ReapWait};
 // For the lab and the gateways.
 #[doc(hidden)]
 pub use starling_core::wire::client::{ClientFault, ClientFaultSource};
@@ -516,7 +519,7 @@ impl Client {
     /// Returns a key's replicas in ring order, computed from the cached topology. Sends no request.
     #[must_use]
     pub fn owners(&self, key: impl AsRef<[u8]>) -> Vec<NodeId> {
-        self.cluster.view().owners(key.as_ref()).to_vec()
+        self.cluster.view().replicas_of(key.as_ref()).to_vec()
     }
 
     /// Returns a node's name, if the node is in the cached topology.

@@ -94,7 +94,7 @@ pub(super) trait Operation {
 
     /// Whether to prefer the key's first replica as the coordinator. This is for operations that contend with
     /// each other if different nodes coordinate them for the same key.
-    fn prefers_first_owner(&self) -> bool {
+    fn prefers_first_replica(&self) -> bool {
         false
     }
 
@@ -245,8 +245,8 @@ pub(super) async fn run_admitted<O: Operation>(
         problem: None,
         unknown_because: None,
         time_refused_by: None,
-        too_few_owners: false,
-        wait_for_owners_until: None,
+        too_few_replicas: false,
+        wait_for_replicas_until: None,
     };
     let attempts_max = options.attempts.max(1);
     let mut failures = 0;
@@ -254,7 +254,7 @@ pub(super) async fn run_admitted<O: Operation>(
     let mut next_at = Some(started);
     loop {
         let now = cluster.now();
-        if now >= run.deadline || run.gave_up_on_owners(&operation, now) {
+        if now >= run.deadline || run.gave_up_on_replicas(&operation, now) {
             break;
         }
         if now >= run.check_at && run.has_stalled(&operation, now) {
@@ -271,12 +271,12 @@ pub(super) async fn run_admitted<O: Operation>(
         if next_at.is_none() && !run.attempts.any_pending() {
             break;
         }
-        let owners_until = run.wait_for_owners_until;
+        let replicas_until = run.wait_for_replicas_until;
         let wake_times = [
             next_at,
             Some(run.check_at),
-            owners_until,
-            owners_until.map(|until| until + operation.patience()),
+            replicas_until,
+            replicas_until.map(|until| until + operation.patience()),
         ];
         let until = wake_times.into_iter().flatten().filter(|at| *at > now).fold(run.deadline, Moment::min);
         let Some(AttemptReply { attempt, reply }) =
@@ -305,10 +305,10 @@ pub(super) async fn run_admitted<O: Operation>(
         }
         if is_from_node {
             let until = || Some(cluster.now() + options.wait_for_owners).filter(|at| *at < run.deadline);
-            let too_few_owners = retry::too_few_owners(problem.code);
-            run.wait_for_owners_until =
-                if too_few_owners { run.wait_for_owners_until.or_else(until) } else { None };
-            run.too_few_owners = too_few_owners;
+            let too_few_replicas = retry::too_few_replicas(problem.code);
+            run.wait_for_replicas_until =
+                if too_few_replicas { run.wait_for_replicas_until.or_else(until) } else { None };
+            run.too_few_replicas = too_few_replicas;
         }
         // An operation that is in doubt cannot start over, and its attempt may only have been delayed.
         let is_worth_retrying = is_wrong_time && run.attempts.outcome() == OperationOutcome::Unknown;
@@ -341,7 +341,7 @@ pub(super) async fn run_admitted<O: Operation>(
             run.unknown_because = Some(problem.clone());
         }
         // A node's "too few replicas" error is more useful than a later failure to reach some other node.
-        if is_from_node || !run.too_few_owners {
+        if is_from_node || !run.too_few_replicas {
             run.problem = Some(problem);
         }
     }
@@ -367,10 +367,10 @@ struct Run<'a> {
     /// See [`Failure::time_refused_by`].
     time_refused_by: Option<NodeId>,
     /// Whether the last node to respond reported that too few replicas are available.
-    too_few_owners: bool,
-    /// When to stop waiting for replicas, if that is before the deadline. Only set while `too_few_owners` is
+    too_few_replicas: bool,
+    /// When to stop waiting for replicas, if that is before the deadline. Only set while `too_few_replicas` is
     /// true.
-    wait_for_owners_until: Option<Moment>,
+    wait_for_replicas_until: Option<Moment>,
 }
 
 impl Run<'_> {
@@ -382,7 +382,7 @@ impl Run<'_> {
         let known_number = match () {
             () if operation.stays_with_node() => in_doubt.len() as u32 + 1,
             // Nodes forward a first attempt to the key's first replica, which this client has failed to reach.
-            () if operation.prefers_first_owner() => number,
+            () if operation.prefers_first_replica() => number,
             () if is_in_doubt => number - self.attempts.unsent(),
             // A node that cannot deduplicate a retry would have to reply that the outcome is unknown.
             () => 1,
@@ -428,15 +428,15 @@ impl Run<'_> {
         let sent = self.replies.sent_attempts();
         let must_stay = operation.stays_with_node()
             && self.attempts.in_doubt().iter().any(|attempt| sent.contains(attempt));
-        !must_stay && self.has_untried_owner(now)
+        !must_stay && self.has_untried_replica(now)
     }
 
-    fn has_untried_owner(&self, now: Moment) -> bool {
-        let is_untried_owner = |candidate: &Candidate| {
-            candidate.is_owner && candidate.reachability == Reachability::Good && candidate.attempts == 0
+    fn has_untried_replica(&self, now: Moment) -> bool {
+        let is_untried_replica = |candidate: &Candidate| {
+            candidate.is_replica && candidate.reachability == Reachability::Good && candidate.attempts == 0
         };
         !matches!(self.target, Target::Node(_))
-            && self.candidates(RequestKind::Other, &[], now).iter().any(is_untried_owner)
+            && self.candidates(RequestKind::Other, &[], now).iter().any(is_untried_replica)
     }
 
     /// Withdraws the attempts that are still waiting for a connection. Returns the attempts that may have
@@ -467,7 +467,7 @@ impl Run<'_> {
         let candidates = self.candidates(kind, operation.slow_nodes(), now);
         let writes = self.cluster.write_throttle.running();
         let preference = match () {
-            () if operation.prefers_first_owner() => Preference::First,
+            () if operation.prefers_first_replica() => Preference::First,
             // While writes are in flight, send reads to the same coordinator too. Callers then get their
             // responses together and issue their next writes together, which keeps the batches large.
             () if (writes > 0 || operation.is_atomic_read()) && !operation.is_large() => Preference::Together,
@@ -476,7 +476,7 @@ impl Run<'_> {
         let node = self.cluster.with_rng(|rng| routing::choose(&candidates, preference, rng))?;
         let chosen = candidates.iter().find(|candidate| candidate.node == node)?;
         // Replicas that seem farther away get no requests, so only a connection can show that they are not.
-        for other in candidates.iter().filter(|other| other.is_owner && !other.is_connected) {
+        for other in candidates.iter().filter(|other| other.is_replica && !other.is_connected) {
             if !other.distance.zip(chosen.distance).is_some_and(|(other, chosen)| is_as_near(other, chosen)) {
                 self.cluster.measure_distance(other.node, now);
             }
@@ -496,8 +496,8 @@ impl Run<'_> {
 
     /// Whether `wait_for_owners` has elapsed and every reachable replica has been tried. An untried replica
     /// might reach its peers even though the nodes that responded cannot.
-    fn gave_up_on_owners<O: Operation>(&self, operation: &O, now: Moment) -> bool {
-        let Some(until) = self.wait_for_owners_until.filter(|until| now >= *until) else { return false };
+    fn gave_up_on_replicas<O: Operation>(&self, operation: &O, now: Moment) -> bool {
+        let Some(until) = self.wait_for_replicas_until.filter(|until| now >= *until) else { return false };
         // A node that received the write may still execute it, or may soon report missing replicas too, so
         // wait up to `patience` for its response. Attempts that are still waiting for a connection are
         // abandoned.
@@ -507,7 +507,7 @@ impl Run<'_> {
             return false;
         }
         let must_stay = operation.stays_with_node() && !self.attempts.in_doubt().is_empty();
-        must_stay || !self.has_untried_owner(now)
+        must_stay || !self.has_untried_replica(now)
     }
 
     fn succeeded<T>(&self, value: T, attempt: u32) -> Success<T> {

@@ -510,7 +510,7 @@ impl Operation for WriteOperation<'_> {
         self.write.mutation.value().is_some_and(|value| value.len() > SMALL_VALUE_BYTES_MAX)
     }
 
-    fn prefers_first_owner(&self) -> bool {
+    fn prefers_first_replica(&self) -> bool {
         self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite()
     }
 }

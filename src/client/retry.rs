@@ -37,7 +37,7 @@ pub(super) fn is_retryable(code: Code) -> bool {
 
 /// Whether the code means that too few of the key's replicas are available: they are unreachable, their disks
 /// are full, or their records are corrupt.
-pub(super) fn too_few_owners(code: Code) -> bool {
+pub(super) fn too_few_replicas(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::DiskFull | Code::RecordLost)
 }
 

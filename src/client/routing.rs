@@ -29,7 +29,7 @@ pub(super) enum Reachability {
 pub(super) struct Candidate {
     pub(super) node: NodeId,
     /// Whether the node is a replica of the key. Other nodes have to forward the request, which costs a hop.
-    pub(super) is_owner: bool,
+    pub(super) is_replica: bool,
     pub(super) reachability: Reachability,
     pub(super) is_connected: bool,
     /// The network round trip to the node, if it is known or can be guessed.
@@ -85,7 +85,7 @@ impl Refusals {
 
 /// A non-replica is chosen only after every replica has had this many attempts. A non-replica can only
 /// forward the request to the same replicas, which helps only if it can reach them and this client cannot.
-const NON_OWNER_HANDICAP: u32 = 3;
+const NON_REPLICA_HANDICAP: u32 = 3;
 
 /// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
@@ -143,15 +143,15 @@ pub(super) fn keep_nearest(candidates: &mut Candidates) {
 }
 
 /// Picks the node for the next attempt. Nodes are ranked first by how many attempts they have had (plus
-/// [`NON_OWNER_HANDICAP`] and [`DOWN_HANDICAP`] where those apply), then by reachability, then by
+/// [`NON_REPLICA_HANDICAP`] and [`DOWN_HANDICAP`] where those apply), then by reachability, then by
 /// latency, and then by `preference`. Ties are broken at random. Among non-replicas, connected
 /// nodes come first, so that a client does not end up connected to every node of a large cluster.
 pub(super) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut Rng) -> Option<NodeId> {
     let rank = |candidate: &Candidate| {
-        let non_owner = if candidate.is_owner { 0 } else { NON_OWNER_HANDICAP };
+        let non_replica = if candidate.is_replica { 0 } else { NON_REPLICA_HANDICAP };
         let down = if candidate.reachability == Reachability::Down { DOWN_HANDICAP } else { 0 };
-        let needs_connection = !candidate.is_owner && !candidate.is_connected;
-        (candidate.attempts + non_owner + down, candidate.reachability, needs_connection)
+        let needs_connection = !candidate.is_replica && !candidate.is_connected;
+        (candidate.attempts + non_replica + down, candidate.reachability, needs_connection)
     };
     let best = candidates.iter().map(rank).min()?;
     let mut equals: Candidates =
@@ -173,10 +173,10 @@ mod tests {
     use super::Reachability::{Doubtful, Down, Good};
     use super::*;
 
-    fn candidate(node: u64, is_owner: bool, reachability: Reachability, attempts: u32) -> Candidate {
+    fn candidate(node: u64, is_replica: bool, reachability: Reachability, attempts: u32) -> Candidate {
         Candidate {
             node: NodeId(node),
-            is_owner,
+            is_replica,
             reachability,
             is_connected: false,
             distance: Some(Duration::ZERO),

@@ -47,9 +47,9 @@ pub struct NodeConfig {
     /// Hinted handoff.
     pub hints: HintConfig,
     /// Anti-entropy and the repair rate.
-    pub exchange: ExchangeConfig,
+    pub antientropy: AntiEntropyConfig,
     /// Tombstone GC.
-    pub reap: ReapConfig,
+    pub gc: GcConfig,
     /// The secrets that sign contexts; see [`Keyring`](crate::causality::Keyring).
     pub secrets: Vec<Option<ClusterSecret>>,
 }
@@ -72,8 +72,8 @@ impl NodeConfig {
             limits: Limits::default(),
             membership: MembershipConfig::default(),
             replication: ReplicationConfig::default(),
-            exchange: ExchangeConfig::default(),
-            reap: ReapConfig::default(),
+            antientropy: AntiEntropyConfig::default(),
+            gc: GcConfig::default(),
             hints: HintConfig::default(),
             secrets: Vec::new(),
         }
@@ -161,10 +161,10 @@ impl Default for ReplicationConfig {
     }
 }
 
-/// Anti-entropy ("exchange") settings: how often a node compares its slots with the other replicas, and how
+/// Anti-entropy settings: how often a node compares its slots with the other replicas, and how
 /// fast it repairs differences.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExchangeConfig {
+pub struct AntiEntropyConfig {
     /// The interval between sessions with a replica that is in sync. Default 30 s. The node starts a session
     /// sooner if the replica has just come back, or if the node knows that the replica missed a write.
     pub cycle: Duration,
@@ -174,16 +174,20 @@ pub struct ExchangeConfig {
     pub bytes_per_second: u64,
 }
 
-impl Default for ExchangeConfig {
+impl Default for AntiEntropyConfig {
     fn default() -> Self {
-        ExchangeConfig { cycle: Duration::from_secs(30), keys_per_second: 10_000, bytes_per_second: 16 << 20 }
+        AntiEntropyConfig {
+            cycle: Duration::from_secs(30),
+            keys_per_second: 10_000,
+            bytes_per_second: 16 << 20,
+        }
     }
 }
 
-/// Tombstone GC ("reap") settings. A node keeps track of the deletes that it sees, so it can collect their
+/// Tombstone GC settings. A node keeps track of the deletes that it sees, so it can collect their
 /// tombstones without waiting for the periodic sweep to find them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReapConfig {
+pub struct GcConfig {
     /// The duration of one sweep over the slots for which this node is the first replica. The sweep finds
     /// tombstones left from before a restart, or by a failed GC round. Default 1 hour.
     pub sweep: Duration,
@@ -194,9 +198,9 @@ pub struct ReapConfig {
     pub rest: Duration,
 }
 
-impl Default for ReapConfig {
+impl Default for GcConfig {
     fn default() -> Self {
-        ReapConfig { sweep: Duration::from_secs(3_600), rest: Duration::from_secs(62) }
+        GcConfig { sweep: Duration::from_secs(3_600), rest: Duration::from_secs(62) }
     }
 }
 

@@ -67,10 +67,10 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// A GC epoch: the number of a slot's latest tombstone GC ("reap") round. Every message that carries a stored
+/// A GC epoch: the number of a slot's latest tombstone GC round. Every message that carries a stored
 /// record also carries the epoch at which it was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ReapEpoch(pub u64);
+pub struct GcEpoch(pub u64);
 
 /// Identifies a request that a node has in flight. Unique until the node restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -8,7 +8,7 @@
 ///
 /// ```text
 /// planted!(FencedLivesOn => return);
-/// planted!(ReapWithoutAll => let needed = needed / 2 + 1);
+/// planted!(GcWithoutAll => let needed = needed / 2 + 1);
 /// planted!(LateMeetsRecreated if stored.is_some() => return false);
 /// ```
 #[cfg(not(feature = "planted-bugs"))]

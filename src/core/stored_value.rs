@@ -31,7 +31,7 @@ pub struct StoredValue(Bytes);
 /// A stored value is corrupt. The record is *lost*: it must be neither served nor reported as absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the stored value is corrupt")]
-pub struct Damaged;
+pub struct Corrupt;
 
 impl StoredValue {
     /// Encodes and checksums a record.
@@ -43,18 +43,18 @@ impl StoredValue {
     }
 
     /// Verifies the checksum against `key` and decodes the record.
-    pub fn open(&self, key: &[u8]) -> Result<Record, Damaged> {
+    pub fn open(&self, key: &[u8]) -> Result<Record, Corrupt> {
         self.check(key)?;
-        codec::decode(&self.0[PREFIX..]).map_err(|_| Damaged)
+        codec::decode(&self.0[PREFIX..]).map_err(|_| Corrupt)
     }
 
     /// Verifies the checksum against `key` and returns the record's hash.
-    pub fn check(&self, key: &[u8]) -> Result<RecordHash, Damaged> {
+    pub fn check(&self, key: &[u8]) -> Result<RecordHash, Corrupt> {
         if self.0.len() < PREFIX || self.0[0] != VERSION {
-            return Err(Damaged);
+            return Err(Corrupt);
         }
         let computed = Record::hash_of(key, &self.0[PREFIX..]);
-        if computed == self.hash() { Ok(computed) } else { Err(Damaged) }
+        if computed == self.hash() { Ok(computed) } else { Err(Corrupt) }
     }
 
     /// The hash in the value's header, unverified; zero if the value is too short. Use it only if the value
@@ -66,9 +66,9 @@ impl StoredValue {
 
     /// Decodes a value without verifying its checksum. Use it only if the value has stayed in memory since it
     /// was encoded or verified, or where a wrong record is harmless.
-    pub fn open_trusted(bytes: &[u8]) -> (RecordHash, Result<Record, Damaged>) {
+    pub fn open_trusted(bytes: &[u8]) -> (RecordHash, Result<Record, Corrupt>) {
         let record = bytes.get(PREFIX..).and_then(|bytes| codec::decode(bytes).ok());
-        (claimed_hash(bytes), record.ok_or(Damaged))
+        (claimed_hash(bytes), record.ok_or(Corrupt))
     }
 
     /// Whether the record's siblings are values, deletions or a mix of both. An unreadable record counts as
@@ -81,13 +81,13 @@ impl StoredValue {
 
     /// Separates the entries of the version vector from the rest of the record, its *body*. Appends the body
     /// to `bodies` and returns the entries. Does not verify the checksum.
-    pub fn split(&self, bodies: &mut Vec<u8>) -> Result<&[u8], Damaged> {
-        let canonical = self.0.get(PREFIX..).filter(|_| self.0[0] == VERSION).ok_or(Damaged)?;
-        let (epoch, rest) = canonical.split_at_checked(EPOCH_BYTES).ok_or(Damaged)?;
-        let (actors, rest) = rest.split_first_chunk().ok_or(Damaged)?;
-        let actors = usize::try_from(u64::from_le_bytes(*actors)).map_err(|_| Damaged)?;
+    pub fn split(&self, bodies: &mut Vec<u8>) -> Result<&[u8], Corrupt> {
+        let canonical = self.0.get(PREFIX..).filter(|_| self.0[0] == VERSION).ok_or(Corrupt)?;
+        let (epoch, rest) = canonical.split_at_checked(EPOCH_BYTES).ok_or(Corrupt)?;
+        let (actors, rest) = rest.split_first_chunk().ok_or(Corrupt)?;
+        let actors = usize::try_from(u64::from_le_bytes(*actors)).map_err(|_| Corrupt)?;
         let (version_vector, rest) =
-            rest.split_at_checked(actors.saturating_mul(DOT_BYTES)).ok_or(Damaged)?;
+            rest.split_at_checked(actors.saturating_mul(DOT_BYTES)).ok_or(Corrupt)?;
         bodies.extend_from_slice(epoch);
         bodies.extend_from_slice(rest);
         Ok(version_vector)

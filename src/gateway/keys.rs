@@ -25,7 +25,7 @@ use crate::json::expires_at_ms;
 use crate::text::{self, Text};
 
 /// How long a request without an explicit deadline waits for unreachable replicas.
-const WAIT_FOR_OWNERS: Duration = Duration::from_secs(1);
+const WAIT_FOR_REPLICAS: Duration = Duration::from_secs(1);
 
 /// How far a client's clock may be ahead. Nodes have the same limit, but a less helpful error.
 const IDEMPOTENCY_KEY_AHEAD_MAX: Duration = Duration::from_secs(10);
@@ -137,7 +137,7 @@ impl KeyRequest<'_> {
     }
 
     fn wait_for_owners(&self) -> Duration {
-        self.deadline.unwrap_or(WAIT_FOR_OWNERS)
+        self.deadline.unwrap_or(WAIT_FOR_REPLICAS)
     }
 
     fn level(&self, name: &str) -> Result<Level, HttpError> {

@@ -217,7 +217,7 @@ impl NodeProcess {
         self.http_port = free_tcp_port(self.http_port).map_err(failed)?;
         command.args(["--http", &format!("127.0.0.1:{}", self.http_port), "--tokens"]).arg(tokens);
         if record.nodes.iter().any(|node| node.name == self.name && !node.joined) {
-            command.args(["--found", &record.founders().to_string()]);
+            command.args(["--found", &record.initial_members().to_string()]);
         }
         if let Some(zone) = record.zones().of(&self.name) {
             command.args(["--zone", zone.as_str()]);

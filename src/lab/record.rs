@@ -64,7 +64,7 @@ pub enum LabError {
     NoLab(PathBuf),
     /// `lab.json` cannot be parsed.
     #[error("{} is not a valid lab description: {error}", path.display())]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// The cause.
@@ -178,7 +178,7 @@ impl LabRecord {
             }
             Err(error) => return Err(LabError::File { path, error }),
         };
-        serde_json::from_slice(&text).map_err(|error| LabError::Damaged { path, error })
+        serde_json::from_slice(&text).map_err(|error| LabError::Corrupt { path, error })
     }
 
     /// Writes the record atomically.
@@ -186,7 +186,7 @@ impl LabRecord {
         let path = dir.join(FILE);
         let fresh = dir.join("lab.json.new");
         let text = serde_json::to_vec_pretty(self)
-            .map_err(|error| LabError::Damaged { path: path.clone(), error })?;
+            .map_err(|error| LabError::Corrupt { path: path.clone(), error })?;
         let written = File::create(&fresh)
             .and_then(|mut file| file.write_all(&text).and_then(|()| file.sync_all()))
             .and_then(|()| fs::rename(&fresh, &path));
@@ -213,7 +213,7 @@ impl LabRecord {
 
     /// The number of initial members that have not been replaced by a new node with the same name.
     #[must_use]
-    pub fn founders(&self) -> usize {
+    pub fn initial_members(&self) -> usize {
         self.nodes.iter().filter(|node| !node.joined).count()
     }
 

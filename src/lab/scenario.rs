@@ -86,7 +86,7 @@ impl ScenarioTarget for LabTarget<'_> {
         self.began.elapsed()
     }
 
-    fn owners(&mut self, key: &[u8]) -> Vec<NodeId> {
+    fn replicas_of(&mut self, key: &[u8]) -> Vec<NodeId> {
         self.client.owners(key)
     }
 
@@ -180,7 +180,7 @@ impl ScenarioTarget for LabTarget<'_> {
         self.replies.recv_timeout(until.saturating_sub(self.began.elapsed())).ok()
     }
 
-    fn contents(&mut self, _key: &[u8], _owners: &[NodeId]) -> Option<Vec<ReplicaContent>> {
+    fn contents(&mut self, _key: &[u8], _replicas: &[NodeId]) -> Option<Vec<ReplicaContent>> {
         // Querying the nodes would add messages that are not part of the scenario.
         None
     }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_core::causality::{Dot, Record, RecordHash};
-use starling_core::id::{Actor, Lsn, NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
@@ -39,7 +39,7 @@ pub enum DiskPurpose {
         /// The slot of the key.
         slot: Slot,
         /// The dot of that actor's partial sum, if the record is a counter that the actor has incremented.
-        subtotal: Option<Dot>,
+        partial_sum: Option<Dot>,
     },
     /// A coordinator asked for a record.
     Fetch {
@@ -97,13 +97,13 @@ pub enum DiskPurpose {
     /// Read repair of the local replica. Nothing waits for it.
     Repair,
     /// An anti-entropy request, with the caller's token.
-    Exchange(u64),
+    AntiEntropy(u64),
     /// Persists the incarnation and actor, at startup or when the node replaces its actor.
     Start(Actor),
     /// A membership request, with the caller's token.
     Membership(u64),
     /// A tombstone GC request, with the caller's token.
-    Reap(u64),
+    Gc(u64),
     /// A request from the consensus on ring versions, with the caller's token.
     Ring(u64),
     /// Persists which newly acquired slots have been synchronised. The number comes from
@@ -150,9 +150,9 @@ pub struct Reply {
     /// The record; `None` if the key is absent.
     pub record: Option<Record>,
     /// The latest GC round that the replica has agreed to.
-    pub raised: ReapEpoch,
+    pub raised: GcEpoch,
     /// The latest GC round that the replica has completed.
-    pub committed: ReapEpoch,
+    pub committed: GcEpoch,
 }
 
 /// A [`Reply`] that carries only a hash, because the coordinator already has the same record.
@@ -161,9 +161,9 @@ pub struct EqualReply {
     /// The record's hash.
     pub hash: RecordHash,
     /// As in [`Reply`].
-    pub raised: ReapEpoch,
+    pub raised: GcEpoch,
     /// As in [`Reply`].
-    pub committed: ReapEpoch,
+    pub committed: GcEpoch,
 }
 
 /// A [direct read](crate::replication::direct_read) in progress.
@@ -250,8 +250,8 @@ pub enum SyncWaiter {
     Start(Actor),
     /// Resumes membership; see [`DiskPurpose::Membership`].
     Membership(u64),
-    /// Resumes tombstone GC; see [`DiskPurpose::Reap`].
-    Reap(u64),
+    /// Resumes tombstone GC; see [`DiskPurpose::Gc`].
+    Gc(u64),
     /// Resumes the consensus on ring versions; see [`DiskPurpose::Ring`].
     Ring(u64),
     /// This node has done its part in a ring change; see [`DiskPurpose::Synchronised`].

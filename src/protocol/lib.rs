@@ -12,6 +12,7 @@ extern crate starling_core;
 
 pub mod antientropy;
 pub mod disk_tracker;
+pub mod gc;
 pub mod hints;
 pub mod input;
 pub mod local_node;
@@ -19,7 +20,6 @@ pub mod membership;
 pub mod node;
 pub mod output;
 pub mod peers;
-pub mod reaper;
 pub mod recovery;
 pub mod repair_budget;
 pub mod replication;

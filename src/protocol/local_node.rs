@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use starling_core::causality::{Change, Record, RecordAge};
-use starling_core::id::{Actor, NodeId, ReapEpoch, RequestId};
+use starling_core::id::{Actor, GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::{RingView, SlotView};
@@ -15,7 +15,7 @@ use crate::disk_tracker::{DiskPurpose, DiskTracker, Reply};
 use crate::membership::NodeTime;
 use crate::output::{Destination, Output};
 use crate::peers::Peers;
-use crate::slots::reap::ReapTable;
+use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotStatus, SlotTable};
 use crate::storage::op::DiskRequest;
 
@@ -27,9 +27,9 @@ const DISK_WAITERS_PER_REQUEST: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordAtEpoch {
     pub record: Record,
-    /// The reading node's [`ReapState::raised`](starling_core::wire::reap::ReapState::raised) at the time
+    /// The reading node's [`GcState::raised`](starling_core::wire::gc::GcState::raised) at the time
     /// of the read.
-    pub epoch: ReapEpoch,
+    pub epoch: GcEpoch,
 }
 
 /// This node's view of the slots: their replicas, the status of the local replica, and their GC epochs.
@@ -40,7 +40,7 @@ pub struct LocalSlots<'a> {
     /// Whether the local replica of each slot can serve reads and writes.
     pub statuses: &'a SlotTable,
     /// The local GC epochs of each slot.
-    pub reap_epochs: &'a ReapTable,
+    pub gc_epochs: &'a GcTable,
     /// Slots that this node has acquired in a ring change but not yet copied.
     pub gained: &'a SlotSet,
 }
@@ -69,20 +69,20 @@ impl<'a> LocalSlots<'a> {
 
     /// The GC epoch to attach to records read locally: the latest round that this node has durably agreed to.
     #[must_use]
-    pub fn read_epoch(&self, slot: Slot) -> ReapEpoch {
-        self.reap_epochs.durable(slot).raised
+    pub fn read_epoch(&self, slot: Slot) -> GcEpoch {
+        self.gc_epochs.durable(slot).raised
     }
 
     /// Pairs the `epoch` at which a record was read with the latest GC round that this node has completed.
     #[must_use]
-    pub fn age(&self, key: &[u8], epoch: ReapEpoch) -> RecordAge {
-        RecordAge { read: epoch, committed: self.reap_epochs.newest(Slot::of_key(key)).committed }
+    pub fn age(&self, key: &[u8], epoch: GcEpoch) -> RecordAge {
+        RecordAge { read: epoch, committed: self.gc_epochs.newest(Slot::of_key(key)).committed }
     }
 
     /// Builds this node's reply to a read from the record that the local disk has just returned.
     #[must_use]
     pub fn reply(&self, slot: Slot, record: Option<Record>) -> Reply {
-        let committed = self.reap_epochs.newest(slot).committed;
+        let committed = self.gc_epochs.newest(slot).committed;
         Reply { record, raised: self.read_epoch(slot), committed }
     }
 }
@@ -157,8 +157,8 @@ impl LocalNode<'_> {
     }
 
     /// Reports to anti-entropy that a replica missed a write. Duplicate reports within one input are dropped.
-    pub fn report_missed_write(&mut self, owner: NodeId, key: &[u8]) {
-        let missed = (owner, Slot::of_key(key));
+    pub fn report_missed_write(&mut self, replica: NodeId, key: &[u8]) {
+        let missed = (replica, Slot::of_key(key));
         if !self.reports.missed_writes.contains(&missed) {
             self.reports.missed_writes.push(missed);
         }

@@ -8,20 +8,20 @@
 //! | `requests` | peer messages and client requests |
 //! | `disk` | disk replies and log syncs |
 //! | `membership` | effects of [membership](crate::membership), and new rings |
-//! | `exchanges`, `reaping`, `hints` | [anti-entropy](crate::antientropy), [tombstone GC](crate::reaper), hinted handoff |
+//! | `antientropy`, `gc_status`, `hints` | [anti-entropy](crate::antientropy), [tombstone GC](crate::gc), hinted handoff |
 //! | `recovery` | effects of slot [recovery](crate::recovery) |
 //! | `ring` | [ring changes](crate::ring_change) |
 //! | `start` | loading persisted state, and the first outputs |
 //! | `status` | responses to `status` and `topology` |
 
+mod antientropy;
 mod disk;
-mod exchanges;
+mod gc;
 mod hints;
 mod membership;
 mod pause_detector;
 #[cfg(feature = "planted-bugs")]
 mod planted;
-mod reaping;
 mod recovery;
 mod requests;
 mod ring;
@@ -42,6 +42,7 @@ use starling_core::wire::peer::Hello;
 
 use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskPurpose, DiskTracker};
+use crate::gc::Collector;
 use crate::hints::HintedHandoff;
 use crate::hints::store::HintStore;
 use crate::input::Input;
@@ -50,13 +51,12 @@ use crate::membership::Membership;
 use crate::membership::NodeTime;
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
-use crate::reaper::Reaper;
 use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, Synchronisation};
-use crate::slots::reap::ReapTable;
+use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
 use crate::storage::op::{DiskRequest, MetaKey};
 use pause_detector::PauseDetector;
@@ -99,9 +99,9 @@ pub struct Node {
     /// Tracks which slots this node can serve reads for, and rebuilds the others.
     recovery: Recovery,
     antientropy: AntiEntropy,
-    reaper: Reaper,
+    collector: Collector,
     /// The GC epochs of this node's slots.
-    reap_table: ReapTable,
+    gc_table: GcTable,
     handoff: HintedHandoff,
     reports: PeerReports,
     counts: Counts,
@@ -177,7 +177,7 @@ impl Node {
         for (node, slot) in self.reports.missed_writes.drain(..) {
             self.antientropy.missed(node, slot);
         }
-        if self.writes.dots.is_doubted() {
+        if self.writes.dots.is_suspended() {
             self.replace_actor(out);
         }
         if self.run_state == RunState::Stopping && self.coordinator.is_empty() && self.disk_tracker.is_empty()
@@ -212,7 +212,7 @@ impl Node {
             .min(self.coordinator.next_deadline())
             .min(self.antientropy.next_deadline())
             .min(self.hints_deadline())
-            .min(self.reaper_deadline())
+            .min(self.gc_deadline())
             .min(self.ring.agreement_deadline())
             .min(self.ring_change_deadline())
     }
@@ -298,8 +298,8 @@ impl Node {
             }
             coordinator.tick(&mut env);
         }
-        if now.monotonic >= self.reaper_deadline() {
-            self.with_reaper(now, out, Reaper::tick);
+        if now.monotonic >= self.gc_deadline() {
+            self.with_collector(now, out, Collector::tick);
         }
         if now.monotonic >= self.hints_deadline() {
             self.tick_hints(now, out);
@@ -324,9 +324,9 @@ impl Node {
     fn reconfigure(
         &mut self,
         now: Now,
-        NodeConfig { limits, replication, hints, exchange, secrets, .. }: NodeConfig,
+        NodeConfig { limits, replication, hints, antientropy, secrets, .. }: NodeConfig,
     ) {
-        self.antientropy.budget_mut().set_rates(now.monotonic, &exchange);
+        self.antientropy.budget_mut().set_rates(now.monotonic, &antientropy);
         self.config = NodeConfig { limits, replication, hints, secrets, ..self.config.clone() };
     }
 
@@ -337,7 +337,7 @@ impl Node {
             RunState::Running => {
                 self.run_state = RunState::Stopping;
                 self.antientropy.halt();
-                self.reaper.halt();
+                self.collector.halt();
                 self.with_membership(now, out, |membership, effects| membership.announce_stop(now, effects));
             }
             RunState::Stopping | RunState::Stopped => {}
@@ -382,7 +382,7 @@ impl Node {
             slots: LocalSlots {
                 view: self.view.as_ref()?,
                 statuses: self.recovery.slots(),
-                reap_epochs: &self.reap_table,
+                gc_epochs: &self.gc_table,
                 gained: self.synchronisation.gained(),
             },
             peers: &self.membership,
@@ -396,14 +396,14 @@ impl Node {
             config: &self.config.replication,
             limits: &self.config.limits,
             keyring: Keyring {
-                founding: &self.membership.cluster()?.secret,
+                bootstrap: &self.membership.cluster()?.secret,
                 configured: &self.config.secrets,
             },
             writes: &mut self.writes,
             reads: &mut self.reads,
             hint_holders: &mut self.handoff.holders,
             repair_budget: self.antientropy.budget_mut(),
-            reap_rounds: &self.reaper,
+            gc_rounds: &self.collector,
         };
         Some((&mut self.coordinator, env))
     }

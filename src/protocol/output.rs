@@ -11,7 +11,7 @@ use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::client::Answer;
 use starling_core::wire::peer::PeerMessage;
 
-use crate::storage::op::{DamageKind, DiskRequest, Ticket};
+use crate::storage::op::{CorruptionKind, DiskRequest, Ticket};
 
 /// The recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +75,11 @@ pub enum Notice {
     Amnesia,
     /// The disk found corruption. The node serves no reads for the affected slots until they have been
     /// rebuilt.
-    DamageFound {
+    CorruptionFound {
         /// The number of affected slots.
         slots: usize,
         /// The kind of corruption.
-        why: DamageKind,
+        why: CorruptionKind,
     },
     /// A new ring version has taken effect.
     Ring(Box<VersionedRing>),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_core::config::ExchangeConfig;
+use starling_core::config::AntiEntropyConfig;
 use starling_core::time::Moment;
 
 /// Listing this many keys costs as much as reading and sending one record.
@@ -92,7 +92,7 @@ impl TokenBucket {
 impl RepairBudget {
     /// Creates a budget with both buckets at zero.
     #[must_use]
-    pub fn new(config: &ExchangeConfig) -> RepairBudget {
+    pub fn new(config: &AntiEntropyConfig) -> RepairBudget {
         RepairBudget {
             bytes: TokenBucket::new(config.bytes_per_second),
             keys: TokenBucket::new(config.keys_per_second),
@@ -105,7 +105,7 @@ impl RepairBudget {
     }
 
     /// Changes the configured rates.
-    pub fn set_rates(&mut self, now: Moment, config: &ExchangeConfig) {
+    pub fn set_rates(&mut self, now: Moment, config: &AntiEntropyConfig) {
         self.settle(now);
         self.bytes.per_second = config.bytes_per_second.max(1);
         self.keys.per_second = config.keys_per_second.max(1);
@@ -215,10 +215,10 @@ mod tests {
     use super::*;
 
     fn ledger() -> RepairBudget {
-        let config = ExchangeConfig {
+        let config = AntiEntropyConfig {
             keys_per_second: 1_000,
             bytes_per_second: 1_000_000,
-            ..ExchangeConfig::default()
+            ..AntiEntropyConfig::default()
         };
         RepairBudget::new(&config)
     }
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn lowered_rate_does_not_outlive_the_work_that_measured_it() {
-        let mut budget = RepairBudget::new(&ExchangeConfig::default());
+        let mut budget = RepairBudget::new(&AntiEntropyConfig::default());
         let late = Moment::default() + 2 * LATE;
         budget.on_wakeup(late, Moment::default());
         let eases = [EASE_LASTS / 2, 2 * EASE_LASTS].map(|after| {

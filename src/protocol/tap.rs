@@ -115,7 +115,7 @@ impl Tap {
 
 fn is_replica(node: &Node, member: NodeId, key: &[u8]) -> bool {
     let slot = Slot::of_key(key);
-    node.ring_view().is_none_or(|view| view.slot(slot).is_owner(member))
+    node.ring_view().is_none_or(|view| view.slot(slot).is_replica(member))
 }
 
 fn party(node: &Node, member: NodeId) -> Option<Party> {

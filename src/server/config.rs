@@ -195,7 +195,8 @@ pub struct Settings {
     pub replication: ReplicationSettings,
     /// Anti-entropy.
     #[serde(default)]
-    pub exchange: ExchangeSettings,
+    #[serde(rename = "exchange")]
+    pub antientropy: AntiEntropySettings,
     /// Hinted handoff.
     #[serde(default)]
     pub hints: HintSettings,
@@ -271,7 +272,7 @@ impl Settings {
             limits: self.limits.or(other.limits),
             membership: self.membership.or(other.membership),
             replication: self.replication.or(other.replication),
-            exchange: self.exchange.or(other.exchange),
+            antientropy: self.antientropy.or(other.antientropy),
             hints: self.hints.or(other.hints),
         }
     }
@@ -321,7 +322,7 @@ impl Settings {
         node.limits = self.limits.resolve()?;
         node.membership = self.membership.resolve()?;
         node.replication = self.replication.resolve()?;
-        node.exchange = self.exchange.resolve()?;
+        node.antientropy = self.antientropy.resolve()?;
         node.hints = self.hints.resolve()?;
         let credentials = match (self.ca, self.cert, self.key) {
             (None, None, None) => None,

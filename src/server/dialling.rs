@@ -10,7 +10,7 @@ use starling_core::ring::entry::Name;
 use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::peer::{Hello, PeerMessage, ReceivedMessage};
-use starling_core::wire::program::Program;
+use starling_core::wire::release_info::ReleaseInfo;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::identity::Identity;
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
@@ -136,8 +136,8 @@ pub(super) async fn exchange_hellos(
     let failed = |error| violation(format!("{error:?}"));
     sender.push(|out| message.encode(version, out)).map_err(failed)?;
     if version >= ProtocolVersion::V2 {
-        let program = Program { version: PROGRAM_VERSION.to_owned() };
-        sender.push(|out| program.encode(out)).map_err(failed)?;
+        let release_info = ReleaseInfo { version: PROGRAM_VERSION.to_owned() };
+        sender.push(|out| release_info.encode(out)).map_err(failed)?;
     }
     let mut frames = Vec::new();
     let received =

@@ -13,7 +13,7 @@ use starling_core::id::{Incarnation, NodeId, SessionId};
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{
-    Answer, AnswerFrame, ClientFault, Code, NodeProgram, NodeSettings, Problem, Program, Programs, Status,
+    Answer, AnswerFrame, ClientFault, Code, NodeRelease, NodeSettings, Problem, ReleaseInfo, Releases, Status,
 };
 use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{Hello, PeerMessage};
@@ -204,11 +204,11 @@ impl Driver {
     }
 
     /// The Starling version of this node and of each peer that it has connected to.
-    pub(super) fn programs(&self) -> Programs {
-        let own = Program { version: PROGRAM_VERSION.to_owned() };
+    pub(super) fn releases(&self) -> Releases {
+        let own = ReleaseInfo { version: PROGRAM_VERSION.to_owned() };
         let own = self.hello().map(|hello| (hello.node, own));
-        let all = own.into_iter().chain(self.peers.programs());
-        Programs { nodes: all.map(|(node, program)| NodeProgram { node, program }).collect() }
+        let all = own.into_iter().chain(self.peers.releases());
+        Releases { nodes: all.map(|(node, release_info)| NodeRelease { node, release_info }).collect() }
     }
 
     /// The status of the node and its process.
@@ -459,7 +459,7 @@ impl Driver {
                      jumped"
                 );
             }
-            Notice::DamageFound { slots, why } => {
+            Notice::CorruptionFound { slots, why } => {
                 tracing::error!(
                     slots,
                     ?why,

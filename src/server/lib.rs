@@ -228,11 +228,11 @@ impl RunError {
     /// Whether the data is lost or untrusted. The node can then be rebuilt from the other replicas.
     #[must_use]
     pub fn is_data_loss(&self) -> bool {
-        use starling_store::OpenError::{DamagedFile, DiskFault, Store, Untrusted};
+        use starling_store::OpenError::{CorruptFile, DiskFault, Store, Untrusted};
         matches!(
             self,
             RunError::NoData(_)
-                | RunError::Disk(Untrusted(_) | Store(_) | DamagedFile(_) | DiskFault { .. })
+                | RunError::Disk(Untrusted(_) | Store(_) | CorruptFile(_) | DiskFault { .. })
                 | RunError::StaleDirectory { .. }
                 | RunError::Fenced { .. }
                 | RunError::NameTaken { .. }

@@ -5,21 +5,25 @@ use starling_core::id::NodeId;
 use starling_core::wire::envelope;
 use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
-use starling_core::wire::program::Program;
+use starling_core::wire::release_info::ReleaseInfo;
 use starling_transport::link::{CloseCode, LinkSender};
 
 use super::driver::Driver;
 
-const OUTDATED_PROGRAM: &str = "the cluster's members or number of replicas have changed, and this node's \
+const OUTDATED_RELEASE: &str = "the cluster's members or number of replicas have changed, and this node's \
      version of Starling does not support that change: upgrade it";
 
 /// Closes the link if the peer's release cannot follow the ring. Returns whether it did.
-pub(super) fn close_if_outdated(driver: &Driver, sender: &LinkSender, program: Option<&Program>) -> bool {
-    let release = Release::of_peer(sender.version(), program);
+pub(super) fn close_if_outdated(
+    driver: &Driver,
+    sender: &LinkSender,
+    release_info: Option<&ReleaseInfo>,
+) -> bool {
+    let release = Release::of_peer(sender.version(), release_info);
     let is_outdated = release < Release::NEWEST && release < driver.required_release();
     if is_outdated {
-        driver.peers().log_refusal(sender.remote_address(), OUTDATED_PROGRAM);
-        sender.close(CloseCode::FORBIDDEN, OUTDATED_PROGRAM);
+        driver.peers().log_refusal(sender.remote_address(), OUTDATED_RELEASE);
+        sender.close(CloseCode::FORBIDDEN, OUTDATED_RELEASE);
     }
     is_outdated
 }
@@ -34,9 +38,9 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
     for frame in frames.drain(..) {
         match PeerMessage::decode(sender.version(), &frame) {
             Ok(ReceivedMessage::Known(message)) => messages.push(message),
-            Ok(ReceivedMessage::Program(program)) => {
-                let is_closed = close_if_outdated(driver, sender, Some(&program));
-                driver.peers().set_program(peer, program);
+            Ok(ReceivedMessage::ReleaseInfo(release_info)) => {
+                let is_closed = close_if_outdated(driver, sender, Some(&release_info));
+                driver.peers().set_release_info(peer, release_info);
                 if is_closed {
                     break;
                 }

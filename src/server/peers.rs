@@ -13,7 +13,7 @@ use starling_core::time::Moment;
 use starling_core::wire::envelope::{self, ProtocolVersion};
 use starling_core::wire::feature::{FeatureLevel, Release};
 use starling_core::wire::peer::{Hello, PeerMessage};
-use starling_core::wire::program::Program;
+use starling_core::wire::release_info::ReleaseInfo;
 use starling_protocol::output::Destination;
 use starling_transport::endpoint::Endpoint;
 use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSender, PushError};
@@ -91,7 +91,7 @@ struct ConnectionTable {
     /// The node that last answered at each address.
     node_at_address: BTreeMap<SocketAddr, NodeId>,
     /// The Starling version that each node reported on its latest link.
-    programs: BTreeMap<NodeId, Program>,
+    releases: BTreeMap<NodeId, ReleaseInfo>,
     /// The last refusal that was logged: its reason, the peer's address, and the time.
     last_refusal: Option<(String, SocketAddr, Moment)>,
     /// The serial number of the latest link. Numbers are never reused, so a link that closes removes only
@@ -157,20 +157,20 @@ impl Peers {
     }
 
     /// The versions that peers have reported.
-    pub(super) fn programs(&self) -> BTreeMap<NodeId, Program> {
-        self.lock().programs.clone()
+    pub(super) fn releases(&self) -> BTreeMap<NodeId, ReleaseInfo> {
+        self.lock().releases.clone()
     }
 
     /// Records the version that a peer reported.
-    pub(super) fn set_program(&self, peer: NodeId, program: Program) {
-        self.lock().programs.insert(peer, program);
+    pub(super) fn set_release_info(&self, peer: NodeId, release_info: ReleaseInfo) {
+        self.lock().releases.insert(peer, release_info);
     }
 
     /// Which protocol features the cluster can use, judging by the peers with open links.
     pub(super) fn feature_level(&self) -> FeatureLevel {
         let table = self.lock();
         let older = table.links.iter().filter_map(|(node, link)| {
-            let release = Release::of_peer(link.sender.version(), table.programs.get(node));
+            let release = Release::of_peer(link.sender.version(), table.releases.get(node));
             // Only older peers can lower the level, and asking a link whether it is open takes a lock.
             (release < Release::NEWEST && link.sender.close_reason().is_none()).then_some((release, *node))
         });
@@ -317,7 +317,7 @@ impl Peers {
         let now = self.clock.now().monotonic;
         let mut table = self.lock();
         // The node may have been downgraded to a release that does not report its version.
-        table.programs.remove(&hello.node);
+        table.releases.remove(&hello.node);
         table.last_serial += 1;
         let new = PeerLink {
             sender: sender.clone(),
@@ -363,9 +363,9 @@ impl Peers {
 impl ConnectionTable {
     /// Whether the peer runs a release before 0.3.0, or has not reported its release yet.
     fn may_be_old_release(&self, peer: NodeId) -> bool {
-        self.programs
-            .get(&peer)
-            .is_none_or(|program| Release::of_peer(ProtocolVersion::V2, Some(program)) < Release::V0_3)
+        self.releases.get(&peer).is_none_or(|release_info| {
+            Release::of_peer(ProtocolVersion::V2, Some(release_info)) < Release::V0_3
+        })
     }
 
     /// Chooses between a new link to `peer` and the existing one, and returns the redundant one. Both nodes

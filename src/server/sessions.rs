@@ -111,7 +111,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 (_, Request::SetClientFaults(source)) => {
                     admin.set_client_faults(source, driver.client_faults())
                 }
-                (_, Request::Programs) => Answer::Programs(driver.programs()),
+                (_, Request::Releases) => Answer::Releases(driver.releases()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
                     if let (Some(port), Request::Write(_) | Request::Insert(_)) = (fault_port, &request) {
@@ -145,7 +145,7 @@ fn required_role(request: &Request) -> Role {
         | Request::Explain { .. }
         | Request::Topology
         | Request::Status
-        | Request::Programs
+        | Request::Releases
         | Request::Settings
         | Request::DirectRead(_)
         | Request::ReadLocal(_)
@@ -171,7 +171,7 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
         Request::InvalidWrite(_)
         | Request::Topology
         | Request::Status
-        | Request::Programs
+        | Request::Releases
         | Request::Settings
         | Request::Ring(_)
         | Request::SetClientFaults(_)

@@ -49,7 +49,7 @@ pub(super) struct ObserverCounts {
     /// Old processes of nodes that were recovered elsewhere.
     pub(super) zombies: u64,
     /// Whether the run waited for tombstone GC to finish.
-    pub(super) has_awaited_reaps: bool,
+    pub(super) has_awaited_gc_rounds: bool,
 }
 
 /// Counts the items checked in one run. Checkers that compare two runs are not included.
@@ -86,7 +86,7 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     let operations = history.shared_keys.iter().map(|key| key.operations.len() as u64);
     counts.insert(Invariant::SharedKeys, operations.sum());
     counts.insert(Invariant::Leases, history.leases.len() as u64);
-    counts.insert(Invariant::DeletionsForgotten, u64::from(seen.has_awaited_reaps));
+    counts.insert(Invariant::DeletionsForgotten, u64::from(seen.has_awaited_gc_rounds));
     for invariant in [Invariant::ExactSiblings, Invariant::Convergence] {
         counts.insert(invariant, history.final_reads.len() as u64);
     }
@@ -101,10 +101,10 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
         if let Some((r, seen)) = operation.as_answered() {
             add(Invariant::RegularReads, 1);
             add(Invariant::OneDotOneValue, seen.values.len());
-            if history.retries_are_exact && r.of(history.owners) == history.owners {
+            if history.retries_are_exact && r.of(history.replicas) == history.replicas {
                 add(Invariant::NoResurrection, 1);
             }
-            if r.of(history.owners) == history.owners {
+            if r.of(history.replicas) == history.replicas {
                 add(Invariant::DurableReads, 1);
             }
         }

@@ -17,7 +17,7 @@ use starling_core::rng::Rng;
 use starling_core::wire::history::HistoryQuery;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
-use starling_protocol::storage::op::{DamageKind, DiskReply, DiskRequest, MetaKey, Ticket};
+use starling_protocol::storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Ticket};
 use starling_protocol::storage::store::{MemoryStore, Replacement, Store, sums_of};
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 
@@ -250,23 +250,23 @@ impl Disk {
         let differing = engine.sums_in_store(first, last).differing(&found);
         self.is_rotten = !differing.is_empty() || !self.suspect_slots.slots().is_empty();
         for slot in differing {
-            let mut is_damaged = false;
+            let mut is_corrupt = false;
             let seen = engine.store().scan(slot, slot, &mut |_, key, value| {
-                is_damaged |= value.check(key).is_err();
+                is_corrupt |= value.check(key).is_err();
             });
             seen.map_err(|error| error.to_string())?;
             self.suspect_slots
-                .mark(slot, if is_damaged { DamageKind::Damaged } else { DamageKind::Mismatch });
+                .mark(slot, if is_corrupt { CorruptionKind::Corrupt } else { CorruptionKind::Mismatch });
         }
         self.suspect_slots.report_new(&mut replies);
         Ok(replies)
     }
 
     /// Fault: flips a bit in a stored record.
-    pub(super) fn damage(&mut self, slot: Slot, key: &Bytes) {
+    pub(super) fn corrupt(&mut self, slot: Slot, key: &Bytes) {
         let Content::Open(engine) = &mut self.content else { return };
         engine.clear_cache();
-        self.is_rotten = engine.store_mut().damage(slot, key);
+        self.is_rotten = engine.store_mut().corrupt(slot, key);
     }
 
     /// Fault: silently removes a record from the store. Only valid right after a start, because a running
@@ -410,7 +410,7 @@ impl Disk {
 
     /// Fault: flips a bit in the log where it cannot be mistaken for a torn write, i.e. before the last
     /// group. Returns whether the log is now corrupt; if so, the next start must refuse the directory.
-    pub(super) fn damage_log(&mut self, rng: &mut Rng) -> bool {
+    pub(super) fn corrupt_log(&mut self, rng: &mut Rng) -> bool {
         let full: Vec<usize> =
             (0..self.segments.len()).filter(|at| !self.segments[*at].bytes.is_empty()).collect();
         // Try several times, because a flipped bit has no effect in unused bytes, such as padding or a torn

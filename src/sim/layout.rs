@@ -10,7 +10,7 @@ use starling_core::rng::Rng;
 use super::options::Options;
 
 /// The maximum number of initial members.
-pub(super) const FOUNDERS_MAX: usize = 30;
+pub(super) const INITIAL_MEMBERS_MAX: usize = 30;
 
 /// Node counts to choose from; each entry is equally likely.
 const NODES_DRAWN: [usize; 20] = [1, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 5, 5, 6, 6, 6, 7, 7, 9];
@@ -65,10 +65,10 @@ impl Layout {
     /// Makes some nodes join after bootstrap. There are enough initial members to give every key all its
     /// replicas from the start, but no more than fit into the bootstrap message.
     pub(super) fn with_newcomers(self, seed: u64) -> Layout {
-        let founders_min = self.replicas.get().max(3);
-        let most = self.nodes().saturating_sub(founders_min).min(3) as u64;
+        let initial_members_min = self.replicas.get().max(3);
+        let most = self.nodes().saturating_sub(initial_members_min).min(3) as u64;
         let drawn = Rng::from_number(seed ^ NEWCOMERS_STREAM).between(0, most) as usize;
-        let newcomers = drawn.max(self.nodes().saturating_sub(FOUNDERS_MAX));
+        let newcomers = drawn.max(self.nodes().saturating_sub(INITIAL_MEMBERS_MAX));
         Layout { newcomers, ..self }
     }
 
@@ -76,8 +76,8 @@ impl Layout {
         self.places.len()
     }
 
-    /// The number of replicas ("owners") of each key.
-    pub(super) fn owners(&self) -> usize {
+    /// The number of replicas of each key.
+    pub(super) fn replica_count(&self) -> usize {
         self.nodes().min(self.replicas.get())
     }
 
@@ -90,8 +90,8 @@ impl Layout {
     /// Sets a node's zone, weight, replication factor and number of initial members.
     pub(super) fn configure(&self, index: usize, config: &mut NodeConfig) {
         config.replicas = self.replicas;
-        let founders = self.nodes() - self.newcomers;
-        config.found = u16::try_from(founders).ok().filter(|_| index < founders);
+        let initial_members = self.nodes() - self.newcomers;
+        config.found = u16::try_from(initial_members).ok().filter(|_| index < initial_members);
         (config.zone, config.weight) = self.places[index].clone();
     }
 }

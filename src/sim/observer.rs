@@ -39,7 +39,7 @@ use reads::Reads;
 
 /// Everything that was observed so far.
 pub(super) struct Observer {
-    owners: usize,
+    replica_count: usize,
     /// Assigns each key a number. The other maps use these numbers, which are cheaper to look up.
     keys: BTreeMap<Bytes, usize>,
     key_names: Vec<Bytes>,
@@ -70,10 +70,10 @@ struct ObservedHost {
     synced: Lsn,
     has_lost_a_disk: bool,
     /// Keys whose stored records were corrupted or removed by a fault.
-    damaged_keys: BTreeSet<usize>,
+    corrupt_keys: BTreeSet<usize>,
     reads: Reads,
     /// Slots that have had a GC round, according to the metadata that this node wrote.
-    reaping: BTreeSet<Slot>,
+    gc_status: BTreeSet<Slot>,
     expected_writes: ExpectedWrites,
     /// For each pending bulk insert, the number of disks that must have an entry before it is reported as
     /// committed.
@@ -101,7 +101,7 @@ enum DiskOperation {
     Read,
     Merge(RecordSummary),
     Remove,
-    Reap,
+    Gc,
     Compact,
     DropCorrupt,
     Put { write: ExecutedWrite, base: Option<RecordSummary>, operation: OperationId },
@@ -119,18 +119,18 @@ impl ObservedHost {
 }
 
 impl Observer {
-    /// Observes a cluster with `owners` replicas per key. `changes_ring` says whether the replicas may
+    /// Observes a cluster with `replica_count` replicas per key. `changes_ring` says whether the replicas may
     /// change.
-    pub(super) fn new(hosts: &[Host], owners: usize, changes_ring: bool) -> Observer {
+    pub(super) fn new(hosts: &[Host], replica_count: usize, changes_ring: bool) -> Observer {
         // Across several ring changes, any node may be a replica of a key for a while and add to its record.
-        let owners_ever = if changes_ring { hosts.len() } else { owners };
+        let replicas_ever = if changes_ring { hosts.len() } else { replica_count };
         Observer {
-            owners,
+            replica_count,
             keys: BTreeMap::new(),
             key_names: Vec::new(),
             writes: BTreeMap::new(),
             key_writes: Vec::new(),
-            caps: hosts.iter().map(|host| Caps::of(&host.config, owners_ever, changes_ring)).collect(),
+            caps: hosts.iter().map(|host| Caps::of(&host.config, replicas_ever, changes_ring)).collect(),
             hosts: hosts.iter().map(|_| ObservedHost::default()).collect(),
             duplicate_puts: BTreeMap::new(),
             hint_removals: 0,
@@ -188,7 +188,7 @@ impl Observer {
                 if let Request::Insert(insert) = request {
                     self.insert_requested(host, (*session, *id), insert);
                 }
-                self.hosts[host].reads.asked_by_client(*session, *id, request, self.owners, now);
+                self.hosts[host].reads.asked_by_client(*session, *id, request, self.replica_count, now);
             }
             Input::Peer { from, message: PeerMessage::Forward { request, ask, .. } } => {
                 if let Request::Write(write) = ask {
@@ -199,7 +199,7 @@ impl Observer {
                         write.operation,
                     );
                 }
-                self.hosts[host].reads.asked_by_node(*from, *request, ask, self.owners, now);
+                self.hosts[host].reads.asked_by_node(*from, *request, ask, self.replica_count, now);
             }
             Input::Peer { from, message: PeerMessage::Fetched { request, record, raised, .. } } => {
                 let key = self.hosts[host].reads.fetched(*from, *request, record.as_ref(), *raised);
@@ -215,7 +215,7 @@ impl Observer {
         }
     }
 
-    /// A node sends a request to its disk. For a removal, `owns_slot` says whether the node is a replica of
+    /// A node sends a request to its disk. For a removal, `replicates_slot` says whether the node is a replica of
     /// the slot.
     pub(super) fn disk_requested(
         &mut self,
@@ -223,7 +223,7 @@ impl Observer {
         now: Moment,
         ticket: Ticket,
         request: &DiskRequest,
-        owns_slot: bool,
+        replicates_slot: bool,
     ) {
         let (key, requested) = match request {
             DiskRequest::Read { key, .. } => {
@@ -248,16 +248,18 @@ impl Observer {
             }
             DiskRequest::Update { key, change: Change::Compact(_), .. } => (key, DiskOperation::Compact),
             // On a replica, a removal is tombstone GC. On any other node, it removes a hint.
-            DiskRequest::Remove { slot, key, .. } if owns_slot && self.hosts[host].reaping.contains(slot) => {
-                (key, DiskOperation::Reap)
+            DiskRequest::Remove { slot, key, .. }
+                if replicates_slot && self.hosts[host].gc_status.contains(slot) =>
+            {
+                (key, DiskOperation::Gc)
             }
             DiskRequest::Remove { key, .. } => (key, DiskOperation::Remove),
             DiskRequest::Meta { entries, .. } => {
                 let slots = entries.iter().filter_map(|(key, _)| match key {
-                    MetaKey::Reaping(slot) => Some(*slot),
+                    MetaKey::GcState(slot) => Some(*slot),
                     _ => None,
                 });
-                self.hosts[host].reaping.extend(slots);
+                self.hosts[host].gc_status.extend(slots);
                 return;
             }
             // These requests need no tracking. The observer sees anti-entropy records when they are sent and
@@ -276,14 +278,14 @@ impl Observer {
     }
 
     /// Sets the number of replicas per key, as seen by the node that handles the next input.
-    pub(super) fn set_owners(&mut self, owners: usize) {
-        self.owners = owners;
+    pub(super) fn set_replica_count(&mut self, replica_count: usize) {
+        self.replica_count = replica_count;
     }
 
-    /// A node removes a record from a slot that it does not replicate. `owners` are the hosts of the slot's
+    /// A node removes a record from a slot that it does not replicate. `replicas` are the hosts of the slot's
     /// replicas.
-    pub(super) fn hint_removal_requested(&mut self, host: usize, ticket: Ticket, owners: Vec<usize>) {
-        self.hosts[host].hint_removals.insert(ticket, owners);
+    pub(super) fn hint_removal_requested(&mut self, host: usize, ticket: Ticket, replicas: Vec<usize>) {
+        self.hosts[host].hint_removals.insert(ticket, replicas);
     }
 
     /// A node asks its disk to compact `stored`. The reply has only the result, and after a crash the observer
@@ -360,7 +362,7 @@ impl Observer {
             | DiskReply::ReadHash { .. }
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
-            | DiskReply::DamageFound { .. } => return,
+            | DiskReply::CorruptionFound { .. } => return,
             DiskReply::CorruptDropped { ticket, lsn, .. } => {
                 return self.corrupt_dropped(host, *ticket, *lsn);
             }
@@ -389,32 +391,33 @@ impl Observer {
                 return;
             }
             (DiskReply::Removed { is_gone, .. }, requested) => {
-                let owners = observed.hint_removals.remove(&ticket);
+                let replicas = observed.hint_removals.remove(&ticket);
                 if !*is_gone {
                     return;
                 }
                 let since = std::mem::replace(&mut replica.since, now);
                 let held = std::mem::take(&mut replica.applied);
-                if owners.is_some() {
+                if replicas.is_some() {
                     replica.delivered.join(&held.context);
                 }
                 let was_current = std::mem::replace(&mut replica.is_current, true);
                 observed.unsynced.push_back((lsn, key, Rc::default()));
-                if matches!(requested, DiskOperation::Reap) {
+                if matches!(requested, DiskOperation::Gc) {
                     // If the observer has not seen the record since a crash, we do not know its contents,
                     // only that all replicas held the same record.
                     let known = was_current.then_some(held);
-                    return self.reaped_by_round(host, key, now, known.as_deref());
+                    return self.collected_by_round(host, key, now, known.as_deref());
                 }
                 // Skip replicas that have lost their disk or this record. They get the record back from the
                 // other replicas.
-                let has_all_records = |owner: &usize| {
-                    !self.hosts[*owner].has_lost_a_disk && !self.hosts[*owner].damaged_keys.contains(&key)
+                let has_all_records = |other: &usize| {
+                    !self.hosts[*other].has_lost_a_disk && !self.hosts[*other].corrupt_keys.contains(&key)
                 };
-                let on_disk = |owner: usize| (host::name(owner), self.hosts[owner].on_disk(key));
-                let mut owners = owners.into_iter().flatten().filter(has_all_records).map(on_disk).peekable();
-                self.hint_removals += u64::from(owners.peek().is_some());
-                if let Some(evidence) = hint_removal::check_removal(&held, &self.key_writes[key], owners) {
+                let on_disk = |other: usize| (host::name(other), self.hosts[other].on_disk(key));
+                let mut replicas =
+                    replicas.into_iter().flatten().filter(has_all_records).map(on_disk).peekable();
+                self.hint_removals += u64::from(replicas.peek().is_some());
+                if let Some(evidence) = hint_removal::check_removal(&held, &self.key_writes[key], replicas) {
                     self.report_of(Invariant::HintsDrain, host, key, (since, now), &evidence);
                 }
                 return;
@@ -437,7 +440,7 @@ impl Observer {
                     Applied::Changed { record, .. } | Applied::Unchanged { record } => (record, false),
                     Applied::Adopted { record, .. } => (record, true),
                     Applied::Refused(refusal) => {
-                        if let (Refusal::Behind | Refusal::Reaped, DiskOperation::Put { operation, .. }) =
+                        if let (Refusal::Behind | Refusal::Collected, DiskOperation::Put { operation, .. }) =
                             (refusal, requested)
                         {
                             observed.expected_writes.undone(operation);
@@ -448,7 +451,7 @@ impl Observer {
                 let (write, sources) = match requested {
                     DiskOperation::Read
                     | DiskOperation::Remove
-                    | DiskOperation::Reap
+                    | DiskOperation::Gc
                     | DiskOperation::Compact
                     | DiskOperation::DropCorrupt => return,
                     DiskOperation::Merge(merged) => (None, vec![merged]),
@@ -487,22 +490,22 @@ impl Observer {
     }
 
     /// Checks the removal of a record by tombstone GC.
-    fn reaped_by_round(&mut self, host: usize, key: usize, now: Moment, before: Option<&RecordSummary>) {
-        if let Some(evidence) = self.key_writes[key].reaped(before) {
+    fn collected_by_round(&mut self, host: usize, key: usize, now: Moment, before: Option<&RecordSummary>) {
+        if let Some(evidence) = self.key_writes[key].collected(before) {
             self.report_of(Invariant::HonestContexts, host, key, (now, now), &evidence);
         }
     }
 
-    pub(super) fn is_reaped(&self, key: &Bytes, dot: Dot) -> bool {
+    pub(super) fn is_collected(&self, key: &Bytes, dot: Dot) -> bool {
         self.keys.get(key).is_some_and(|key| self.key_writes[*key].forgotten().contains(&dot))
     }
 
     pub(super) fn has_had_gc_round(&self, slot: Slot) -> bool {
-        self.hosts.iter().any(|host| host.reaping.contains(&slot))
+        self.hosts.iter().any(|host| host.gc_status.contains(&slot))
     }
 
     /// The dots that tombstone GC has forgotten, by key.
-    pub(super) fn reaped(&self) -> BTreeMap<Bytes, BTreeSet<Dot>> {
+    pub(super) fn collected(&self) -> BTreeMap<Bytes, BTreeSet<Dot>> {
         let key_writes = self
             .key_names
             .iter()
@@ -554,8 +557,8 @@ impl Observer {
         }
         self.key_writes[key].track_register(&before, &after);
         let slot = self.key_names.get(key).map(|name| Slot::of_key(name));
-        let is_owner = slot.is_some_and(|slot| self.hosts[host].reaping.contains(&slot));
-        let is_back = || self.key_writes[key].check_return(&before, &after).filter(|_| is_owner);
+        let is_replica = slot.is_some_and(|slot| self.hosts[host].gc_status.contains(&slot));
+        let is_back = || self.key_writes[key].check_return(&before, &after).filter(|_| is_replica);
         if let Some(evidence) = self.key_writes[key].check(&before, &after).or_else(is_back) {
             self.report_of(Invariant::HonestContexts, host, key, (since, now), &evidence);
         }

@@ -22,17 +22,17 @@ use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record};
 use starling_core::codec;
 use starling_core::config::{CLOCK_SKEW_MAX, NodeConfig};
-use starling_core::id::{Incarnation, Lsn, NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, Incarnation, Lsn, NodeId, RequestId};
 pub(super) use starling_core::planted::Planted;
 use starling_core::planted::{self, PlantedGuard};
 use starling_core::ring::member::Zone;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::boot::{BootClaim, LogProgress};
 use starling_core::wire::client::{Answer, Health, Outcome, Request};
 use starling_core::wire::digest_read::Equal;
-use starling_core::wire::exchange::Exchange;
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
@@ -316,9 +316,9 @@ impl BugInjector {
                 if self.has(ExtraFault::AgelessHints)
                     && !sender
                         .ring_view()
-                        .is_some_and(|view| view.slot(Slot::of_key(&key)).is_owner(sender.id())) =>
+                        .is_some_and(|view| view.slot(Slot::of_key(&key)).is_replica(sender.id())) =>
             {
-                let epoch = ReapEpoch(u64::MAX);
+                let epoch = GcEpoch(u64::MAX);
                 Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record })
             }
             PeerMessage::Forward { request, deadline_ms, ask: Request::Write(mut write) }
@@ -422,7 +422,7 @@ impl BugInjector {
                     false => Some((from, message)),
                 }
             }
-            PeerMessage::Exchange(Exchange::Records { digest, items }) => {
+            PeerMessage::AntiEntropy(AntiEntropyMessage::Records { digest, items }) => {
                 let latest = Timestamp::at(wall.plus(CLOCK_SKEW_MAX));
                 let is_refused = |record: &Record| {
                     self.is(Planted::LimitOnRepairs) && record.siblings().len() > limits.siblings_max
@@ -430,7 +430,7 @@ impl BugInjector {
                             && record.siblings().iter().any(|sibling| sibling.dot.at > latest)
                 };
                 let items = items.iter().filter(|item| !is_refused(&item.record)).cloned().collect();
-                Some((from, PeerMessage::Exchange(Exchange::Records { digest: *digest, items })))
+                Some((from, PeerMessage::AntiEntropy(AntiEntropyMessage::Records { digest: *digest, items })))
             }
             PeerMessage::Stored { request, .. }
             | PeerMessage::Fetched { request, .. }

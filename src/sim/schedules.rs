@@ -87,7 +87,7 @@ pub(super) enum Trigger {
     /// The node on this host is serving requests.
     Serves(usize),
     /// The disk of this host garbage-collected the key.
-    Reaped(usize),
+    Collected(usize),
     /// This host has finished rebuilding its lost records.
     Rebuilt(usize),
     /// This host's ring is in the preparing stage of a change.
@@ -102,7 +102,7 @@ pub(super) enum Trigger {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Roles {
     /// The key's replicas, in any order.
-    pub(super) owners: Vec<usize>,
+    pub(super) replicas: Vec<usize>,
     /// All other hosts. In ring-change schedules, the first is the key's next replica.
     pub(super) others: Vec<usize>,
 }
@@ -110,10 +110,10 @@ pub(super) struct Roles {
 /// Builds the steps of a schedule for these roles.
 type Schedule = fn(&Roles, &mut Rng) -> Vec<Step>;
 
-/// The general schedules, with their names in the trace. They need at least [`OWNERS_MIN`] replicas.
+/// The general schedules, with their names in the trace. They need at least [`REPLICAS_MIN`] replicas.
 pub(super) const SCHEDULES: [(&str, Schedule); 17] = [
     ("the coordinator dies when one replica has the write", coordinator_dies),
-    ("each replica is partitioned in turn", owners_in_turn),
+    ("each replica is partitioned in turn", replicas_in_turn),
     ("a delayed write arrives after a delete", delayed_write),
     ("a delayed read repair arrives after a delete", delayed_repair),
     ("a paused coordinator resumes after a delete", zombie),
@@ -121,13 +121,13 @@ pub(super) const SCHEDULES: [(&str, Schedule); 17] = [
     ("writes on both sides of a partition", writes_in_both_partitions),
     ("a rolling restart", rolling_restart),
     ("repeated crashes during startup", crash_while_starting),
-    ("a repaired replica is the only one running", last_repaired_owner),
-    ("all replicas crash", all_owners_crash),
+    ("a repaired replica is the only one running", last_repaired_replica),
+    ("all replicas crash", all_replicas_crash),
     ("a write with a context from before a delete", delete_meets_write),
     ("a write with an unknown outcome becomes visible", unanswered_write),
-    ("a key is recreated after tombstone GC", repair::reap_and_recreate),
+    ("a key is recreated after tombstone GC", repair::collect_and_recreate),
     ("a hint is delivered after a delete", repair::late_hint),
-    ("a replica rebuilds, then another one crashes", repair::rebuilt_owner),
+    ("a replica rebuilds, then another one crashes", repair::rebuilt_replica),
     ("a replica restarts from a stale backup", repair::old_copy),
 ];
 
@@ -138,7 +138,7 @@ pub(super) const SCHEDULES_OF_FIVE: [(&str, Schedule); 1] =
 /// Schedules for runs in which the ring changes.
 pub(super) const RING_SCHEDULES: [(&str, Schedule); 4] = [
     ("a write after the new replica has copied the key", ring_changes::write_after_the_copying),
-    ("old replicas miss the end of a ring change", ring_changes::former_owners_stay_behind),
+    ("old replicas miss the end of a ring change", ring_changes::former_replicas_stay_behind),
     ("a coordinator misses the joint stage", ring_changes::coordinator_stays_behind),
     ("the source replicas miss the joint stage", ring_changes::sources_stay_behind),
 ];
@@ -180,12 +180,12 @@ fn coordinator_dies(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 
 /// Each write fails to reach one replica. That replica then coordinates a read while the write's coordinator
 /// is partitioned.
-fn owners_in_turn(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+fn replicas_in_turn(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let mut steps = Vec::new();
-    let mut owners = roles.owners.clone();
+    let mut replicas = roles.replicas.clone();
     for round in 0..3 {
-        rng.shuffle(&mut owners);
-        let (away, near) = (owners[0], owners[1]);
+        rng.shuffle(&mut replicas);
+        let (away, near) = (replicas[0], replicas[1]);
         steps.extend([
             Step::Cut(roles.links_of(away)),
             Step::Request(
@@ -196,7 +196,7 @@ fn owners_in_turn(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
             Step::Await(Trigger::Answered(0)),
             Step::Heal,
             Step::Cut(roles.links_of(near)),
-            Step::Request(1, Task::Read(MAJORITY), vec![away, owners[2]]),
+            Step::Request(1, Task::Read(MAJORITY), vec![away, replicas[2]]),
             Step::Await(Trigger::Answered(1)),
             Step::Heal,
         ]);
@@ -332,7 +332,7 @@ fn writes_in_both_partitions(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 
 /// All hosts restart in turn, by crash or clean shutdown, while a client writes.
 fn rolling_restart(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
-    let mut hosts = [roles.owners.as_slice(), &roles.others].concat();
+    let mut hosts = [roles.replicas.as_slice(), &roles.others].concat();
     rng.shuffle(&mut hosts);
     let mut steps = Vec::new();
     for (place, &host) in hosts.iter().enumerate() {
@@ -383,7 +383,7 @@ fn crash_while_starting(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 }
 
 /// A replica misses writes and is fixed by read repair. It is then the only replica left running.
-fn last_repaired_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+fn last_repaired_replica(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![Step::Crash(a)];
     for write in 0..rng.between(2, 5) {
@@ -411,7 +411,7 @@ fn last_repaired_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 }
 
 /// All replicas crash right after a write is committed or read.
-fn all_owners_crash(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+fn all_replicas_crash(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![Step::Request(0, Task::PutBlind(MAJORITY), vec![a])];
     if rng.chance(500) {
@@ -495,19 +495,19 @@ impl Trigger {
 impl Roles {
     /// The first three replicas.
     fn three(&self) -> [usize; 3] {
-        [self.owners[0], self.owners[1], self.owners[2]]
+        [self.replicas[0], self.replicas[1], self.replicas[2]]
     }
 
     /// All links of a host, in both directions.
     fn links_of(&self, host: usize) -> Vec<(usize, usize)> {
-        let all = self.owners.iter().chain(&self.others);
+        let all = self.replicas.iter().chain(&self.others);
         let others: Vec<usize> = all.copied().filter(|&other| other != host).collect();
         both_ways(&[host], &others)
     }
 }
 
 /// The minimum number of replicas for a schedule.
-pub(super) const OWNERS_MIN: usize = 3;
+pub(super) const REPLICAS_MIN: usize = 3;
 
 #[cfg(test)]
 mod tests {
@@ -524,9 +524,9 @@ mod tests {
     /// The steps of a schedule under many seeds.
     fn drawn_steps(schedule: Schedule) -> Vec<Vec<Step>> {
         let all_roles = [
-            Roles { owners: vec![2, 0, 1], others: vec![] },
-            Roles { owners: vec![4, 1, 0], others: vec![3, 2] },
-            Roles { owners: vec![4, 1, 0, 3, 2], others: vec![] },
+            Roles { replicas: vec![2, 0, 1], others: vec![] },
+            Roles { replicas: vec![4, 1, 0], others: vec![3, 2] },
+            Roles { replicas: vec![4, 1, 0, 3, 2], others: vec![] },
         ];
         all_roles
             .iter()

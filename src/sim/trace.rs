@@ -9,12 +9,12 @@ use bytes::Bytes;
 use starling_core::causality::{Record, Sibling};
 use starling_core::id::RequestId;
 use starling_core::time::Moment;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Request};
-use starling_core::wire::exchange::Exchange;
+use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::Reap;
-use starling_protocol::storage::op::{DamageKind, DiskReply, Stored};
+use starling_protocol::storage::op::{CorruptionKind, DiskReply, Stored};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::options::Recording;
@@ -153,7 +153,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         | Request::Topology
         | Request::Status
         | Request::Admin(_)
-        | Request::Programs
+        | Request::Releases
         | Request::Ring(_)
         | Request::ListKeys(_)
         | Request::ReadLocal(_)
@@ -226,8 +226,8 @@ pub(super) fn show_message(message: &PeerMessage) -> String {
         PeerMessage::NoHints { request, slots } => {
             format!("no hints for {} slots{}", slots.len(), number(*request))
         }
-        PeerMessage::Exchange(exchange) => show_exchange(exchange),
-        PeerMessage::Reap(reap) => show_reap(reap),
+        PeerMessage::AntiEntropy(antientropy) => show_antientropy_message(antientropy),
+        PeerMessage::Gc(gc) => show_gc_message(gc),
         PeerMessage::Ring(ring) => format!("ring {ring:?}"),
         PeerMessage::History(history) => format!("history {history:?}"),
         PeerMessage::Insert(insert) => show_insert(insert),
@@ -260,53 +260,61 @@ fn show_insert(message: &InsertMessage) -> String {
 }
 
 /// Formats a tombstone GC message.
-fn show_reap(reap: &Reap) -> String {
-    match reap {
-        Reap::Propose { slot, epoch, keys, .. } => {
+fn show_gc_message(gc: &GcMessage) -> String {
+    match gc {
+        GcMessage::Propose { slot, epoch, keys, .. } => {
             let names: Vec<_> = keys.iter().map(|(key, _)| show_key(key)).collect();
             format!("propose GC of {} in slot {slot}, round {}", names.join(" "), epoch.0)
         }
-        Reap::Agreed { slot, epoch, equal, .. } => {
+        GcMessage::Agreed { slot, epoch, equal, .. } => {
             let held = equal.iter().filter(|equal| **equal).count();
             format!("agreed to GC round {} of slot {slot}, {held} of {} held", epoch.0, equal.len())
         }
-        Reap::Declined { slot, epoch, why, .. } => {
+        GcMessage::Declined { slot, epoch, why, .. } => {
             format!("declined GC round {} of slot {slot}: {why:?}", epoch.0)
         }
-        Reap::Commit { slot, epoch, removed, compacted, .. } => {
+        GcMessage::Commit { slot, epoch, removed, compacted, .. } => {
             let names: Vec<_> = removed.iter().chain(compacted).map(|(key, _)| show_key(key)).collect();
             format!("commit GC round {} of slot {slot}: {}", epoch.0, names.join(" "))
         }
-        Reap::Done { slot, epoch } => format!("finished GC round {} of slot {slot}", epoch.0),
-        Reap::Ask { request, slot } => format!("why is GC of slot {slot} waiting?{}", number(*request)),
-        Reap::Told { request, wait } => format!("GC is waiting: {wait:?}{}", number(*request)),
+        GcMessage::Done { slot, epoch } => format!("finished GC round {} of slot {slot}", epoch.0),
+        GcMessage::Ask { request, slot } => format!("why is GC of slot {slot} waiting?{}", number(*request)),
+        GcMessage::Told { request, wait } => format!("GC is waiting: {wait:?}{}", number(*request)),
     }
 }
 
 /// Formats an anti-entropy message.
-fn show_exchange(exchange: &Exchange) -> String {
-    match exchange {
-        Exchange::Compare { id, ranges, .. } => format!("compare #{} {} ranges", id.0, ranges.len()),
-        Exchange::Compared { id, differing, .. } => format!("compared #{} {} differ", id.0, differing.len()),
-        Exchange::Offer { id, ranges, .. } => format!("offer #{} {} ranges", id.0, ranges.len()),
-        Exchange::Records { items, .. } => {
+fn show_antientropy_message(antientropy: &AntiEntropyMessage) -> String {
+    match antientropy {
+        AntiEntropyMessage::Compare { id, ranges, .. } => {
+            format!("compare #{} {} ranges", id.0, ranges.len())
+        }
+        AntiEntropyMessage::Compared { id, differing, .. } => {
+            format!("compared #{} {} differ", id.0, differing.len())
+        }
+        AntiEntropyMessage::Offer { id, ranges, .. } => format!("offer #{} {} ranges", id.0, ranges.len()),
+        AntiEntropyMessage::Records { items, .. } => {
             let items: Vec<String> = items
                 .iter()
                 .map(|item| format!("{} {}", show_key(&item.key), show_record(&item.record)))
                 .collect();
             format!("records {}", items.join(", "))
         }
-        Exchange::Answered { id, lacking, .. } => format!("offer reply #{} {} missing", id.0, lacking.len()),
-        Exchange::Refused { id, reason } => format!("refused anti-entropy #{} {reason:?}", id.0),
-        Exchange::Nudge { slots } => format!("nudge about {slots:?}"),
-        Exchange::CompareSlots { id, slots, .. } => format!("compare slots #{} {} slots", id.0, slots.len()),
-        Exchange::SlotsCompared { id, differing, voteless: unreadable, .. } => {
+        AntiEntropyMessage::Answered { id, lacking, .. } => {
+            format!("offer reply #{} {} missing", id.0, lacking.len())
+        }
+        AntiEntropyMessage::Refused { id, reason } => format!("refused anti-entropy #{} {reason:?}", id.0),
+        AntiEntropyMessage::Nudge { slots } => format!("nudge about {slots:?}"),
+        AntiEntropyMessage::CompareSlots { id, slots, .. } => {
+            format!("compare slots #{} {} slots", id.0, slots.len())
+        }
+        AntiEntropyMessage::SlotsCompared { id, differing, voteless: unreadable, .. } => {
             format!("slots compared #{} {} differ, {} not readable", id.0, differing.len(), unreadable.len())
         }
-        Exchange::PullRecords { id, slot, held, .. } => {
+        AntiEntropyMessage::PullRecords { id, slot, held, .. } => {
             format!("pull #{} slot {slot}, {} held", id.0, held.len())
         }
-        Exchange::PulledRecords { id, items, is_whole, .. } => {
+        AntiEntropyMessage::PulledRecords { id, items, is_whole, .. } => {
             let whole = if *is_whole { "" } else { ", possibly incomplete" };
             format!("pulled #{} {} records{whole}", id.0, items.len())
         }
@@ -413,7 +421,7 @@ pub(super) fn show_answer(answer: &Answer) -> String {
         }
         Answer::Refused(problem) => format!("refused, {}: {}", problem.code.name(), problem.message),
         Answer::Explained(explanation) => {
-            let owners: Vec<String> = explanation
+            let replicas: Vec<String> = explanation
                 .replicas
                 .iter()
                 .map(|replica| match &replica.record {
@@ -422,7 +430,7 @@ pub(super) fn show_answer(answer: &Answer) -> String {
                     Err(problem) => problem.code.name().to_owned(),
                 })
                 .collect();
-            owners.join(" | ")
+            replicas.join(" | ")
         }
         other => format!("{other:?}"),
     }
@@ -472,10 +480,10 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
         DiskReply::CorruptDropped { dropped, .. } => {
             format!("disk: dropped {dropped} corrupt records from a slot")
         }
-        DiskReply::DamageFound { slots, why } => {
+        DiskReply::CorruptionFound { slots, why } => {
             let wrong = match why {
-                DamageKind::Damaged => "unreadable record",
-                DamageKind::Mismatch => "slot checksum mismatch",
+                CorruptionKind::Corrupt => "unreadable record",
+                CorruptionKind::Mismatch => "slot checksum mismatch",
             };
             format!("disk: corruption in {} slots: {wrong}", slots.len())
         }

@@ -4,12 +4,12 @@
 //! The *ordinary* clients read and write plain values. The other modules add clients for one feature each,
 //! which run in some of the seeds.
 
-mod additions;
 mod atomic_updates;
 mod client;
 mod crowded_slots;
 mod direct_reads;
 mod expirations;
+mod increments;
 mod inserts;
 mod leases;
 mod listings;
@@ -107,7 +107,7 @@ impl Workload {
             self.start_anywhere(hosts, leases::run);
         }
         if profile.adder {
-            self.start_anywhere(hosts, additions::run);
+            self.start_anywhere(hosts, increments::run);
         }
         for _ in (0..swaps::CLIENTS).filter(|_| profile.swappers) {
             self.start_anywhere(hosts, move |sim| swaps::run(sim, uses_expiry));

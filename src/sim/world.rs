@@ -517,8 +517,8 @@ impl World {
         let Some(process) = &mut host.process else { return };
         let admission = checkers.input(index, &process.node, queue.now(), &input);
         if let Some(ring) = checkers.rings.newest().filter(|ring| ring.stated_replicas().is_some()) {
-            let owners = ring.replicas(*replicas).get().min(ring.members().as_slice().len());
-            self.clients.workload.history().set_owners(queue.now(), owners);
+            let count = ring.replicas(*replicas).get().min(ring.members().as_slice().len());
+            self.clients.workload.history().set_replica_count(queue.now(), count);
         }
         let cause = Cause::of(&input);
         if let Some(recorder) = &mut self.recorder {

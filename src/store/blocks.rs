@@ -24,7 +24,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-pub(super) use self::encoding::{DamagedBlock, decode};
+pub(super) use self::encoding::{CorruptBlock, decode};
 use self::encoding::{Entry, encode, partition};
 
 /// A key and its new value, or `None` to remove it.
@@ -33,7 +33,7 @@ pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 /// An ordered map of blocks with a single writer. A crash may lose the most recent writes, but if a write
 /// survives, so do all earlier ones.
 pub(super) trait BlockMap {
-    type Error: From<DamagedBlock>;
+    type Error: From<CorruptBlock>;
 
     /// Iterates over blocks and their keys, starting at `from`. The iterator is not a snapshot, since blocks
     /// may split during iteration. It guarantees only that each block it yields was, at some moment, the

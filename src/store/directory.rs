@@ -73,7 +73,7 @@ pub enum OpenError {
     Untrusted(#[from] Untrusted),
     /// The `format` or `current` file is corrupt.
     #[error("the data directory can no longer be trusted: the file {} is corrupt. {RECOVERY_ADVICE}", .0.display())]
-    DamagedFile(PathBuf),
+    CorruptFile(PathBuf),
     /// The store failed.
     #[error("cannot open the store in the data directory: {0}. {RECOVERY_ADVICE}")]
     Store(#[from] StoreError),
@@ -283,11 +283,11 @@ fn read_format(folder: &Path) -> Result<(u32, LogId), OpenError> {
             let Some(format) = found.parse().ok().filter(|format| (1..=FORMAT).contains(format)) else {
                 return Err(another(found));
             };
-            let Some(log) = log else { return Err(OpenError::DamagedFile(path)) };
+            let Some(log) = log else { return Err(OpenError::CorruptFile(path)) };
             // With the wrong log id, the whole log would look empty. Directories created by early versions
             // have no checksum here.
             match words.next() {
-                Some(sum) if sum != checksum(log) => Err(OpenError::DamagedFile(path)),
+                Some(sum) if sum != checksum(log) => Err(OpenError::CorruptFile(path)),
                 _ => Ok((format, LogId(log))),
             }
         }
@@ -468,7 +468,7 @@ mod tests {
             fs::write(folder.path().join("format"), text).unwrap();
             let error = Directory::open(folder.path()).unwrap_err();
             assert_eq!(matches!(error, OpenError::AnotherFormat { .. }), is_another, "{text:?}: {error}");
-            assert_eq!(matches!(error, OpenError::DamagedFile(_)), !is_another, "{text:?}: {error}");
+            assert_eq!(matches!(error, OpenError::CorruptFile(_)), !is_another, "{text:?}: {error}");
         }
         fs::remove_file(folder.path().join("format")).unwrap();
         fs::create_dir(folder.path().join("log")).unwrap();

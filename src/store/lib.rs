@@ -58,7 +58,7 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::log::Group;
-use starling_protocol::storage::op::{DamageKind, DiskReply, DiskRequest, MetaKey, Ticket};
+use starling_protocol::storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Ticket};
 use starling_protocol::storage::store::StoreError;
 use starling_protocol::storage::sums::Sums;
 use starling_protocol::storage::suspect_slots::SuspectSlots;
@@ -385,7 +385,7 @@ impl Disk {
             ("cached_record_bytes", self.engine.cached_bytes()),
             ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default()),
             ("disk_compactions", self.compaction.count),
-            ("disk_damaged_records", self.suspect_slots.damaged()),
+            ("disk_damaged_records", self.suspect_slots.corrupt()),
             ("disk_free_bytes", self.space.free_bytes()),
             ("disk_free_floor_bytes", self.options.free_space_floor),
             ("disk_refuses_writes", u64::from(self.space.is_below_floor())),
@@ -457,11 +457,11 @@ impl Disk {
     }
 
     fn on_verified(&mut self, comparison: &Comparison) {
-        for (slot, damaged) in &comparison.differing {
-            let why = if *damaged > 0 { DamageKind::Damaged } else { DamageKind::Mismatch };
+        for (slot, corrupt) in &comparison.differing {
+            let why = if *corrupt > 0 { CorruptionKind::Corrupt } else { CorruptionKind::Mismatch };
             if self.suspect_slots.mark(*slot, why) {
-                self.suspect_slots.count_damaged(*damaged);
-                tracing::error!(%slot, damaged, "a slot in the store has corrupt or missing records");
+                self.suspect_slots.count_corrupt(*corrupt);
+                tracing::error!(%slot, corrupt, "a slot in the store has corrupt or missing records");
             }
         }
         let was_verified = self.scrub.is_verified();
@@ -515,8 +515,8 @@ impl Disk {
         self.store_thread.abandon();
         if self.poisoned.is_none() {
             tracing::error!(reason, "the disk has failed");
-            let is_damaged = self.engine.store().database.is_damaged();
-            self.directory.record_failure(if is_damaged { Failure::Store } else { Failure::Disk });
+            let is_corrupt = self.engine.store().database.is_corrupt();
+            self.directory.record_failure(if is_corrupt { Failure::Store } else { Failure::Disk });
         }
         self.poisoned.get_or_insert(Poisoned(reason)).clone()
     }

@@ -80,7 +80,7 @@ impl Opening<'_> {
         number: StoreNumber,
     ) -> Result<OpenedStore, OpenError> {
         match self.copy_store(database, folder, number) {
-            Err(OpenError::Store(StoreError(reason))) if !database.is_damaged() => {
+            Err(OpenError::Store(StoreError(reason))) if !database.is_corrupt() => {
                 Err(OpenError::MigrationFailed(reason))
             }
             store => Ok(OpenedStore { number, store: store?, is_salvaged: false, is_migrated: true }),

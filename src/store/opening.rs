@@ -8,7 +8,7 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_protocol::storage::engine::{Depth, Engine};
 use starling_protocol::storage::log::Untrusted;
-use starling_protocol::storage::op::DamageKind;
+use starling_protocol::storage::op::CorruptionKind;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 
 use super::DiskOptions;
@@ -119,12 +119,12 @@ impl Opening<'_> {
         &mut self,
         opened: &OpenedStore,
         engine: &mut Engine<SledStore>,
-    ) -> Result<Vec<(Slot, DamageKind)>, OpenError> {
+    ) -> Result<Vec<(Slot, CorruptionKind)>, OpenError> {
         let mut differing = Vec::new();
         for slot in Slot::all() {
             self.report_progress("verifying the new store", slot.get().into(), SLOTS.into())?;
-            let Some(why) = engine.find_damage(slot, Depth::Values)? else { continue };
-            if opened.is_salvaged && engine.find_damage(slot, Depth::Hashes)?.is_some() {
+            let Some(why) = engine.find_corruption(slot, Depth::Values)? else { continue };
+            if opened.is_salvaged && engine.find_corruption(slot, Depth::Hashes)?.is_some() {
                 // A salvaged slot may hold outdated records that would look current.
                 empty_slot(engine.store_mut(), slot)?;
             }

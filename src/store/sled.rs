@@ -228,8 +228,8 @@ impl Database {
     }
 
     /// Whether sled failed because of corrupt files rather than an OS error.
-    pub(super) fn is_damaged(&self) -> bool {
-        self.failure.get().is_some_and(|(_, is_damaged_data)| *is_damaged_data)
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.failure.get().is_some_and(|(_, is_corrupt_data)| *is_corrupt_data)
     }
 
     fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
@@ -237,8 +237,8 @@ impl Database {
     }
 
     /// Records the error unless there already is one. Returns the first error.
-    fn record_failure(&self, error: StoreError, is_damaged_data: bool) -> StoreError {
-        self.failure.get_or_init(|| (error, is_damaged_data)).0.clone()
+    fn record_failure(&self, error: StoreError, is_corrupt_data: bool) -> StoreError {
+        self.failure.get_or_init(|| (error, is_corrupt_data)).0.clone()
     }
 
     /// Fails if a call to sled has failed, or if a sync has failed on one of sled's own threads.
@@ -257,8 +257,8 @@ impl Database {
         match catch_unwind(AssertUnwindSafe(|| call(db))) {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => {
-                let is_damaged_data = !matches!(error, sled::Error::Io(_));
-                Err(self.record_failure(failed(error), is_damaged_data))
+                let is_corrupt_data = !matches!(error, sled::Error::Io(_));
+                Err(self.record_failure(failed(error), is_corrupt_data))
             }
             Err(panic) => Err(self.record_failure(StoreError(panic_message(panic.as_ref())), true)),
         }
@@ -336,6 +336,6 @@ mod tests {
         database.adopt_block(b"z", b"\xfe\x09").unwrap();
         assert_eq!(database.get(b"k"), Ok(None));
         database.call(|db| db.insert(b"z", b"\xfe\x09")).unwrap();
-        assert!(database.get(b"k").is_err() && database.is_damaged());
+        assert!(database.get(b"k").is_err() && database.is_corrupt());
     }
 }

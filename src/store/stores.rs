@@ -86,7 +86,7 @@ impl Stores {
         // The checksum detects corruption that turns one valid name into another.
         number
             .filter(|number| file_contents == Some(self.file_contents(*number)))
-            .ok_or(OpenError::DamagedFile(path))
+            .ok_or(OpenError::CorruptFile(path))
     }
 
     /// Makes another store current. On success the change survives a power failure; after an error it may or
@@ -232,7 +232,7 @@ mod tests {
                 bad[at] ^= 1 << bit;
                 fs::write(stores.current_file(), &bad).unwrap();
                 let error = stores.current().unwrap_err();
-                assert!(matches!(error, OpenError::DamagedFile(_)), "{error}");
+                assert!(matches!(error, OpenError::CorruptFile(_)), "{error}");
             }
         }
         for length in 0..good.len() {

@@ -291,17 +291,17 @@ fn lost_records_are_detected_per_slot() {
 #[test]
 fn store_corruption_affects_only_the_corrupt_slots() {
     // A page has at most 16 blocks, each with up to 13 of these headers.
-    check_store_damage("store/db", 30, [208, 400]);
+    check_store_corruption("store/db", 30, [208, 400]);
 }
 
 #[test]
 fn value_log_corruption_affects_only_the_records_that_it_touches() {
-    check_store_damage("store/values/0000000008", 12, [1, 5]);
+    check_store_corruption("store/values/0000000008", 12, [1, 5]);
 }
 
 /// Corrupts a file in many ways. The slots that the disk still trusts must be intact. `slots_max` limits the
 /// untrusted slots after a flipped bit and after a zeroed 4 KiB.
-fn check_store_damage(name: &str, rounds: usize, slots_max: [usize; 2]) {
+fn check_store_corruption(name: &str, rounds: usize, slots_max: [usize; 2]) {
     const KEYS: u64 = 400;
     let folder = tempfile::tempdir().unwrap();
     // Use several runs, so that sled's file has several parts to corrupt and holds older versions of its

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// takes the first N distinct members that are below the cap. Supports only equal members in one zone, which
 /// is all this comparison needs.
 struct VirtualNodes {
-    owners: Vec<[usize; 3]>,
+    replicas: Vec<[usize; 3]>,
     loads: Vec<u32>,
 }
 
@@ -34,8 +34,10 @@ impl VirtualNodes {
         tokens.sort_unstable();
         let mut order: Vec<Slot> = Slot::all().collect();
         order.sort_by_key(|slot| xxh3_64(&slot.get().to_le_bytes()));
-        let mut ring =
-            VirtualNodes { owners: vec![[usize::MAX; 3]; usize::from(SLOTS)], loads: vec![0; members.len()] };
+        let mut ring = VirtualNodes {
+            replicas: vec![[usize::MAX; 3]; usize::from(SLOTS)],
+            loads: vec![0; members.len()],
+        };
         for slot in order {
             let start = tokens.partition_point(|(position, _)| *position < u64::from(slot.get()) << 50);
             let clockwise = tokens[start..].iter().chain(&tokens[..start]).map(|(_, member)| *member);
@@ -50,7 +52,7 @@ impl VirtualNodes {
                 }
             }
             chosen.iter().for_each(|member| ring.loads[*member] += 1);
-            ring.owners[slot.index()].copy_from_slice(&chosen);
+            ring.replicas[slot.index()].copy_from_slice(&chosen);
         }
         ring
     }
@@ -62,7 +64,7 @@ impl VirtualNodes {
 
     /// The movement to `after`, which has one more member at the end of the list.
     fn movement(&self, after: &VirtualNodes) -> f64 {
-        let pairs = self.owners.iter().zip(&after.owners);
+        let pairs = self.replicas.iter().zip(&after.replicas);
         let gained: usize =
             pairs.map(|(before, after)| after.iter().filter(|member| !before.contains(member)).count()).sum();
         gained as f64 * after.loads.len() as f64 / (3.0 * f64::from(SLOTS))
@@ -109,10 +111,10 @@ fn ring(criterion: &mut Criterion) {
     let ring = Ring::build(&equal(1_000, 1), Replicas::THREE);
     let keys: Vec<String> = (0..1_024).map(|number| format!("user:{number:016}")).collect();
     let mut next = 0;
-    group.bench_function("lookup/key to owners", |bencher| {
+    group.bench_function("lookup/key to replicas", |bencher| {
         bencher.iter(|| {
             next = (next + 1) % keys.len();
-            black_box(ring.owners_of_key(black_box(keys[next].as_bytes())))[0]
+            black_box(ring.replicas_of_key(black_box(keys[next].as_bytes())))[0]
         });
     });
     let mut slots = Slot::all().cycle();

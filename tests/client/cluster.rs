@@ -19,9 +19,9 @@ fn requests_are_spread_over_the_replicas_of_the_key() {
             assert_eq!(reading.values(), ["v"]);
             asked.insert(reading.coordinator().0 as usize - 1);
         }
-        assert_eq!(asked, cluster.owners(key).into_iter().collect(), "{key}");
-        let owners: Vec<usize> = client.owners(key).iter().map(|node| node.0 as usize - 1).collect();
-        assert_eq!(owners, cluster.owners(key));
+        assert_eq!(asked, cluster.replicas_of(key).into_iter().collect(), "{key}");
+        let replicas: Vec<usize> = client.owners(key).iter().map(|node| node.0 as usize - 1).collect();
+        assert_eq!(replicas, cluster.replicas_of(key));
     }
 }
 
@@ -87,7 +87,10 @@ fn changed_ring_is_refreshed_at_once() {
     });
     block_on(client.get("k").into_future()).unwrap();
     poll("the new ring", || (client.owners("k").len() == 3).then_some(()));
-    assert_eq!(client.owners("k").iter().map(|n| n.0 as usize - 1).collect::<Vec<_>>(), cluster.owners("k"));
+    assert_eq!(
+        client.owners("k").iter().map(|n| n.0 as usize - 1).collect::<Vec<_>>(),
+        cluster.replicas_of("k")
+    );
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::*;
 
 /// How a replica reacts to a direct read.
 #[derive(Clone, Copy)]
-enum Owner {
+enum Replica {
     Has(u128),
     IsSlow,
     Declines,
@@ -24,26 +24,26 @@ enum Owner {
 struct Setup {
     cluster: Cluster,
     client: Client,
-    owners: Arc<Mutex<[Owner; 3]>>,
+    replicas: Arc<Mutex<[Replica; 3]>>,
 }
 
 impl Setup {
     /// The client hedges after `hedge_after`. Coordinators serve the key `k`, reject `refused`, and ignore
     /// all others.
     fn new(hedge_after: Duration) -> Setup {
-        let owners = Arc::new(Mutex::new([Owner::Has(1); 3]));
-        let script = Arc::clone(&owners);
+        let replicas = Arc::new(Mutex::new([Replica::Has(1); 3]));
+        let script = Arc::clone(&replicas);
         let cluster =
             Cluster::start(3, move |node, frame| match (&frame.request, script.lock().unwrap()[node]) {
-                (_, Owner::IsSilent) => Reaction::Silence,
-                (Request::DirectRead(read), Owner::Has(hash)) => {
+                (_, Replica::IsSilent) => Reaction::Silence,
+                (Request::DirectRead(read), Replica::Has(hash)) => {
                     Reaction::Answer(reply(node, hash, read.wants_values))
                 }
-                (Request::DirectRead(read), Owner::IsSlow) => {
+                (Request::DirectRead(read), Replica::IsSlow) => {
                     Reaction::Later(SHORT, reply(node, 1, read.wants_values))
                 }
-                (Request::DirectRead(_), Owner::Declines) => Reaction::Answer(Answer::Direct(None)),
-                (Request::DirectRead(_), Owner::HangsUp) => Reaction::HangUp,
+                (Request::DirectRead(_), Replica::Declines) => Reaction::Answer(Answer::Direct(None)),
+                (Request::DirectRead(_), Replica::HangsUp) => Reaction::HangUp,
                 (Request::Read(read), _) if read.key == "k" => Reaction::Answer(value("coordinated")),
                 (Request::Read(read), _) if read.key == "refused" => {
                     Reaction::Answer(refused(Code::Unavailable, "cut off"))
@@ -53,7 +53,7 @@ impl Setup {
         let mut options = cluster.options();
         options.hedge = true;
         (options.deadlines.hedge_min, options.deadlines.patience) = (hedge_after, Duration::from_secs(60));
-        let setup = Setup { client: block_on(Client::connect(options)).unwrap(), cluster, owners };
+        let setup = Setup { client: block_on(Client::connect(options)).unwrap(), cluster, replicas };
         assert_eq!(read(setup.get()).values(), ["coordinated"], "the client has no latency estimates yet");
         let mut replied = BTreeSet::new();
         poll("direct reads from all replicas", || {
@@ -69,8 +69,8 @@ impl Setup {
         self.client.get("k")
     }
 
-    fn set(&self, owners: [Owner; 3]) {
-        *self.owners.lock().unwrap() = owners;
+    fn set(&self, replicas: [Replica; 3]) {
+        *self.replicas.lock().unwrap() = replicas;
     }
 
     /// Runs a read, and returns its result with the requests that the nodes received during it.
@@ -146,9 +146,9 @@ fn reads_use_a_coordinator_while_more_writes_than_reads_are_in_flight() {
 
 #[test]
 fn read_falls_back_at_once_if_replicas_differ_decline_or_disconnect() {
-    for owners in [[1, 2, 3].map(Owner::Has), [Owner::Declines; 3], [Owner::HangsUp; 3]] {
+    for replicas in [[1, 2, 3].map(Replica::Has), [Replica::Declines; 3], [Replica::HangsUp; 3]] {
         let setup = Setup::new(NO_HEDGING);
-        setup.set(owners);
+        setup.set(replicas);
         // If the failure went unnoticed, the coordinator would be asked only after half of this deadline.
         let get = setup.get().deadline(Duration::from_secs(120)).into_future();
         let reading = block_on(async_std::future::timeout(Duration::from_secs(30), get)).unwrap().unwrap();
@@ -159,19 +159,19 @@ fn read_falls_back_at_once_if_replicas_differ_decline_or_disconnect() {
 #[test]
 fn direct_reads_back_off_when_replicas_decline() {
     let setup = Setup::new(NO_HEDGING);
-    setup.set([Owner::Declines; 3]);
+    setup.set([Replica::Declines; 3]);
     poll("a read without a direct attempt", || {
         read(setup.get());
         matches!(setup.watch(setup.get()).1[..], [(_, Request::Read(_))]).then_some(())
     });
-    setup.set([Owner::Has(1); 3]);
+    setup.set([Replica::Has(1); 3]);
     poll("direct reads again", || (read(setup.get()).values() == ["direct"]).then_some(()));
 }
 
 #[test]
 fn fallback_read_avoids_the_silent_replica() {
     let setup = Setup::new(Duration::from_millis(250));
-    setup.set([Owner::IsSilent, Owner::Has(1), Owner::Has(1)]);
+    setup.set([Replica::IsSilent, Replica::Has(1), Replica::Has(1)]);
     let is_direct_to_silent =
         |(node, request): &(usize, Request)| *node == 0 && matches!(request, Request::DirectRead(_));
     let (reading, requests) = poll("a read sent to the silent replica", || {
@@ -184,7 +184,7 @@ fn fallback_read_avoids_the_silent_replica() {
 #[test]
 fn late_replies_from_replicas_still_count() {
     let setup = Setup::new(Duration::from_millis(20));
-    setup.set([Owner::IsSlow; 3]);
+    setup.set([Replica::IsSlow; 3]);
     assert_eq!(read(setup.client.get("ignored")).values(), ["direct"]);
     assert_eq!(read(setup.client.get("refused").attempts(2)).values(), ["direct"]);
 }

@@ -154,7 +154,7 @@ fn the_examples_of_the_manual_work() {
         }
         let credentials = authority.issue_client("tester", Role::Writer).unwrap().credentials().unwrap();
         let client = Client::connect(ConnectOptions::new([nodes[0].address], credentials)).await.unwrap();
-        // Until the cluster is founded, nodes answer that they are not ready, and the client retries.
+        // Until the cluster is bootstrapped, nodes answer that they are not ready, and the client retries.
         client.put_blind("page:home", "Welcome").deadline(Duration::from_secs(30)).await.unwrap();
 
         assert_eq!(edit_a_page(&client).await.unwrap().siblings, 1);

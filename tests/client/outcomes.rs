@@ -51,7 +51,7 @@ impl ScriptedReply {
                 Outcome::NotApplied,
                 None,
                 0,
-                Some(Problem::new(Code::NotReady, "the owners did not tell in time; nothing was written")),
+                Some(Problem::new(Code::NotReady, "the replicas did not tell in time; nothing was written")),
             )),
             ScriptedReply::Overloaded => Reaction::Answer(refused(Code::Overloaded, "too much")),
             ScriptedReply::TooManySiblings => Reaction::Answer(refused(Code::TooManySiblings, "too many")),

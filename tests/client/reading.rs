@@ -32,13 +32,13 @@ fn read_is_retried_while_the_key_is_unavailable() {
     let tries = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&tries);
     let cluster = Cluster::start(3, move |_, _| match count.fetch_add(1, Ordering::SeqCst) {
-        0..4 => Reaction::Answer(refused(Code::Unavailable, "two of three owners are gone")),
+        0..4 => Reaction::Answer(refused(Code::Unavailable, "two of three replicas are gone")),
         _ => Reaction::Answer(value("v")),
     });
     let client = cluster.client();
     let error = block_on(client.get("k").attempts(2).into_future()).unwrap_err();
     assert_eq!(error.problem().code, Code::Unavailable);
-    assert!(error.to_string().contains("two of three owners"), "{error}");
+    assert!(error.to_string().contains("two of three replicas"), "{error}");
     assert_eq!(block_on(client.get("k").into_future()).unwrap().values(), ["v"]);
     assert_eq!(tries.load(Ordering::SeqCst), 5);
 }

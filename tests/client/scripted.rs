@@ -134,11 +134,11 @@ impl Cluster {
     }
 
     /// The node indices of a key's replicas.
-    pub(crate) fn owners(&self, key: &str) -> Vec<usize> {
+    pub(crate) fn replicas_of(&self, key: &str) -> Vec<usize> {
         let members = self.shared.members.lock().unwrap();
         let members: Vec<RingMember> = members.iter().map(|member| ring_member(&member.entry)).collect();
         let ring = Ring::build(&members, Replicas::THREE);
-        ring.owners(Slot::of_key(key.as_bytes())).iter().map(|node| node.0 as usize - 1).collect()
+        ring.replicas_of(Slot::of_key(key.as_bytes())).iter().map(|node| node.0 as usize - 1).collect()
     }
 
     /// Every request so far except topology requests, with the index of the node that received it.

@@ -51,7 +51,7 @@ fn no_acknowledged_write_is_lost_over_many_changes() {
     let client = cluster.client();
     let writers = Writers::start(&client);
     (3..NODES).for_each(|_| cluster.add());
-    cluster.await_owners();
+    cluster.await_replicas();
     let mut done = 0;
     while done < changes {
         let began = Instant::now();
@@ -81,7 +81,7 @@ fn no_acknowledged_write_is_lost_over_many_changes() {
             start_anew(&mut cluster, changed);
             done += 1;
         }
-        cluster.await_owners();
+        cluster.await_replicas();
         println!("{done}: {} after {:.1} s", arguments.join(" "), began.elapsed().as_secs_f64());
     }
     let (written, failed) = writers.stop();

@@ -159,7 +159,7 @@ fn checker_agrees_with_tester_and_oracle_on_write_chains() {
 
 #[test]
 fn overlapping_atomic_reads_may_differ() {
-    let mut history = History { owners: 3, retries_are_exact: true, ..History::default() };
+    let mut history = History { replicas: 3, retries_are_exact: true, ..History::default() };
     let blind = |id| Action::Write {
         id: WriteId(id),
         deletes: false,
@@ -271,9 +271,9 @@ fn is_chain(history: &History) -> bool {
                 (Basis::Shown(shown), None) => shown.is_empty(),
                 (Basis::CurrentValues | Basis::Nothing, _) => false,
             };
-            follows && !write.deletes && 2 * write.w.of(history.owners) > history.owners
+            follows && !write.deletes && 2 * write.w.of(history.replicas) > history.replicas
         }
-        (Action::Read { r, atomic }, _) => *atomic && 2 * r.of(history.owners) > history.owners,
+        (Action::Read { r, atomic }, _) => *atomic && 2 * r.of(history.replicas) > history.replicas,
         (Action::Compare, _) => true,
         (Action::Write { .. }, None) => false,
     })

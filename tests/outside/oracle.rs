@@ -49,7 +49,7 @@ struct Read {
 /// Whether a single-key history is legal. Deletes without a context are not supported.
 pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
     let operations = &history.operations;
-    let majority = history.owners / 2 + 1;
+    let majority = history.replicas / 2 + 1;
     let mut bit_of: BTreeMap<WriteId, usize> = BTreeMap::new();
     for operation in operations {
         if let Action::Write { id, .. } = operation.action {
@@ -73,7 +73,7 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             covers[at] |= further;
         }
     }
-    let meets = |r: Level, w: usize| r.of(history.owners) + w > history.owners;
+    let meets = |r: Level, w: usize| r.of(history.replicas) + w > history.replicas;
     let mut reads = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
         let (Action::Read { r, atomic }, Ending::Answered(seen)) = (&operation.action, &operation.ending)
@@ -88,7 +88,7 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
                 may |= bit;
             }
             let is_committed = matches!(write.ending, Ending::Committed(_));
-            let copies = w.of(history.owners);
+            let copies = w.of(history.replicas);
             let dot = if let Ending::Committed(dot) = write.ending { dot } else { None };
             let lost = history.lost_disks.iter().filter(|disk| {
                 disk.until >= write.invoked

@@ -44,7 +44,7 @@ enum ClientState {
 pub(crate) fn generate_legal(kind: HistoryKind, operations: usize, rng: &mut Rng) -> History {
     let clients = rng.between(2, 4) as usize;
     let (writes_per_mille, unknown_per_mille) = (rng.between(200, 600) as u32, rng.between(0, 600) as u32);
-    let mut history = History { owners: 3, retries_are_exact: true, ..History::default() };
+    let mut history = History { replicas: 3, retries_are_exact: true, ..History::default() };
     let mut writes: Vec<GeneratedWrite> = Vec::new();
     let mut client_states: Vec<ClientState> = (0..clients).map(|_| ClientState::Idle).collect();
     // The last result of each client, and the past that its context covers.

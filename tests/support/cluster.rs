@@ -29,15 +29,15 @@ impl Cluster {
         Cluster::of(3)
     }
 
-    pub(crate) fn of(founders: usize) -> Cluster {
+    pub(crate) fn of(initial_members: usize) -> Cluster {
         let place = Place::new();
-        let addresses: Vec<String> = (0..founders).map(|_| free_address().to_string()).collect();
+        let addresses: Vec<String> = (0..initial_members).map(|_| free_address().to_string()).collect();
         let mut cluster = Cluster { place, addresses, nodes: Vec::new() };
-        for index in 0..founders {
-            let node = cluster.start(index, &["--found", &founders.to_string()]);
+        for index in 0..initial_members {
+            let node = cluster.start(index, &["--found", &initial_members.to_string()]);
             cluster.nodes.push(node);
         }
-        eventually("the initial members serve", || cluster.all(founders, "serving", &true.into()));
+        eventually("the initial members serve", || cluster.all(initial_members, "serving", &true.into()));
         cluster
     }
 
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// The names of the ring's members.
-    pub(crate) fn owners(&self) -> Vec<String> {
+    pub(crate) fn ring_members(&self) -> Vec<String> {
         let ring = self.place.run(&["ring", "--json", "--connect", &self.addresses[0]]);
         ring.json_lines().iter().map(|line| line["node"].as_str().unwrap().to_owned()).collect()
     }
@@ -105,11 +105,11 @@ impl Cluster {
     }
 
     /// Waits until all nodes own slots and no ring change is in progress.
-    pub(crate) fn await_owners(&self) {
+    pub(crate) fn await_replicas(&self) {
         let nodes = self.addresses.len();
         eventually("all nodes own slots", || {
-            let owns = |status: &serde_json::Value| status["slots_owned"].as_u64() > Some(0);
-            self.all(nodes, "ring_changing", &0.into()) && self.statuses().iter().all(owns)
+            let replicates = |status: &serde_json::Value| status["slots_owned"].as_u64() > Some(0);
+            self.all(nodes, "ring_changing", &0.into()) && self.statuses().iter().all(replicates)
         });
     }
 

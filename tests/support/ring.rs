@@ -33,8 +33,10 @@ pub fn overload(ring: &Ring) -> f64 {
 /// The number of slot replicas that must be copied to get from `before` to `after`, and the minimum for any
 /// placement: the total growth of the fair shares.
 pub fn moved(before: &Ring, after: &Ring) -> (u32, f64) {
-    let new =
-        |slot| after.owners(slot).iter().filter(|owner| !before.owners(slot).contains(owner)).count() as u32;
+    let new = |slot| {
+        after.replicas_of(slot).iter().filter(|replica| !before.replicas_of(slot).contains(replica)).count()
+            as u32
+    };
     let grown =
         |member: &RingMember| (after.fair_share(member.node) - before.fair_share(member.node)).max(0.0);
     (Slot::all().map(new).sum(), after.members().iter().map(grown).sum())

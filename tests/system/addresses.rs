@@ -16,7 +16,7 @@ fn free_address_text() -> String {
 }
 
 /// Starts one of a cluster's three initial members.
-fn start_founder(place: &Place, name: &str, listen: &str, more: &[&str]) -> Node {
+fn start_initial_member(place: &Place, name: &str, listen: &str, more: &[&str]) -> Node {
     let data = place.text(&format!("data-{name}-{}", listen.replace(':', "-")));
     let node = ["--data", &data, "--name", name, "--listen", listen, "--found", "3"];
     place.node(&[&node, more].concat())
@@ -41,7 +41,7 @@ fn cluster_forms_when_first_advertised_addresses_are_unreachable() {
         .map(|index| {
             let advertise = format!("{},{}", free_address_text(), addresses[index]);
             let name = format!("n{}", index + 1);
-            start_founder(
+            start_initial_member(
                 &place,
                 &name,
                 &addresses[index],
@@ -90,11 +90,11 @@ fn node_is_reached_at_another_address_when_the_first_is_lost() {
     let (lost, working) = (format!("127.0.0.2:{port}"), format!("127.0.0.3:{port}"));
     let (one, two) = (free_address_text(), free_address_text());
     let seed = ["--seed", &one, "--faults"];
-    let _n1 = start_founder(&place, "n1", &one, &seed);
-    let _n2 = start_founder(&place, "n2", &two, &seed);
+    let _n1 = start_initial_member(&place, "n1", &one, &seed);
+    let _n2 = start_initial_member(&place, "n2", &two, &seed);
     let advertise = format!("{lost},{working}");
     let listen = format!("0.0.0.0:{port}");
-    let n3 = start_founder(&place, "n3", &listen, &[&seed[..], &["--advertise", &advertise]].concat());
+    let n3 = start_initial_member(&place, "n3", &listen, &[&seed[..], &["--advertise", &advertise]].concat());
     eventually("all members are reachable", || {
         reaches_members(&place, &one, 3) && reaches_members(&place, &two, 3)
     });
@@ -121,7 +121,7 @@ fn initial_members_with_the_same_name_are_reported_by_all_waiting_nodes() {
     let nodes: Vec<Node> = ["n1", "n2", "n1"]
         .into_iter()
         .zip(&addresses)
-        .map(|(name, listen)| start_founder(&place, name, listen, &["--seed", &addresses[0]]))
+        .map(|(name, listen)| start_initial_member(&place, name, listen, &["--seed", &addresses[0]]))
         .collect();
     for (node, address) in nodes.iter().zip(&addresses) {
         eventually("the node logs the duplicate name", || {
@@ -141,20 +141,20 @@ fn initial_members_that_cannot_reach_each_other_are_reported() {
     let place = Place::new();
     let addresses = [free_address_text(), free_address_text(), free_address_text()];
     let [one, two, three] = &addresses;
-    let n1 = start_founder(&place, "n1", one, &["--seed", two, "--faults"]);
+    let n1 = start_initial_member(&place, "n1", one, &["--seed", two, "--faults"]);
     eventually("n1 responds", || place.run(&["status", "--connect", one]).code.is_some_and(|code| code < 2));
     set_cut(&place, ("n1", one), three, true);
-    let n3 = start_founder(&place, "n3", three, &["--seed", two, "--faults"]);
-    let n2 = start_founder(&place, "n2", two, &["--seed", one]);
+    let n3 = start_initial_member(&place, "n3", three, &["--seed", two, "--faults"]);
+    let n2 = start_initial_member(&place, "n2", two, &["--seed", one]);
     // If n2 has the lowest id, it can bootstrap the cluster even though the other two cannot reach each
     // other.
     let words = format!("n1 (at {one}) and n3 (at {three})");
-    let is_founded = || reaches_members(&place, two, 3) && waiting_for(&place, two) == "null";
+    let is_bootstrapped = || reaches_members(&place, two, 3) && waiting_for(&place, two) == "null";
     eventually("the cluster bootstraps, or the partition is reported", || {
-        is_founded()
+        is_bootstrapped()
             || [&n1, &n2, &n3].iter().all(|node| node.log().contains("nodes cannot reach each other"))
     });
-    if !is_founded() {
+    if !is_bootstrapped() {
         assert!(n2.log().contains(&words) || n2.log().contains("n3 (at"), "{}", n2.log());
     }
     set_cut(&place, ("n1", one), three, false);
@@ -209,7 +209,7 @@ fn diallers_of_a_stopping_node_get_the_reason() {
     let nodes: Vec<Node> = (1..)
         .zip(&addresses)
         .map(|(number, listen)| {
-            start_founder(&place, &format!("n{number}"), listen, &["--seed", &addresses[0]])
+            start_initial_member(&place, &format!("n{number}"), listen, &["--seed", &addresses[0]])
         })
         .collect();
     let one = &addresses[0];

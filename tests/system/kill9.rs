@@ -18,11 +18,11 @@ use starling::lab::soak::workload::{Connections, RunningWorkload, Workload};
 use starling::protocol::rng::Rng;
 
 /// Finds a key of which `node` is a replica.
-fn key_owned_by(client: &Client, node: &str) -> String {
+fn key_with_replicas(client: &Client, node: &str) -> String {
     let mut keys = (0..).map(|number| format!("owned-{number}"));
     let owned = |key: &String| {
-        let owners = client.owners(key);
-        owners.iter().any(|id| client.name_of(*id).is_some_and(|name| name.as_str() == node))
+        let replicas = client.owners(key);
+        replicas.iter().any(|id| client.name_of(*id).is_some_and(|name| name.as_str() == node))
     };
     keys.find(owned).unwrap()
 }
@@ -33,7 +33,7 @@ fn restart(lab: &TestLab, client: &Client, node: &str) -> (Duration, Duration) {
     let begun = Instant::now();
     lab.command(&format!("restart {node}")).ok();
     let own = lab.client_via(node);
-    let key = key_owned_by(client, node);
+    let key = key_with_replicas(client, node);
     let short = Duration::from_millis(300);
     poll("the node serves", || block_on(own.get(&key).deadline(short).into_future()).ok());
     let serving = begun.elapsed();

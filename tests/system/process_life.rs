@@ -25,8 +25,8 @@ fn wait_for(span: Duration) {
 /// Finds a key whose replicas' names satisfy `holds`.
 fn key_with(client: &Client, what: &str, holds: impl Fn(&[String]) -> bool) -> String {
     let names = |key: &String| -> Vec<String> {
-        let owners = client.owners(key);
-        owners.iter().filter_map(|id| client.name_of(*id)).map(|name| name.to_string()).collect()
+        let replicas = client.owners(key);
+        replicas.iter().filter_map(|id| client.name_of(*id)).map(|name| name.to_string()).collect()
     };
     (0..10_000).map(|n| format!("{what}-{n}")).find(|key| holds(&names(key))).unwrap()
 }
@@ -117,7 +117,7 @@ fn killed_lab_leaves_no_process_even_with_a_paused_node() {
 fn client_pinned_to_a_node_reconnects_right_after_its_restart() {
     let lab = TestLab::start(3);
     let pinned = lab.client_via("n2");
-    let key = key_with(&pinned, "k", |owners| owners.contains(&"n2".to_owned()));
+    let key = key_with(&pinned, "k", |replicas| replicas.contains(&"n2".to_owned()));
     for round in ["first", "second"] {
         // The client's connection is in use, and the killed process does not close it.
         poll("a write through the pinned node", || rewrite(&pinned, &key, round, Level::Majority));
@@ -135,7 +135,7 @@ fn client_pinned_to_a_node_reconnects_right_after_its_restart() {
 fn paused_node_is_used_again_soon_after_it_resumes() {
     let lab = TestLab::start(5);
     let client = lab.client();
-    let key = key_with(&client, "k", |owners| owners.contains(&"n4".to_owned()));
+    let key = key_with(&client, "k", |replicas| replicas.contains(&"n4".to_owned()));
     poll("a first write", || rewrite(&client, &key, "before", Level::All));
     lab.command("pause n4").ok();
     let begun = Instant::now();
@@ -163,10 +163,11 @@ fn both_sides_of_a_healed_partition_serve_within_seconds() {
     let lab = TestLab::start(5);
     let client = lab.client();
     let is_in_minority = |node: &String| ["n1", "n2"].contains(&node.as_str());
-    let majority_key =
-        key_with(&client, "three", |owners| owners.iter().filter(|node| is_in_minority(node)).count() == 0);
+    let majority_key = key_with(&client, "three", |replicas| {
+        replicas.iter().filter(|node| is_in_minority(node)).count() == 0
+    });
     let minority_key =
-        key_with(&client, "two", |owners| owners.iter().filter(|node| is_in_minority(node)).count() == 2);
+        key_with(&client, "two", |replicas| replicas.iter().filter(|node| is_in_minority(node)).count() == 2);
     for key in [&majority_key, &minority_key] {
         poll("a first write", || rewrite(&client, key, "before", Level::All));
     }

@@ -13,7 +13,7 @@ fn new_nodes_acquire_their_slots_without_failed_requests() {
     let writers = Writers::start(&client);
     cluster.add();
     cluster.add();
-    cluster.await_owners();
+    cluster.await_replicas();
     let (written, failed) = writers.stop();
     assert!(failed.is_empty(), "{failed:?}");
     all_are_there(&client, &written);
@@ -35,7 +35,7 @@ fn join_survives_kill_9_of_the_new_node_and_an_initial_member() {
     eventually("the ring change begins", || cluster.nodes[0].log().contains("the ring is changing"));
     cluster.restart(3);
     cluster.restart(1);
-    cluster.await_owners();
+    cluster.await_replicas();
     let (written, _) = writers.stop();
     all_are_there(&client, &written);
 }
@@ -45,7 +45,7 @@ fn joined_member_recovers_from_a_lost_disk_and_ring_changes_continue() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     cluster.add();
-    cluster.await_owners();
+    cluster.await_replicas();
     let keys = write_keys(&client, 500, Level::Majority);
     cluster.nodes[3].child.kill().unwrap();
     cluster.nodes[3].child.wait().unwrap();
@@ -65,7 +65,7 @@ fn joined_member_recovers_from_a_lost_disk_and_ring_changes_continue() {
         })
     });
     cluster.add();
-    cluster.await_owners();
+    cluster.await_replicas();
     all_are_there(&client, &keys);
 }
 
@@ -74,13 +74,13 @@ fn leaving_member_hands_off_its_data_and_exits() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     cluster.add();
-    cluster.await_owners();
+    cluster.await_replicas();
     let alone = write_keys(&client, 200, Level::One);
     let writers = Writers::start(&client);
-    let before = cluster.owners();
+    let before = cluster.ring_members();
     let shown = cluster.members(&["leave", "n2", "--dry-run"]);
     assert!(shown.out.contains("records") && shown.out.contains("n2"), "{}", shown.out);
-    assert_eq!(cluster.owners(), before, "nothing has changed");
+    assert_eq!(cluster.ring_members(), before, "nothing has changed");
     let left = cluster.members(&["leave", "N2"]).ok();
     assert!(
         left.out.starts_with("done after") && left.out.contains("the ring has 3 members"),
@@ -88,7 +88,7 @@ fn leaving_member_hands_off_its_data_and_exits() {
         left.out
     );
     assert!(left.err.contains("records to copy"), "the plan goes to stderr without a terminal: {}", left.err);
-    assert_eq!(cluster.owners(), ["n1", "n3", "n4"]);
+    assert_eq!(cluster.ring_members(), ["n1", "n3", "n4"]);
     let log = cluster.await_superseded(1);
     assert!(log.contains("n2 has left the cluster and handed over all of its data"), "{log}");
     let (written, failed) = writers.stop();
@@ -99,7 +99,7 @@ fn leaving_member_hands_off_its_data_and_exits() {
     cluster.await_superseded(1);
     std::fs::remove_dir_all(cluster.place.path("n2")).unwrap();
     cluster.nodes[1] = cluster.start(1, &[]);
-    eventually("a new n2 joins", || cluster.owners() == ["n1", "n2", "n3", "n4"]);
+    eventually("a new n2 joins", || cluster.ring_members() == ["n1", "n2", "n3", "n4"]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn lost_member_is_removed_and_another_one_replaced() {
     let client = cluster.client();
     let keys = write_keys(&client, 500, Level::Majority);
     cluster.add();
-    cluster.await_owners();
+    cluster.await_replicas();
     cluster.members(&["remove", "n3"]).failed(1, "n3 is still running: use `starling members leave n3`");
     cluster.nodes[2].child.kill().unwrap();
     cluster.nodes[2].child.wait().unwrap();
@@ -116,7 +116,7 @@ fn lost_member_is_removed_and_another_one_replaced() {
         cluster.members(&["leave", "n3", "--dry-run"]).code == Some(1)
     });
     cluster.members(&["remove", "n3"]).ok();
-    assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
+    assert_eq!(cluster.ring_members(), ["n1", "n2", "n4"]);
     cluster.nodes[2] = cluster.start(2, &[]);
     let log = cluster.await_superseded(2);
     assert!(log.contains("n3 has left the cluster") && log.contains("removed as lost"), "{log}");
@@ -125,7 +125,7 @@ fn lost_member_is_removed_and_another_one_replaced() {
     let node = cluster.start(4, &["--join", "manual"]);
     cluster.nodes.push(node);
     eventually("n5 is known", || cluster.members(&["replace", "n4=n5", "--dry-run"]).code == Some(0));
-    assert_eq!(cluster.owners(), ["n1", "n2", "n4"], "n5 waits to be admitted");
+    assert_eq!(cluster.ring_members(), ["n1", "n2", "n4"], "n5 waits to be admitted");
     eventually("n5 logs how to admit it", || {
         cluster.nodes[4].log().contains("run `starling members add` to admit it")
     });
@@ -138,10 +138,10 @@ fn lost_member_is_removed_and_another_one_replaced() {
     eventually("the replace command exits", || replacing.try_wait().unwrap().is_some());
     assert_eq!(replacing.wait().unwrap().code(), Some(1));
     kill(fifth, Signal::SIGCONT).unwrap();
-    assert_eq!(cluster.owners(), ["n1", "n2", "n4"]);
+    assert_eq!(cluster.ring_members(), ["n1", "n2", "n4"]);
     eventually("n5 is back", || cluster.members(&["replace", "n4=n5", "--dry-run"]).code == Some(0));
     cluster.members(&["replace", "n4=n5"]).ok();
-    assert_eq!(cluster.owners(), ["n1", "n2", "n5"]);
+    assert_eq!(cluster.ring_members(), ["n1", "n2", "n5"]);
     cluster.await_superseded(3);
     cluster.members(&["set", "n5", "weight=2", "zone=b"]).ok();
     let listed = cluster.members(&["--json"]).json_lines();
@@ -161,7 +161,7 @@ fn single_node_cluster_adds_and_removes_a_second_member_by_command() {
     });
     let added = cluster.members(&["add", "n2"]).ok();
     assert!(added.err.contains("with two members, both must be up"), "{}", added.err);
-    assert_eq!(cluster.owners(), ["n1", "n2"]);
+    assert_eq!(cluster.ring_members(), ["n1", "n2"]);
     cluster.members(&["leave", "n1", "n2"]).failed(1, "at least one member");
     cluster.nodes[1].child.kill().unwrap();
     eventually("a dead member of two cannot be removed", || {
@@ -205,6 +205,6 @@ fn last_member_continues_after_all_others_are_force_removed() {
     cluster.await_superseded(1);
     cluster.add();
     cluster.add();
-    eventually("the new nodes join", || cluster.owners() == ["n1", "n4", "n5"]);
+    eventually("the new nodes join", || cluster.ring_members() == ["n1", "n4", "n5"]);
     all_are_there(&client, &keys);
 }

@@ -218,7 +218,7 @@ impl Lab {
         self.command("status").ok().json_lines().iter().filter_map(|node| node["keys"].as_u64()).sum()
     }
 
-    fn owners(&self, key: &str) -> Vec<String> {
+    fn replicas_of(&self, key: &str) -> Vec<String> {
         let ring = self.command(&format!("ring {key}")).ok().json();
         ring["owners"].as_array().unwrap().iter().map(|name| name.as_str().unwrap().to_owned()).collect()
     }
@@ -286,7 +286,7 @@ fn import_survives_a_kill_and_each_key_is_served_on_its_majority_side() {
     while cases.len() < 3 {
         let key = keys.next().expect("1,000 keys cover every case");
         let on_small_side =
-            lab.owners(key).iter().filter(|owner| ["n1", "n2"].contains(&owner.as_str())).count();
+            lab.replicas_of(key).iter().filter(|replica| ["n1", "n2"].contains(&replica.as_str())).count();
         cases.entry(on_small_side).or_insert(key);
     }
     lab.command("partition n1,n2 | n3,n4,n5").ok();

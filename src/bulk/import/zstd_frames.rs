@@ -114,9 +114,9 @@ mod tests {
         assert!(unpack(&packed[..packed.len() - 1]).is_err());
         assert!(unpack(&[&packed[..], b"rubbish"].concat()).is_err());
         assert!(unpack(&[0x50, 0x2a, 0x4d, 0x18, 9, 0, 0, 0, 1]).is_err());
-        let mut damaged = packed;
-        let last_letter = damaged.len() - 5;
-        damaged[last_letter] ^= 1;
-        assert!(unpack(&damaged).is_err());
+        let mut corrupt = packed;
+        let last_letter = corrupt.len() - 5;
+        corrupt[last_letter] ^= 1;
+        assert!(unpack(&corrupt).is_err());
     }
 }

@@ -58,9 +58,9 @@ impl History {
                 read.ending = Ending::Unavailable;
             }
             History {
-                owners: self.owners,
-                owner_counts: self.owner_counts.clone(),
-                owners_change: self.owners_change,
+                replicas: self.replicas,
+                replica_counts: self.replica_counts.clone(),
+                replicas_change: self.replicas_change,
                 retries_are_exact: self.retries_are_exact,
                 operations,
                 lost_disks: self.lost_disks.iter().filter(|disk| disk.from < time).cloned().collect(),
@@ -77,12 +77,12 @@ impl History {
             return Cow::Borrowed(self);
         }
         let mut history = self.clone();
-        let majority = Level::Majority.of(self.owners);
-        let fewest = self.owner_counts.iter().map(|(_, owners)| *owners).min().unwrap_or(self.owners);
+        let majority = Level::Majority.of(self.replicas);
+        let fewest = self.replica_counts.iter().map(|(_, replicas)| *replicas).min().unwrap_or(self.replicas);
         for (index, operation) in history.operations.iter_mut().enumerate() {
             if let (Action::Write { w, sloppy, .. }, Ending::Committed(dot)) =
                 (&operation.action, &operation.ending)
-                && (*sloppy || w.of(self.owners) < majority)
+                && (*sloppy || w.of(self.replicas) < majority)
                 && self.copies_lost(operation) >= w.of(fewest)
             {
                 history.downgraded_dots.extend(dot.map(|dot| (index, dot)));
@@ -109,6 +109,6 @@ impl History {
         write.is_committed()
             && !write.sloppy
             && self.quorums_overlap(r, write.w)
-            && r.of(self.owners) + write.w.of(self.owners) > self.owners + lost
+            && r.of(self.replicas) + write.w.of(self.replicas) > self.replicas + lost
     }
 }

@@ -161,10 +161,10 @@ impl<'a> Sweep<'a> {
     fn advance_to(&mut self, now: Moment) {
         while let Some((ended, id)) = self.pending_writes.pop_if(|(ended, _)| *ended < now) {
             let Some((w, basis)) = self.writes.get(id).map(|write| (write.w, write.basis)) else { continue };
-            let owners = self.history.owners;
+            let replicas = self.history.replicas;
             // With an even number of replicas, a write to half of them overlaps every majority, but is not
             // itself on a majority.
-            if w.of(owners) >= Level::Majority.of(owners) {
+            if w.of(replicas) >= Level::Majority.of(replicas) {
                 self.hold(id, ended);
             }
             if let Basis::Shown(shown) = basis {

@@ -13,7 +13,7 @@ use super::{Invariant, Violation};
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (key, final_reads) in &history.final_reads {
-        let mut records = final_reads.owners.iter().filter_map(|(_, record)| record.as_ref()?.as_ref());
+        let mut records = final_reads.replicas.iter().filter_map(|(_, record)| record.as_ref()?.as_ref());
         let Some(first) = records.next() else { continue };
         let bytes = codec::encode(first);
         let differing = records.find(|other| {

@@ -16,17 +16,18 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (key, final_reads) in &history.final_reads {
         let read = &history.operations[final_reads.read];
-        let silent = final_reads.owners.iter().find(|(_, record)| record.is_none());
+        let silent = final_reads.replicas.iter().find(|(_, record)| record.is_none());
         let mut records =
-            final_reads.owners.iter().filter_map(|(node, record)| Some((node, record.as_ref()?)));
+            final_reads.replicas.iter().filter_map(|(node, record)| Some((node, record.as_ref()?)));
         let differing = records.next().and_then(|(first, held)| {
             records.find(|(_, other)| *other != held).map(|(node, other)| (first, held, node, other))
         });
         let evidence = if let Some((node, _)) = silent {
             format!("node {node} did not return its record")
-        } else if history.owners_since(read.invoked).all(|owners| owners != final_reads.owners.len()) {
-            let expected = history.owners_since(read.invoked).last().unwrap_or_default();
-            format!("the key has {} replicas instead of {expected}", final_reads.owners.len())
+        } else if history.replicas_since(read.invoked).all(|replicas| replicas != final_reads.replicas.len())
+        {
+            let expected = history.replicas_since(read.invoked).last().unwrap_or_default();
+            format!("the key has {} replicas instead of {expected}", final_reads.replicas.len())
         } else if let Some((first, held, node, other)) = differing {
             let bytes = |record: &Option<_>| record.as_ref().map_or(0, |r: &Record| r.siblings().len());
             format!(
@@ -61,7 +62,7 @@ mod tests {
         assert_eq!(check(&builder.history).len(), 1);
         builder.held(&[&[1], &[1], &[1]]);
         for final_reads in builder.history.final_reads.values_mut() {
-            final_reads.owners[2].1 = None;
+            final_reads.replicas[2].1 = None;
         }
         assert_eq!(check(&builder.history).len(), 1);
     }

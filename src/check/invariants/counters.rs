@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use starling_core::wire::client::Outcome;
 
-use super::super::history::{ADDITIONS_MAX, Addition, Counter, History, Sum};
+use super::super::history::{Counter, History, INCREMENTS_MAX, Increment, Sum};
 use super::{Invariant, Violation, seconds};
 
 /// Checks every read of a counter. Each increment occupies its own base-4 digit of the sum.
@@ -28,36 +28,36 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
         [value] if let Some(number) = number_in(value) => number,
         values => return Some(format!("returned {values:?}, which is not a single number")),
     };
-    let (digits, rest) = Counter::counts(number, ADDITIONS_MAX);
+    let (digits, rest) = Counter::counts(number, INCREMENTS_MAX);
     if rest != 0 {
         return Some(format!("returned {number}, which is not a sum of the increments"));
     }
-    let none = Addition { outcome: Outcome::NotApplied, ..Addition::default() };
-    let additions = counter.additions.iter().chain(std::iter::repeat(&none));
-    additions.zip(digits).enumerate().find_map(|(place, (addition, times))| {
-        let is_committed = |known: &Addition| known.outcome == Outcome::Committed;
+    let none = Increment { outcome: Outcome::NotApplied, ..Increment::default() };
+    let increments = counter.increments.iter().chain(std::iter::repeat(&none));
+    increments.zip(digits).enumerate().find_map(|(place, (increment, times))| {
+        let is_committed = |known: &Increment| known.outcome == Outcome::Committed;
         let may_be_deleted = counter.deletions.iter().any(|deletion| {
-            let is_over = is_committed(deletion) && deletion.ended < addition.started;
+            let is_over = is_committed(deletion) && deletion.ended < increment.started;
             deletion.outcome != Outcome::NotApplied && deletion.started < sum.ended && !is_over
         });
         let is_deleted = counter.deletions.iter().any(|deletion| {
-            let knew_it = is_committed(addition) && addition.ended < deletion.started;
+            let knew_it = is_committed(increment) && increment.ended < deletion.started;
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
-        let is_due = is_committed(addition) && addition.ended < sum.invoked && !may_be_deleted;
+        let is_due = is_committed(increment) && increment.ended < sum.invoked && !may_be_deleted;
         // An increment that races with a delete is reported as not applied, but reads may count it until its
         // client has received that response.
-        let was_refused = addition.outcome == Outcome::NotApplied
-            && (counter.deletions.is_empty() || addition.ended < sum.invoked);
-        let may_count = !was_refused && addition.started < sum.ended;
+        let was_refused = increment.outcome == Outcome::NotApplied
+            && (counter.deletions.is_empty() || increment.ended < sum.invoked);
+        let may_count = !was_refused && increment.started < sum.ended;
         let (least, most) = (i64::from(is_due), i64::from(may_count && !is_deleted));
         (times < least || times > most).then(|| {
             format!(
                 "counted increment {place} {times} times; that increment started at {} and ended at {} as \
                  {:?}",
-                seconds(addition.started),
-                seconds(addition.ended),
-                addition.outcome
+                seconds(increment.started),
+                seconds(increment.ended),
+                increment.outcome
             )
         })
     })
@@ -77,11 +77,11 @@ mod tests {
     fn reports_lost_or_double_counted_increments() {
         let second = |number: u64| Moment(number * 1_000_000);
         let is_wrong = |outcome, values: &[&'static str]| {
-            let addition = Addition { started: second(1), ended: second(2), outcome };
+            let increment = Increment { started: second(1), ended: second(2), outcome };
             let values = values.iter().map(|value| Bytes::from(*value)).collect();
             let sums = vec![Sum { invoked: second(3), ended: second(4), values }];
-            let additions = vec![addition; 2];
-            let counter = Counter { key: "k".into(), additions, sums, ..Counter::default() };
+            let increments = vec![increment; 2];
+            let counter = Counter { key: "k".into(), increments, sums, ..Counter::default() };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
         let (both, first, twice) = (["5"], ["1"], ["6"]);
@@ -100,11 +100,15 @@ mod tests {
 
     #[test]
     fn decrement_counts_like_an_increment() {
-        let addition = Addition { started: Moment(1), ended: Moment(2), outcome: Outcome::Committed };
+        let increment = Increment { started: Moment(1), ended: Moment(2), outcome: Outcome::Committed };
         let is_wrong = |value: &'static str| {
             let sums = vec![Sum { invoked: Moment(3), ended: Moment(4), values: vec![value.into()] }];
-            let counter =
-                Counter { key: "k".into(), additions: vec![addition.clone(); 3], sums, ..Counter::default() };
+            let counter = Counter {
+                key: "k".into(),
+                increments: vec![increment.clone(); 3],
+                sums,
+                ..Counter::default()
+            };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
         // The sums are: correct (1 + 4 - 16); the decrement lost; the decrement added; the decrement
@@ -114,12 +118,12 @@ mod tests {
 
     #[test]
     fn increment_may_be_visible_once_started_and_must_be_once_committed() {
-        let addition = Addition { started: Moment(10), ended: Moment(20), outcome: Outcome::Committed };
+        let increment = Increment { started: Moment(10), ended: Moment(20), outcome: Outcome::Committed };
         let is_wrong = |invoked, ended, value: &'static str| {
             let sums =
                 vec![Sum { invoked: Moment(invoked), ended: Moment(ended), values: vec![value.into()] }];
-            let additions = vec![addition.clone()];
-            let counter = Counter { key: "k".into(), additions, sums, ..Counter::default() };
+            let increments = vec![increment.clone()];
+            let counter = Counter { key: "k".into(), increments, sums, ..Counter::default() };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
         assert_eq!([is_wrong(1, 9, "0"), is_wrong(1, 9, "1")], [false, true]);
@@ -130,12 +134,12 @@ mod tests {
     #[test]
     fn delete_removes_increments_committed_before_it_started() {
         let event =
-            |started, ended, outcome| Addition { started: Moment(started), ended: Moment(ended), outcome };
+            |started, ended, outcome| Increment { started: Moment(started), ended: Moment(ended), outcome };
         let is_wrong = |added: [u64; 2], deleted: [u64; 2], outcome, value: &'static str| {
-            let additions = vec![event(added[0], added[1], Outcome::Committed)];
+            let increments = vec![event(added[0], added[1], Outcome::Committed)];
             let deletions = vec![event(deleted[0], deleted[1], outcome)];
             let sums = vec![Sum { invoked: Moment(90), ended: Moment(99), values: vec![value.into()] }];
-            let counter = Counter { key: "k".into(), additions, deletions, sums };
+            let counter = Counter { key: "k".into(), increments, deletions, sums };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
         for (added, deleted, outcome, wrong) in [

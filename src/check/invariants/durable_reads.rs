@@ -35,7 +35,7 @@ pub fn check(history: &History) -> Vec<Violation> {
 fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Option<Violation> {
     let answered = |index: &&usize| history.operations[**index].as_answered();
     let is_complete =
-        |index: &&usize| answered(index).is_some_and(|(r, _)| r.of(history.owners) == history.owners);
+        |index: &&usize| answered(index).is_some_and(|(r, _)| r.of(history.replicas) == history.replicas);
     let mut complete: Vec<usize> = operations.iter().filter(is_complete).copied().collect();
     if complete.is_empty() {
         return None;
@@ -82,7 +82,7 @@ fn check_key(history: &History, key: &bytes::Bytes, operations: &[usize]) -> Opt
         }
         let (_, seen) = read.as_answered()?;
         let visible = seen.ids();
-        let may_lack_others = history.owners_change && last != Some(index);
+        let may_lack_others = history.replicas_change && last != Some(index);
         let mut checked = required.iter().filter(|(id, _)| !may_lack_others || at_majority.contains(*id));
         let lost = checked.find(|(id, _)| !writes.is_explained(**id, &visible, read.ended));
         if let Some((id, &first)) = lost {
@@ -179,13 +179,13 @@ mod tests {
         builder.unknown_put(1, &[], 0..10).read_of(Level::One, &[1], 20..30);
         builder.read_of(Level::All, &[], 40..50);
         assert_eq!(check(&builder.history).len(), 1, "the replicas do not change");
-        builder.history.owners_change = true;
+        builder.history.replicas_change = true;
         assert_eq!(check(&builder.history), []);
         builder.final_reads(&[]);
         assert_eq!(check(&builder.history).len(), 1, "the final reads must return the value");
         let mut builder = HistoryBuilder::new(3);
         builder.put(1, &[], 0..10).read_of(Level::One, &[1], 20..30).read_of(Level::All, &[], 40..50);
-        builder.history.owners_change = true;
+        builder.history.replicas_change = true;
         assert_eq!(check(&builder.history).len(), 1, "a majority had it");
     }
 

@@ -31,8 +31,9 @@ pub fn check(history: &History) -> Vec<Violation> {
     for (key, operations) in history.by_key() {
         let Some(final_reads) = history.final_reads.get(key) else { continue };
         let last = &history.operations[final_reads.read];
-        let held =
-            || final_reads.owners.iter().filter_map(|(node, record)| Some((node, record.as_ref()?.as_ref())));
+        let held = || {
+            final_reads.replicas.iter().filter_map(|(node, record)| Some((node, record.as_ref()?.as_ref())))
+        };
         let writes = Writes::of(history, &operations);
         // The writes known to have taken effect: those that were committed, those that were read (unless a
         // later disk loss may have destroyed them), and those that are still on a replica.
@@ -85,7 +86,8 @@ fn wrong_with(
         let is_there = write.deletes || writes.is_explained(write.id, &visible, Moment::NEVER);
         let is_covered = match write.operation.ending {
             Ending::Committed(Some(dot)) => {
-                record.is_some_and(|record| record.context().covers(dot)) || history.may_be_reaped(key, dot)
+                record.is_some_and(|record| record.context().covers(dot))
+                    || history.may_be_collected(key, dot)
             }
             _ => true,
         };
@@ -209,7 +211,7 @@ mod tests {
         builder.put(1, &[], 0..10).final_reads(&[1]).held(&[&[1]]);
         let mut hold = |record: Record| {
             for final_reads in builder.history.final_reads.values_mut() {
-                final_reads.owners = vec![(NodeId(1), Some(Some(record.clone())))];
+                final_reads.replicas = vec![(NodeId(1), Some(Some(record.clone())))];
             }
             violation_text(&builder)
         };

@@ -8,7 +8,7 @@ use starling_core::causality::{
 };
 use starling_core::config::Limits;
 use starling_core::consensus::Ballot;
-use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::Level;
 
@@ -21,9 +21,9 @@ pub struct HistoryBuilder {
 }
 
 impl HistoryBuilder {
-    pub fn new(owners: usize) -> HistoryBuilder {
-        let reaped = Some(Default::default());
-        let history = History { owners, retries_are_exact: true, reaped, ..History::default() };
+    pub fn new(replicas: usize) -> HistoryBuilder {
+        let collected = Some(Default::default());
+        let history = History { replicas, retries_are_exact: true, collected, ..History::default() };
         HistoryBuilder { history, key: Bytes::from_static(b"k") }
     }
 
@@ -102,15 +102,15 @@ impl HistoryBuilder {
     pub fn final_reads(&mut self, shown: &[u64]) -> &mut HistoryBuilder {
         self.read_of(Level::All, shown, 1_000..1_010);
         let read = self.history.operations.len() - 1;
-        self.history.final_reads.insert(self.key.clone(), FinalReads { read, owners: Vec::new() });
+        self.history.final_reads.insert(self.key.clone(), FinalReads { read, replicas: Vec::new() });
         self
     }
 
     /// Sets the final record on each replica.
-    pub fn held(&mut self, owners: &[&[u64]]) -> &mut HistoryBuilder {
+    pub fn held(&mut self, replicas: &[&[u64]]) -> &mut HistoryBuilder {
         if let Some(final_reads) = self.history.final_reads.get_mut(&self.key) {
-            final_reads.owners = (1_u64..)
-                .zip(owners)
+            final_reads.replicas = (1_u64..)
+                .zip(replicas)
                 .map(|(node, ids)| {
                     let pairs: Vec<_> = ids.iter().map(|id| (*id, *id)).collect();
                     (NodeId(node), Some((!pairs.is_empty()).then(|| record(&pairs))))
@@ -199,7 +199,7 @@ fn ballot(number: u64) -> Ballot {
 
 /// The record after promising the ballot with this number.
 pub fn promised(record: &Record, number: u64) -> Record {
-    record.merged(&Record::promise(ballot(number), ReapEpoch::default()))
+    record.merged(&Record::promise(ballot(number), GcEpoch::default()))
 }
 
 /// The register's next state when `value` is written under ballot `number`.

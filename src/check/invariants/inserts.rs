@@ -67,7 +67,7 @@ mod tests {
         };
         let violations = |earlier| {
             let operations = vec![earlier, write(10, Level::One, false)];
-            check(&History { owners: 3, operations, inserts: vec![1], ..History::default() }).len()
+            check(&History { replicas: 3, operations, inserts: vec![1], ..History::default() }).len()
         };
         assert_eq!(violations(write(0, Level::Majority, false)), 1);
         assert_eq!(violations(write(8, Level::Majority, false)), 0, "concurrent");

@@ -193,7 +193,7 @@ mod tests {
     use starling_core::time::Moment;
     use starling_core::wire::client::Outcome;
 
-    use super::super::super::history::{Addition, Counter, ExpiringValue};
+    use super::super::super::history::{Counter, ExpiringValue, Increment};
     use super::super::fixture::HistoryBuilder;
     use super::*;
 
@@ -289,8 +289,9 @@ mod tests {
 
     #[test]
     fn counter_is_listed_after_a_committed_increment() {
-        let additions = vec![Addition { started: second(2), ended: second(4), outcome: Outcome::Committed }];
-        let counter = Counter { key: "k".into(), additions, ..Counter::default() };
+        let increments =
+            vec![Increment { started: second(2), ended: second(4), outcome: Outcome::Committed }];
+        let counter = Counter { key: "k".into(), increments, ..Counter::default() };
         let history = History { counters: vec![counter], ..History::default() };
         assert_eq!([3, 5].map(|at| is_wrong(&history, at)), [[false, false], [false, true]]);
     }

@@ -39,13 +39,16 @@ pub fn check(history: &History) -> Vec<Violation> {
         let dead = superseded(&writes, |_| true);
         let dead_at_majority = superseded(&writes, |write| history.is_at_majority(write));
         let read_of_all = |index: usize| {
-            history.operations[index].as_answered().filter(|(r, _)| r.of(history.owners) == history.owners)
+            history.operations[index]
+                .as_answered()
+                .filter(|(r, _)| r.of(history.replicas) == history.replicas)
         };
         let last = operations.iter().rev().find(|index| read_of_all(**index).is_some());
         let back = operations.iter().find_map(|&index| {
             let read = &history.operations[index];
             let (_, seen) = read_of_all(index)?;
-            let dead = if history.owners_change && last != Some(&index) { &dead_at_majority } else { &dead };
+            let dead =
+                if history.replicas_change && last != Some(&index) { &dead_at_majority } else { &dead };
             let visible: BTreeSet<WriteId> = seen.ids();
             let mut back = visible.iter().filter_map(|id| dead.get(id).map(|by| (*id, *by)));
             back.find(|(id, (since, _))| *since < read.invoked && writes.is_remembered(*id, read.ended))
@@ -122,7 +125,7 @@ mod tests {
     fn after_a_ring_change_only_the_last_read_must_reflect_a_write_below_a_majority() {
         for (w, last, violations) in [(Level::One, 2, 0), (Level::One, 1, 1), (Level::Majority, 2, 1)] {
             let mut builder = HistoryBuilder::new(3);
-            builder.history.owners_change = true;
+            builder.history.replicas_change = true;
             builder.put(1, &[], 0..10).put_of(w, 2, &[1], 20..30).read_of(Level::All, &[1], 40..50);
             builder.final_reads(&[last]);
             assert_eq!(check(&builder.history).len(), violations, "{w:?} {last}");

@@ -32,8 +32,8 @@ pub fn check(history: &History) -> Vec<Violation> {
             Some((write, format!("c{} read it at {}", read.client, seconds(read.ended)), read.ended))
         });
         let held = || {
-            let owners = &history.final_reads.get(key)?.owners;
-            owners.iter().find_map(|(node, record)| {
+            let replicas = &history.final_reads.get(key)?.replicas;
+            replicas.iter().find_map(|(node, record)| {
                 let values = record.as_ref()?.as_ref()?.values();
                 let write = values.iter().filter_map(|value| WriteId::of_value(value)).find_map(is_failed)?;
                 Some((write, format!("node {node} holds it at the end"), write.operation.ended))

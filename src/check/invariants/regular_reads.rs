@@ -34,7 +34,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let mut reads: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for &index in &operations {
             if let Some((r, _)) = history.operations[index].as_answered() {
-                reads.entry(r.of(history.owners)).or_default().push(index);
+                reads.entry(r.of(history.replicas)).or_default().push(index);
             }
         }
         let missed = reads.into_iter().find_map(|(r, mut reads)| {

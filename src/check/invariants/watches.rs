@@ -32,7 +32,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let Ending::Committed(Some(dot)) = operation.ending else { return None };
         let is_owed = operation.invoked > watch.since && history.is_at_majority(&write);
         let is_covered = watch.keys.get(key).is_some_and(|watched| watched.covered.covers(dot));
-        (is_owed && !is_covered && !history.may_be_reaped(key, dot)).then(|| {
+        (is_owed && !is_covered && !history.may_be_collected(key, dot)).then(|| {
             let evidence =
                 format!("the watch started at {} but never reported {}", seconds(watch.since), write.id);
             Violation::of_key(Invariant::Watches, key, (operation.invoked, operation.ended), evidence)

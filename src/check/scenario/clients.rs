@@ -81,7 +81,7 @@ impl Clients {
         let mut keys = BTreeMap::new();
         for key_name in scenario.used_keys() {
             let key = match scenario.keys.iter().find(|owned| owned.key == key_name) {
-                Some(owned) => key_owned_by(key_name, &owned.owners, target)?,
+                Some(owned) => key_with_replicas(key_name, &owned.replicas, target)?,
                 None => Bytes::copy_from_slice(key_name.as_bytes()),
             };
             keys.insert(key_name.to_owned(), key);
@@ -93,8 +93,8 @@ impl Clients {
         });
         let wiped: BTreeSet<&String> = wiped.flatten().collect();
         let mut history = History {
-            owners: scenario.owners(),
-            owners_change: scenario.changes_ring(),
+            replicas: scenario.replica_count(),
+            replicas_change: scenario.changes_ring(),
             retries_are_exact: !scenario.steps.iter().any(jumps),
             // The times of the losses are not known until the scenario runs, so they may affect any operation.
             lost_disks: (0..wiped.len())
@@ -102,7 +102,9 @@ impl Clients {
                 .collect(),
             ..History::default()
         };
-        scenario.owners_by_step().for_each(|owners| history.set_owners(Moment::default(), owners));
+        scenario
+            .replicas_by_step()
+            .for_each(|replicas| history.set_replica_count(Moment::default(), replicas));
         let (clients, values, pending) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let unchecked =
             scenario.unchecked_keys().iter().filter_map(|name| keys.get(*name).cloned()).collect();
@@ -418,7 +420,7 @@ impl Clients {
             _ => Ending::Unavailable,
         };
         if matches!(ending, Ending::Answered(_)) {
-            self.history.final_reads.insert(key, FinalReads { read: index, owners: Vec::new() });
+            self.history.final_reads.insert(key, FinalReads { read: index, replicas: Vec::new() });
         }
         self.end(Some(index), ending, reply);
     }
@@ -426,15 +428,15 @@ impl Clients {
     /// Records each replica's final record. Returns whether they are all equal.
     pub(super) fn record_replicas(&mut self, key: &Bytes, reply: &Reply) -> bool {
         let Answer::Explained(explanation) = &reply.answer else { return false };
-        let owners: Vec<_> = explanation
+        let replicas: Vec<_> = explanation
             .replicas
             .iter()
             .map(|replica| (replica.node, replica.record.as_ref().ok().cloned()))
             .collect();
-        let first = owners.first().map(|(_, record)| record.clone());
-        let is_equal = owners.iter().all(|(_, record)| record.is_some() && Some(record) == first.as_ref());
+        let first = replicas.first().map(|(_, record)| record.clone());
+        let is_equal = replicas.iter().all(|(_, record)| record.is_some() && Some(record) == first.as_ref());
         if let Some(final_reads) = self.history.final_reads.get_mut(key) {
-            final_reads.owners = owners;
+            final_reads.replicas = replicas;
         }
         is_equal
     }
@@ -522,17 +524,21 @@ impl Clients {
 }
 
 /// Finds a key whose replicas are these nodes, in this order.
-fn key_owned_by(key_name: &str, owners: &[String], target: &mut dyn ScenarioTarget) -> Result<Bytes, String> {
+fn key_with_replicas(
+    key_name: &str,
+    replicas: &[String],
+    target: &mut dyn ScenarioTarget,
+) -> Result<Bytes, String> {
     for number in 1..=CANDIDATES_MAX {
         let candidate = if number == 1 { key_name.to_owned() } else { format!("{key_name}~{number}") };
-        let found = target.owners(candidate.as_bytes());
-        let is_it = found.len() == owners.len()
-            && found.iter().zip(owners).all(|(node, name)| target.name(*node) == *name);
+        let found = target.replicas_of(candidate.as_bytes());
+        let is_it = found.len() == replicas.len()
+            && found.iter().zip(replicas).all(|(node, name)| target.name(*node) == *name);
         if is_it {
             return Ok(Bytes::from(candidate));
         }
     }
-    Err(format!("cannot find a key for {key_name} whose replicas are {}, in this order", owners.join(", ")))
+    Err(format!("cannot find a key for {key_name} whose replicas are {}, in this order", replicas.join(", ")))
 }
 
 fn name_of(problem: &Problem) -> &'static str {

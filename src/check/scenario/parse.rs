@@ -21,7 +21,7 @@ use starling_core::units::{self, Bare, Kind};
 
 use self::requests::client_request;
 use super::command::{self, Command, VERBS};
-use super::script::{ClientOperation, ClientRequest, KeyOwners, Scenario, Step, StepAction, StepStart};
+use super::script::{ClientOperation, ClientRequest, KeyReplicas, Scenario, Step, StepAction, StepStart};
 use super::zones::{ZoneList, Zones};
 
 mod expectations;
@@ -145,14 +145,14 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             let key = words.word("a key")?.text;
             words.literal("owned")?;
             words.literal("by")?;
-            let (owners, at) = words.node_list(&scenario.names())?;
-            let count = scenario.owners();
-            if owners.len() != count {
+            let (replicas, at) = words.node_list(&scenario.names())?;
+            let count = scenario.replica_count();
+            if replicas.len() != count {
                 let message =
-                    format!("is given {} replicas, but keys in this scenario have {count}", owners.len());
+                    format!("is given {} replicas, but keys in this scenario have {count}", replicas.len());
                 return Err(words.error(at, &format!("{key} {message}")));
             }
-            scenario.keys.push(KeyOwners { key, owners });
+            scenario.keys.push(KeyReplicas { key, replicas });
         }
         "at" => {
             let word = words.quantity(Kind::Span, "a time such as 5s")?;

@@ -124,7 +124,7 @@ impl ScenarioRun<'_> {
             text += &format!("; zone {zone} has {}", zones.nodes_in(zone).join(", "));
         }
         for owned in &scenario.keys {
-            text += &format!("; {} is owned by {}", owned.key, owned.owners.join(", "));
+            text += &format!("; {} is owned by {}", owned.key, owned.replicas.join(", "));
         }
         self.write_line(&text);
     }
@@ -251,18 +251,18 @@ impl ScenarioRun<'_> {
     fn report_disk_changes(&mut self) {
         let mut lines = Vec::new();
         for (key_name, key) in self.clients.keys() {
-            let owners = self.target.owners(&key);
-            let Some(contents) = self.target.contents(&key, &owners) else { break };
-            let nothing_yet = || vec![ReplicaContent::Nothing; owners.len()];
+            let replicas = self.target.replicas_of(&key);
+            let Some(contents) = self.target.contents(&key, &replicas) else { break };
+            let nothing_yet = || vec![ReplicaContent::Nothing; replicas.len()];
             let before = self.shown.entry(key_name.clone()).or_insert_with(nothing_yet);
             if *before == contents {
                 continue;
             }
             before.clone_from(&contents);
-            let show = |(owner, held): (&starling_core::id::NodeId, &ReplicaContent)| {
-                format!("{} {}", self.target.name(*owner), report_text::content(held))
+            let show = |(replica, held): (&starling_core::id::NodeId, &ReplicaContent)| {
+                format!("{} {}", self.target.name(*replica), report_text::content(held))
             };
-            let all: Vec<String> = owners.iter().zip(&contents).map(show).collect();
+            let all: Vec<String> = replicas.iter().zip(&contents).map(show).collect();
             lines.push(report_text::detail(&key_name, &all.join(" | ")));
         }
         if let Some(latest) = self.reports.back_mut() {
@@ -330,7 +330,7 @@ impl ScenarioRun<'_> {
             if is_equal && is_read {
                 let final_reads = self.clients.history.final_reads.get(key);
                 let record =
-                    final_reads.and_then(|final_reads| final_reads.owners.first()?.1.clone()).flatten();
+                    final_reads.and_then(|final_reads| final_reads.replicas.first()?.1.clone()).flatten();
                 let held = super::clients::content_of(record.as_ref());
                 return self.write_line(&report_text::detail(
                     key_name,

@@ -29,7 +29,7 @@ pub struct Scenario {
     /// The zones of the initial nodes. Default none.
     pub zones: ZoneList,
     /// The keys that are pinned to particular replicas.
-    pub keys: Vec<KeyOwners>,
+    pub keys: Vec<KeyReplicas>,
     pub steps: Vec<Step>,
 }
 
@@ -38,11 +38,11 @@ pub struct Scenario {
 /// Placement depends on random node IDs, so the runner searches for a key with these replicas once the
 /// cluster is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyOwners {
+pub struct KeyReplicas {
     /// The name in the script.
     pub key: String,
     /// The replicas, in preference order.
-    pub owners: Vec<String>,
+    pub replicas: Vec<String>,
 }
 
 /// A step and its expected results.
@@ -102,7 +102,7 @@ pub enum DiskState {
     Well,
     /// A bit flips in the log while the node is down. The bit is never at the very end of the log, because
     /// corruption there could be mistaken for a torn write.
-    Damaged,
+    Corrupt,
 }
 
 /// A client request in a script.
@@ -251,12 +251,12 @@ impl Scenario {
 
     /// The initial number of replicas per key, capped at the number of nodes.
     #[must_use]
-    pub fn owners(&self) -> usize {
+    pub fn replica_count(&self) -> usize {
         self.replicas.get().min(usize::from(self.nodes))
     }
 
     /// The number of replicas per key after each step.
-    pub fn owners_by_step(&self) -> impl Iterator<Item = usize> {
+    pub fn replicas_by_step(&self) -> impl Iterator<Item = usize> {
         let mut members: BTreeSet<String> = self.names().into_iter().take(self.nodes.into()).collect();
         let mut replicas = self.replicas;
         self.steps.iter().map(move |step| {

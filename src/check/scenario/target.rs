@@ -123,7 +123,7 @@ pub trait ScenarioTarget {
     fn now(&mut self) -> Duration;
 
     /// A key's replicas, in preference order.
-    fn owners(&mut self, key: &[u8]) -> Vec<NodeId>;
+    fn replicas_of(&mut self, key: &[u8]) -> Vec<NodeId>;
 
     fn name(&mut self, node: NodeId) -> String;
 
@@ -140,7 +140,7 @@ pub trait ScenarioTarget {
     fn next_reply(&mut self, until: Option<Duration>) -> Option<(usize, Reply)>;
 
     /// The key's contents on these nodes' disks, or `None` if the target cannot inspect disks.
-    fn contents(&mut self, key: &[u8], owners: &[NodeId]) -> Option<Vec<ReplicaContent>>;
+    fn contents(&mut self, key: &[u8], replicas: &[NodeId]) -> Option<Vec<ReplicaContent>>;
 
     /// Called just before the step with this number starts. The number after the last step means the final
     /// checks. `keys` maps the script's key names to actual keys.

@@ -25,7 +25,8 @@ pub struct RingSnapshot {
 pub struct Placement {
     members: Vec<String>,
     /// One character per replica, slot by slot: the character `'0'` plus the replica's index in `members`.
-    owners: String,
+    #[serde(rename = "owners")]
+    replicas: String,
 }
 
 /// A cluster's latest ring version, and every placement it has had.
@@ -78,14 +79,14 @@ impl Rings {
     /// Computes the placement with this zero-based number.
     #[must_use]
     pub fn placement(&self, number: usize) -> Option<Placement> {
-        let (members, replicas) = self.placements.get(number)?;
-        let ring = Ring::build(members.as_slice(), *replicas);
+        let (members, replica_count) = self.placements.get(number)?;
+        let ring = Ring::build(members.as_slice(), *replica_count);
         let characters: BTreeMap<NodeId, char> = members.ids().zip('0'..).collect();
         let name = |id: NodeId| self.names.get(&id).cloned().unwrap_or_else(|| id.to_string());
         Some(Placement {
             members: members.ids().map(name).collect(),
-            owners: Slot::all()
-                .flat_map(|slot| ring.owners(slot))
+            replicas: Slot::all()
+                .flat_map(|slot| ring.replicas_of(slot))
                 .filter_map(|id| characters.get(id))
                 .collect(),
         })

@@ -1,7 +1,7 @@
 //! The state of a cluster, for the commands that show it or wait for it to change.
 
 pub(crate) mod copying;
-pub(crate) mod owners;
+pub(crate) mod replicas;
 pub(crate) mod ring_change;
 pub(crate) mod status;
 pub(crate) mod wait;

@@ -73,8 +73,8 @@ fn has_lost_ring_vote(status: &Status) -> bool {
 }
 
 pub(crate) fn is_well(status: &Status) -> bool {
-    let is_refilling = counter(status, "slots_refilling").is_some_and(|slots| slots > 0);
-    let is_recovering = is_refilling || has_lost_ring_vote(status);
+    let is_rebuilding = counter(status, "slots_refilling").is_some_and(|slots| slots > 0);
+    let is_recovering = is_rebuilding || has_lost_ring_vote(status);
     status.waiting_for.is_none() && !is_recovering && disk_full_note(status).is_none()
 }
 

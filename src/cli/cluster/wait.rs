@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use starling_client::{Client, ConnectOptions};
 
-use super::owners::Owners;
+use super::replicas::ReplicaStates;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until all owners are ready, reach each other, and have caught up. See [`wait_for`] for
+/// Waits until all replicas are ready, reach each other, and have caught up. See [`wait_for`] for
 /// `keep_waiting`.
 pub(crate) fn wait_until_caught_up(
     options: &ConnectOptions,
@@ -18,7 +18,7 @@ pub(crate) fn wait_until_caught_up(
 ) -> Result<(), String> {
     wait_for(options, timeout, Duration::ZERO, keep_waiting, |client| {
         let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
-        Owners::ask(client, &topology).check_caught_up()
+        ReplicaStates::ask(client, &topology).check_caught_up()
     })
 }
 

@@ -22,7 +22,7 @@ use crate::requests::session::Session;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The hash space is divided into 16384 slots. A key's hash determines its slot, and the ring assigns each \
-slot to N nodes, its replicas (also called owners).
+slot to N nodes, its replicas.
 
 Examples:
   starling ring --lab ./lab
@@ -64,7 +64,8 @@ fn changing(client: &Client) -> Option<String> {
 struct KeyJson {
     key: Text,
     slot: u16,
-    owners: Vec<String>,
+    #[serde(rename = "owners")]
+    replicas: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -91,19 +92,19 @@ pub(crate) fn render(
     let view = RingView::build(cluster, topology.replicas, entries).ok_or("the ring has no members yet")?;
     let names = NodeNames::of_members(&topology.members);
     Ok(match key {
-        Some(key) => owners(view.ring(), key, &names, shown),
+        Some(key) => replicas(view.ring(), key, &names, shown),
         None => shares(view.ring(), &names, shown.json),
     })
 }
 
-fn owners(ring: &Ring, key: &[u8], names: &NodeNames, shown: OutputOptions) -> String {
+fn replicas(ring: &Ring, key: &[u8], names: &NodeNames, shown: OutputOptions) -> String {
     let slot = Slot::of_key(key);
     // In preference-list order.
-    let owners: Vec<String> = ring.owners(slot).iter().map(|node| names.of(*node)).collect();
+    let replicas: Vec<String> = ring.replicas_of(slot).iter().map(|node| names.of(*node)).collect();
     if shown.json {
-        to_line(&KeyJson { key: Text::of(key, shown.base64), slot: slot.get(), owners })
+        to_line(&KeyJson { key: Text::of(key, shown.base64), slot: slot.get(), replicas })
     } else {
-        format!("{}: slot {slot}, owned by {}", text::shown(key, shown.base64), owners.join(", "))
+        format!("{}: slot {slot}, owned by {}", text::shown(key, shown.base64), replicas.join(", "))
     }
 }
 
@@ -191,9 +192,9 @@ mod tests {
     #[test]
     fn key_has_a_slot_and_three_replicas() {
         let (ring, names) = ring();
-        let json = owners(&ring, b"k", &names, OutputOptions { json: true, base64: false });
+        let json = replicas(&ring, b"k", &names, OutputOptions { json: true, base64: false });
         let slot = Slot::of_key(b"k");
         assert!(json.starts_with(&format!(r#"{{"key":"k","slot":{slot},"owners":["n"#)), "{json}");
-        assert!(owners(&ring, b"k", &names, OutputOptions::default()).starts_with("k: slot "));
+        assert!(replicas(&ring, b"k", &names, OutputOptions::default()).starts_with("k: slot "));
     }
 }

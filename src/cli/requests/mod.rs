@@ -2,7 +2,7 @@
 
 pub(crate) mod answer;
 pub(crate) mod atomic;
+pub(crate) mod gc_status;
 pub(crate) mod key_list;
 pub(crate) mod oneshot;
-pub(crate) mod reaping;
 pub(crate) mod session;

@@ -178,8 +178,8 @@ fn replica_table(explained: &Explanation, names: &NodeNames, base64: bool) -> St
         ]);
     }
     let mut text = format!("slot {}\n{}", explained.slot, columns.text());
-    if let Some(reaping) = &explained.reaping {
-        text += &format!("\n{}", super::reaping::sentence(reaping, names));
+    if let Some(gc_status) = &explained.reaping {
+        text += &format!("\n{}", super::gc_status::sentence(gc_status, names));
     }
     text
 }

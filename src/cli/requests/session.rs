@@ -25,7 +25,7 @@ use crate::output::node_names::{NodeNames, find_member};
 
 /// How long an interactive operation waits when too few replicas are available, unless a deadline was given.
 /// Scripts wait until the default deadline instead, because nodes may need 2 s to reconnect after `heal`.
-const INTERACTIVE_OWNER_WAIT: Duration = Duration::from_secs(1);
+const INTERACTIVE_REPLICA_WAIT: Duration = Duration::from_secs(1);
 
 /// How often a running operation checks whether it was interrupted.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -120,7 +120,7 @@ impl Session {
     }
 
     /// Runs one operation. `is_interactive` marks it as interactive, so that it fails sooner if too few
-    /// replicas are available; see [`INTERACTIVE_OWNER_WAIT`].
+    /// replicas are available; see [`INTERACTIVE_REPLICA_WAIT`].
     pub(crate) fn run(&mut self, operation: &Operation, is_interactive: bool) -> Answer {
         let client = match self.client_for(&operation.options) {
             Ok(client) => client,
@@ -156,7 +156,7 @@ impl Session {
 
     fn wait_for_owners(&self, options: &Options, is_interactive: bool) -> Duration {
         let has_deadline = self.has_deadline || options.deadline.is_some();
-        if is_interactive && !has_deadline { INTERACTIVE_OWNER_WAIT } else { Duration::MAX }
+        if is_interactive && !has_deadline { INTERACTIVE_REPLICA_WAIT } else { Duration::MAX }
     }
 
     /// Refreshes the names if a result contains an unknown node.

@@ -59,7 +59,7 @@ impl fmt::Debug for ClusterSecret {
 #[derive(Clone, Copy, Debug)]
 pub struct Keyring<'a> {
     /// The secret generated at bootstrap.
-    pub founding: &'a ClusterSecret,
+    pub bootstrap: &'a ClusterSecret,
     /// The secrets configured by the operator, where `None` means the bootstrap secret. If the list is empty,
     /// only the bootstrap secret is used.
     pub configured: &'a [Option<ClusterSecret>],
@@ -67,20 +67,20 @@ pub struct Keyring<'a> {
 
 impl Keyring<'_> {
     fn secrets(&self) -> impl Iterator<Item = &ClusterSecret> {
-        let configured = self.configured.iter().map(|secret| secret.as_ref().unwrap_or(self.founding));
-        configured.chain(self.configured.is_empty().then_some(self.founding))
+        let configured = self.configured.iter().map(|secret| secret.as_ref().unwrap_or(self.bootstrap));
+        configured.chain(self.configured.is_empty().then_some(self.bootstrap))
     }
 
     /// See [`ContextToken::seal`].
     #[must_use]
     pub fn sign(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
-        ContextToken::seal(context, key, self.secrets().next().unwrap_or(self.founding))
+        ContextToken::seal(context, key, self.secrets().next().unwrap_or(self.bootstrap))
     }
 
     /// See [`ContextToken::open`].
     pub fn open(&self, token: &ContextToken, key: &[u8]) -> Result<VersionVector, ContextError> {
         let mut opened = self.secrets().map(|secret| token.open(key, secret));
-        opened.find(|opened| *opened != Err(ContextError::Damaged)).unwrap_or(Err(ContextError::Damaged))
+        opened.find(|opened| *opened != Err(ContextError::Corrupt)).unwrap_or(Err(ContextError::Corrupt))
     }
 }
 
@@ -104,7 +104,8 @@ pub enum ContextError {
         "the context is corrupt, forged or from another cluster, or its signing secret was replaced; read \
          the key again to get a new context"
     )]
-    Damaged,
+    #[serde(rename = "Damaged")]
+    Corrupt,
 }
 
 const VERSION: u8 = 1;
@@ -129,21 +130,21 @@ impl ContextToken {
     pub fn open(&self, key: &[u8], secret: &ClusterSecret) -> Result<VersionVector, ContextError> {
         let bytes = &self.0;
         if bytes.len() < HEADER + TAG || bytes[0] != VERSION || bytes[1] != secret.key_id {
-            return Err(ContextError::Damaged);
+            return Err(ContextError::Corrupt);
         }
         let (body, seal) = bytes.split_at(bytes.len() - TAG);
         // Compare in constant time, so that timing does not reveal how much of a forged MAC is correct.
         let difference = tag(body, secret).iter().zip(seal).fold(0, |sum, (a, b)| sum | (a ^ b));
         planted!(ForgedContext => let difference = 0);
         if difference != 0 {
-            return Err(ContextError::Damaged);
+            return Err(ContextError::Corrupt);
         }
         let is_of_key = body[2..HEADER] == xxh3_64(key).to_le_bytes();
         planted!(ContextOfAnotherKey => let is_of_key = true);
         if !is_of_key {
             return Err(ContextError::AnotherKey);
         }
-        codec::decode(&body[HEADER..]).map_err(|_| ContextError::Damaged)
+        codec::decode(&body[HEADER..]).map_err(|_| ContextError::Corrupt)
     }
 
     /// Decodes the version vector without verifying the MAC. For use by clients, which got the token from a
@@ -198,7 +199,7 @@ mod tests {
         assert_eq!(token.open(b"k1", &secret), Ok(context()));
         assert_eq!(token.open(b"k2", &secret), Err(ContextError::AnotherKey));
         let other = ClusterSecret::draw(&mut Rng::from_number(2));
-        assert_eq!(token.open(b"k1", &other), Err(ContextError::Damaged));
+        assert_eq!(token.open(b"k1", &other), Err(ContextError::Corrupt));
     }
 
     #[test]

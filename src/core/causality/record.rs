@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::short_list::ShortList;
 use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
 use crate::config::Limits;
-use crate::id::{Actor, ReapEpoch};
+use crate::id::{Actor, GcEpoch};
 use crate::time::WallTime;
 
 mod compaction;
@@ -91,14 +91,14 @@ pub struct Record {
 /// see [`encoding`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Parts {
-    epoch: ReapEpoch,
+    epoch: GcEpoch,
     context: VersionVector,
     siblings: ShortList<Sibling, 1>,
     operations: Operations,
     /// The expiry times of values that have one, sorted by dot.
     expiries: Vec<Expiry>,
     /// The dots of the siblings that are a counter's partial sums, sorted.
-    subtotals: Vec<Dot>,
+    partial_sums: Vec<Dot>,
     /// The Paxos state, if the key is or was a register.
     register: Option<Register>,
 }
@@ -207,7 +207,7 @@ impl Record {
     /// record that was read before that round is never merged into this one, because it may contain data that
     /// the round removed.
     #[must_use]
-    pub fn epoch(&self) -> ReapEpoch {
+    pub fn epoch(&self) -> GcEpoch {
         self.parts.epoch
     }
 
@@ -286,8 +286,8 @@ impl Record {
         match change {
             Change::Put(put) => Record::apply_put(put, stored),
             Change::Merge { record, own, age } => {
-                if age.predates_reap(stored) {
-                    return Applied::Refused(Refusal::Reaped);
+                if age.predates_gc(stored) {
+                    return Applied::Refused(Refusal::Collected);
                 }
                 let current = current();
                 let amnesia = current.has_lost_writes_of(*own, record);
@@ -315,10 +315,10 @@ impl Record {
     }
 
     fn apply_put(put: &Put, stored: Option<&Record>) -> Applied {
-        let predates_reap =
-            put.base.as_ref().is_some_and(|base| !base.is_empty()) && put.age.predates_reap(stored);
-        if predates_reap {
-            return Applied::Refused(Refusal::Reaped);
+        let predates_gc =
+            put.base.as_ref().is_some_and(|base| !base.is_empty()) && put.age.predates_gc(stored);
+        if predates_gc {
+            return Applied::Refused(Refusal::Collected);
         }
         let mut record = stored.cloned().unwrap_or_else(|| Record::empty_since(put.age.committed));
         let amnesia = put.base.as_ref().is_some_and(|base| record.has_lost_writes_of(put.dot.actor, base));
@@ -360,7 +360,7 @@ impl Record {
 
     /// Creates an empty record for an absent key. The key may have been garbage-collected in round `epoch`,
     /// so records read before that round will not be merged into the new record.
-    fn empty_since(epoch: ReapEpoch) -> Record {
+    fn empty_since(epoch: GcEpoch) -> Record {
         Record { parts: Arc::new(Parts { epoch, ..Parts::default() }) }
     }
 
@@ -380,7 +380,7 @@ impl Record {
     /// Applies an increment, put or delete.
     fn write(&mut self, put: &Put) -> Result<(), Refusal> {
         match put.adds {
-            Some(by) => match self.refuses_addition(put) {
+            Some(by) => match self.refuses_increment(put) {
                 Some(refusal) => Err(refusal),
                 None => Arc::make_mut(&mut self.parts).add(put.dot, by),
             },
@@ -408,7 +408,7 @@ impl Record {
         let expiry = put.expires.map(|at| Expiry { dot: put.dot, at });
         planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));
         parts.settle_expiries(expiry.as_slice());
-        parts.settle_subtotals(&[]);
+        parts.settle_partial_sums(&[]);
     }
 
     /// Merges `other` into this record (the semilattice join). Returns whether this record changed.
@@ -467,7 +467,7 @@ impl Record {
         changed |= mine.supersede_all_attempts();
         mine.operations.prune();
         mine.settle_expiries(&theirs.expiries);
-        mine.settle_subtotals(&theirs.subtotals);
+        mine.settle_partial_sums(&theirs.partial_sums);
         changed | (mine.operations != marks)
     }
 

@@ -179,9 +179,9 @@ mod tests {
     use super::*;
     use crate::id::Place;
 
-    fn founded(ids: &[u64]) -> VersionedRing {
+    fn bootstrapped(ids: &[u64]) -> VersionedRing {
         let members = ids.iter().map(|id| RingMember::new(NodeId(*id))).collect();
-        VersionedRing::founded(RingMembers::new(members).unwrap())
+        VersionedRing::bootstrapped(RingMembers::new(members).unwrap())
     }
 
     fn applied(ring: &VersionedRing, edits: &[RingEdit]) -> Result<Option<VersionedRing>, BadEdit> {
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn several_edits_form_one_change_and_are_idempotent() {
-        let ring = founded(&[1, 2, 3]);
+        let ring = bootstrapped(&[1, 2, 3]);
         let edits = [
             RingEdit::Add { node: NodeId(4) },
             RingEdit::Remove { node: NodeId(1), is_lost: false },
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn removing_a_former_member_as_lost_stops_waiting_for_its_handoff() {
         let remove = |is_lost| [RingEdit::Remove { node: NodeId(1), is_lost }];
-        let left = finish(&applied(&founded(&[1, 2]), &remove(false)).unwrap().unwrap());
+        let left = finish(&applied(&bootstrapped(&[1, 2]), &remove(false)).unwrap().unwrap());
         let released = applied(&left, &remove(true)).unwrap().unwrap();
         assert!(left.can_precede(&released) && released.is_lost(NodeId(1)));
         assert_eq!(applied(&released, &remove(true)), Ok(None));
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn forced_removal_of_a_majority_needs_all_remaining_members() {
-        let ring = founded(&[1, 2, 3, 4, 5]);
+        let ring = bootstrapped(&[1, 2, 3, 4, 5]);
         let give_up = |nodes: &[u64]| -> Vec<RingEdit> {
             nodes.iter().map(|node| RingEdit::GiveUp { node: NodeId(*node) }).collect()
         };
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn invalid_edits_are_rejected() {
-        let ring = founded(&[1, 2]);
+        let ring = bootstrapped(&[1, 2]);
         let replace = |old, new| RingEdit::Replace { old: NodeId(old), new: NodeId(new), is_lost: true };
         for (edit, why) in [
             (RingEdit::Add { node: NodeId(9) }, BadEdit::CannotJoin(NodeId(9))),
@@ -260,7 +260,7 @@ mod tests {
         let set =
             |ring: &VersionedRing, count| apply(ring, three, &[RingEdit::Replicas(count)], |_| None).unwrap();
         let counts = |ring: &VersionedRing| (ring.replicas(three), ring.next_replicas(three));
-        let first = founded(&[1, 2, 3, 4, 5]);
+        let first = bootstrapped(&[1, 2, 3, 4, 5]);
         assert_eq!(set(&first, three), None);
         let preparing = set(&first, five).unwrap();
         assert!(first.can_precede(&preparing));

@@ -84,7 +84,7 @@ pub struct Phase {
 }
 
 impl Phase {
-    /// The phase that bootstrap gives every initial member ("founder").
+    /// The phase that bootstrap gives every initial member.
     pub const FOUNDED: Phase = Phase { generation: 1, stage: Stage::Active };
 
     /// The phase of a node that has left the ring permanently. Its name can be reused.

@@ -34,7 +34,7 @@ use ranking::Ranking;
 use share::{PlacementTargets, SHARE_BITS};
 
 use super::member::RingMember;
-use super::owner_lists::OwnerLists;
+use super::replica_lists::ReplicaLists;
 use super::replicas::Replicas;
 use super::slot::{SLOTS, Slot};
 use super::slot_set::SlotSet;
@@ -63,7 +63,7 @@ pub struct Ring {
     caps: Vec<u32>,
     loads: Vec<u32>,
     slots: Vec<SlotSet>,
-    pub(super) owners: OwnerLists,
+    pub(super) lists: ReplicaLists,
 }
 
 impl Ring {
@@ -84,16 +84,16 @@ impl Ring {
         let ranking = Ranking::new(&seeds, &rate::rates(&seeds, &targets), &targets);
         let caps = caps(&targets, &seeds);
         let selection = selection::select(&ranking, &targets, &caps);
-        let owners =
-            OwnerLists::new(&Vec::from_iter(selection.owners.iter().map(|member| members[*member].node)));
+        let lists =
+            ReplicaLists::new(&Vec::from_iter(selection.replicas.iter().map(|member| members[*member].node)));
         let mut slots = vec![SlotSet::new(); members.len()];
-        let per_slot = selection.owners.len() / usize::from(SLOTS);
+        let per_slot = selection.replicas.len() / usize::from(SLOTS);
         for slot in Slot::all() {
-            for member in &selection.owners[slot.index() * per_slot..][..per_slot] {
+            for member in &selection.replicas[slot.index() * per_slot..][..per_slot] {
                 slots[*member].insert(slot);
             }
         }
-        Ring { replicas, members, by_node, targets, ranking, caps, loads: selection.loads, slots, owners }
+        Ring { replicas, members, by_node, targets, ranking, caps, loads: selection.loads, slots, lists }
     }
 
     /// Whether this ring was built from these members.
@@ -109,21 +109,21 @@ impl Ring {
     /// The min(N, members) replicas of a slot. The first has the cheapest bid and is the natural coordinator.
     #[must_use]
     #[inline]
-    pub fn owners(&self, slot: Slot) -> &[NodeId] {
-        self.owners.of(slot)
+    pub fn replicas_of(&self, slot: Slot) -> &[NodeId] {
+        self.lists.of(slot)
     }
 
     /// The replicas of a key.
     #[must_use]
-    pub fn owners_of_key(&self, key: &[u8]) -> &[NodeId] {
-        self.owners(Slot::of_key(key))
+    pub fn replicas_of_key(&self, key: &[u8]) -> &[NodeId] {
+        self.replicas_of(Slot::of_key(key))
     }
 
     /// Whether the node is a replica of the slot.
     #[must_use]
     #[inline]
-    pub fn owns(&self, node: NodeId, slot: Slot) -> bool {
-        self.owners(slot).contains(&node)
+    pub fn replicates(&self, node: NodeId, slot: Slot) -> bool {
+        self.replicas_of(slot).contains(&node)
     }
 
     /// The replication factor N. Slots have fewer replicas if there are fewer than N members.

@@ -10,21 +10,21 @@ pub struct Preference {
     /// The node at this position.
     pub node: NodeId,
     /// True for a replica; false for a node that only holds hints for unreachable replicas.
-    pub owner: bool,
+    pub replica: bool,
 }
 
 impl Ring {
     /// All members, in the order in which a coordinator should try them for this slot: the replicas as in
-    /// [`Ring::owners`], then the others, cheapest bid first. If a replica left the ring, the first of the
+    /// [`Ring::replicas_of`], then the others, cheapest bid first. If a replica left the ring, the first of the
     /// others would take its place, load caps permitting.
     ///
     /// This ranks every member, which takes tens of microseconds with 1,000 members, so call it only when a
     /// replica is unavailable.
     #[must_use]
     pub fn preference(&self, slot: Slot) -> Vec<Preference> {
-        let owners = self.owners(slot);
-        let fallbacks = self.ranked(slot).filter(|node| !owners.contains(node));
-        let owners = owners.iter().map(|node| Preference { node: *node, owner: true });
-        owners.chain(fallbacks.map(|node| Preference { node, owner: false })).collect()
+        let replicas = self.replicas_of(slot);
+        let fallbacks = self.ranked(slot).filter(|node| !replicas.contains(node));
+        let replicas = replicas.iter().map(|node| Preference { node: *node, replica: true });
+        replicas.chain(fallbacks.map(|node| Preference { node, replica: false })).collect()
     }
 }

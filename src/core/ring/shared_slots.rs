@@ -27,11 +27,11 @@ impl SharedSlots {
     /// Computes the slots that `own` shares with each other node. A slot does not count if both nodes are still
     /// acquiring it, since neither has anything to offer.
     pub(super) fn of(own: NodeId, view: &RingView) -> impl Iterator<Item = (NodeId, SharedSlots)> {
-        let (held, owned) = (view.held_slots(own), view.owned_slots(own));
+        let (held, owned) = (view.held_slots(own), view.replicated_slots(own));
         let slots = view.representative_slots().filter(|slot| held.contains(*slot));
         let peers: BTreeSet<NodeId> = slots.flat_map(|slot| view.holders(slot)).copied().collect();
         peers.into_iter().filter(move |peer| *peer != own).filter_map(move |peer| {
-            let slots = view.held_slots(peer) & &held & &(view.owned_slots(peer) | &owned);
+            let slots = view.held_slots(peer) & &held & &(view.replicated_slots(peer) | &owned);
             let mut hashed = vec![[0; 10]; slots.len()];
             for (bytes, slot) in hashed.iter_mut().zip(slots.iter()) {
                 bytes[..2].copy_from_slice(&slot.get().to_le_bytes());

@@ -31,11 +31,11 @@ impl SlotGroups {
     pub(super) fn new(old: &Ring, new: &Ring) -> SlotGroups {
         let mut groups = Vec::new();
         // The groups found so far, by old list and then by new list.
-        let mut known = vec![BTreeMap::new(); old.owners.distinct().count()];
+        let mut known = vec![BTreeMap::new(); old.lists.distinct().count()];
         let index_of = |slot: Slot| {
-            *known[old.owners.number_of(slot)].entry(new.owners.number_of(slot)).or_insert_with(|| {
-                let added = new.owners(slot).iter().filter(|node| !old.owns(**node, slot));
-                let holders = old.owners(slot).iter().chain(added).copied().collect();
+            *known[old.lists.number_of(slot)].entry(new.lists.number_of(slot)).or_insert_with(|| {
+                let added = new.replicas_of(slot).iter().filter(|node| !old.replicates(**node, slot));
+                let holders = old.replicas_of(slot).iter().chain(added).copied().collect();
                 groups.push(SlotGroup { first: slot, holders });
                 // There are no more groups than slots.
                 groups.len() as u16 - 1

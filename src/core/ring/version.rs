@@ -190,12 +190,12 @@ pub enum BadRingChange {
 }
 
 impl VersionedRing {
-    /// Version 1, consisting of the cluster's initial members ("founders").
+    /// Version 1, consisting of the cluster's initial members.
     #[must_use]
-    pub fn founded(founders: RingMembers) -> VersionedRing {
+    pub fn bootstrapped(initial_members: RingMembers) -> VersionedRing {
         VersionedRing {
             version: RingVersion::FIRST,
-            members: founders,
+            members: initial_members,
             stage: RingStage::Stable,
             retired: Vec::new(),
             handing_over: Vec::new(),
@@ -469,9 +469,9 @@ impl VersionedRing {
 /// intersect every majority. The replicas in `given_up` were force-removed and cannot be read. If that leaves
 /// too few, all the remaining replicas must be read.
 #[must_use]
-pub fn enough_owners(owners: &[NodeId], given_up: &[NodeId]) -> usize {
-    let left = owners.iter().filter(|owner| !given_up.contains(owner)).count();
-    left.min(owners.len() - owners.len() / 2)
+pub fn enough_replicas(replicas: &[NodeId], given_up: &[NodeId]) -> usize {
+    let left = replicas.iter().filter(|replica| !given_up.contains(replica)).count();
+    left.min(replicas.len() - replicas.len() / 2)
 }
 
 /// Adds nodes to a sorted list without duplicates.
@@ -491,31 +491,37 @@ mod tests {
 
     #[test]
     fn a_change_goes_through_its_stages_and_can_be_cancelled() {
-        let founded = VersionedRing::founded(members(&[3, 1, 2]));
-        let preparing = founded.prepare(members(&[1, 2, 4])).unwrap();
+        let bootstrapped = VersionedRing::bootstrapped(members(&[3, 1, 2]));
+        let preparing = bootstrapped.prepare(members(&[1, 2, 4])).unwrap();
         let joint = preparing.enter_joint().unwrap();
         let finished = joint.finish().unwrap();
         assert_eq!((finished.version(), finished.members()), (RingVersion(4), &members(&[1, 2, 4])));
-        for (before, after) in [(&founded, &preparing), (&preparing, &joint), (&joint, &finished)] {
+        for (before, after) in [(&bootstrapped, &preparing), (&preparing, &joint), (&joint, &finished)] {
             assert!(before.can_precede(after) && !after.can_precede(before));
             assert!(!before.can_precede(before));
         }
-        assert!(!founded.can_precede(&joint), "a stage cannot be skipped");
+        assert!(!bootstrapped.can_precede(&joint), "a stage cannot be skipped");
         for changing in [&preparing, &joint] {
             let cancelled = changing.cancel().unwrap();
             assert!(changing.can_precede(&cancelled));
-            assert_eq!((cancelled.members(), cancelled.stage()), (founded.members(), &RingStage::Stable));
+            assert_eq!(
+                (cancelled.members(), cancelled.stage()),
+                (bootstrapped.members(), &RingStage::Stable)
+            );
             assert_eq!(changing.prepare(members(&[1])), Err(BadRingChange::UnderWay));
         }
         assert!(
-            finished.cancel().is_none() && finished.finish().is_none() && founded.enter_joint().is_none()
+            finished.cancel().is_none()
+                && finished.finish().is_none()
+                && bootstrapped.enter_joint().is_none()
         );
     }
 
     #[test]
     fn removed_node_cannot_rejoin_with_the_same_id() {
-        let founded = VersionedRing::founded(members(&[1, 2, 3]));
-        let without = founded.prepare(members(&[1, 2])).unwrap().enter_joint().unwrap().finish().unwrap();
+        let bootstrapped = VersionedRing::bootstrapped(members(&[1, 2, 3]));
+        let without =
+            bootstrapped.prepare(members(&[1, 2])).unwrap().enter_joint().unwrap().finish().unwrap();
         assert_eq!(without.prepare(members(&[1, 2, 3])), Err(BadRingChange::Retired(NodeId(3))));
         assert_eq!(without.prepare(members(&[1, 2])), Err(BadRingChange::NoChange));
         assert!(without.prepare(members(&[1, 2, 4])).is_ok());
@@ -523,9 +529,9 @@ mod tests {
 
     #[test]
     fn former_member_is_tracked_until_its_records_are_no_longer_needed() {
-        let founded = VersionedRing::founded(members(&[1, 2, 3, 4]));
+        let bootstrapped = VersionedRing::bootstrapped(members(&[1, 2, 3, 4]));
         let (left, lost) = (NodeId(3), NodeId(4));
-        let preparing = founded.prepare_without(members(&[1, 2]), &[lost], &[]).unwrap();
+        let preparing = bootstrapped.prepare_without(members(&[1, 2]), &[lost], &[]).unwrap();
         assert!(!preparing.is_released(lost), "it is a member until the change has ended");
         assert!(preparing.cancel().unwrap().lost.is_empty());
         let finished = preparing.enter_joint().unwrap().finish().unwrap();
@@ -536,13 +542,13 @@ mod tests {
         );
         assert_eq!(released.release(&[left], false), None);
         assert_eq!(finished.release(&[NodeId(1)], true), None, "a member keeps its records");
-        let wrong = founded.prepare_without(members(&[1, 2, 3, 4, 5]), &[lost], &[]);
+        let wrong = bootstrapped.prepare_without(members(&[1, 2, 3, 4, 5]), &[lost], &[]);
         assert_eq!(wrong, Err(BadRingChange::DoesNotLeave(lost)));
     }
 
     #[test]
     fn node_whose_join_was_cancelled_is_on_hold_until_admitted() {
-        let preparing = VersionedRing::founded(members(&[1])).prepare(members(&[1, 2, 3])).unwrap();
+        let preparing = VersionedRing::bootstrapped(members(&[1])).prepare(members(&[1, 2, 3])).unwrap();
         let called_off = preparing.call_off().unwrap();
         assert!(preparing.can_precede(&called_off) && called_off.is_on_hold(NodeId(2)));
         assert!(called_off.was_called_off_since(RingVersion::FIRST));

@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::entry::{Entry, Stage};
 use super::member::RingMember;
-use super::owner_sets::OwnerSets;
 use super::placement::Ring;
+use super::replica_sets::ReplicaSets;
 use super::replicas::Replicas;
 use super::shared_slots::SharedSlots;
 use super::slot::Slot;
@@ -49,16 +49,16 @@ struct RingState {
     /// placement.
     ring: Arc<Ring>,
     /// Present during a ring change.
-    change: Option<OwnerChange>,
+    change: Option<ReplicaChange>,
     /// The bytes that each member contributes to slot digests.
-    owner_bytes: BTreeMap<NodeId, OwnerBytes>,
+    replica_bytes: BTreeMap<NodeId, ReplicaBytes>,
     groups: SlotGroups,
     /// One digest per group.
     digests: Vec<SlotDigest>,
     /// For each member, the slots that it shares with every other member. Computed on first use.
     shared_slots: BTreeMap<NodeId, OnceLock<SharedWithOthers>>,
     /// The distinct replica sets, computed on first use.
-    owner_sets: OnceLock<Arc<OwnerSets>>,
+    replica_sets: OnceLock<Arc<ReplicaSets>>,
     /// A hash of all slot digests, computed on first use.
     digest: OnceLock<SlotDigest>,
     /// Lost members that the current ring change does not wait for.
@@ -67,7 +67,7 @@ struct RingState {
 
 /// Placement during a ring change.
 #[derive(Debug)]
-struct OwnerChange {
+struct ReplicaChange {
     /// The ring after the change.
     next: Arc<Ring>,
     /// The slots whose replica set changes.
@@ -76,20 +76,20 @@ struct OwnerChange {
     is_joint: bool,
 }
 
-impl OwnerChange {
-    fn new(present: &Ring, next: Arc<Ring>, is_joint: bool) -> OwnerChange {
+impl ReplicaChange {
+    fn new(present: &Ring, next: Arc<Ring>, is_joint: bool) -> ReplicaChange {
         let mut changed = SlotSet::new();
         for member in present.members().iter().chain(next.members()) {
             let (before, after) = (present.slots_of(member.node), next.slots_of(member.node));
             changed = changed | &(before.clone() - &after) | &(after - &before);
         }
-        OwnerChange { next, changed, is_joint }
+        ReplicaChange { next, changed, is_joint }
     }
 }
 
 /// The bytes that a replica contributes to slot digests: its id, its amnesia generation and, in ring version
 /// 1, its phase.
-type OwnerBytes = Vec<u8>;
+type ReplicaBytes = Vec<u8>;
 
 /// The slots that a node shares with each other node.
 type SharedWithOthers = Vec<(NodeId, Arc<SharedSlots>)>;
@@ -108,7 +108,7 @@ pub struct SlotView<'a> {
     /// See [`SlotDigest`].
     pub digest: SlotDigest,
     /// All replicas, in preference order.
-    owners: &'a [NodeId],
+    replicas: &'a [NodeId],
     /// The replica sets that must each provide a quorum. The second exists only in the joint stage.
     quorum_sets: (&'a [NodeId], Option<&'a [NodeId]>),
 }
@@ -119,7 +119,7 @@ impl<'a> SlotView<'a> {
     #[must_use]
     #[inline]
     pub fn read_set(&self) -> &'a [NodeId] {
-        self.owners
+        self.replicas
     }
 
     /// The replica sets that must each provide a quorum for a request: normally one, but two in the joint
@@ -132,8 +132,8 @@ impl<'a> SlotView<'a> {
     /// Whether `node` is a replica.
     #[must_use]
     #[inline]
-    pub fn is_owner(&self, node: NodeId) -> bool {
-        self.owners.contains(&node)
+    pub fn is_replica(&self, node: NodeId) -> bool {
+        self.replicas.contains(&node)
     }
 }
 
@@ -149,8 +149,8 @@ impl RingView {
         replicas: Replicas,
         entries: impl IntoIterator<Item = &'a Entry>,
     ) -> Option<RingView> {
-        let (members, owner_bytes) = ring_members(entries)?;
-        Some(RingView::assemble(cluster, replicas, (RingVersion::FIRST, &members, None), owner_bytes, &[]))
+        let (members, replica_bytes) = ring_members(entries)?;
+        Some(RingView::assemble(cluster, replicas, (RingVersion::FIRST, &members, None), replica_bytes, &[]))
     }
 
     /// Builds the view of a later ring version. `amnesia` returns each member's amnesia generation as stored
@@ -168,10 +168,10 @@ impl RingView {
             RingStage::Preparing { next } => Some((next.as_slice(), next_replicas, false)),
             RingStage::Joint { next } => Some((next.as_slice(), next_replicas, true)),
         };
-        let owner_bytes = |node: NodeId| [&node.0.to_le_bytes()[..], &amnesia(node).to_le_bytes()].concat();
-        let owner_bytes = ring.all_members().map(|node| (node, owner_bytes(node))).collect();
+        let replica_bytes = |node: NodeId| [&node.0.to_le_bytes()[..], &amnesia(node).to_le_bytes()].concat();
+        let replica_bytes = ring.all_members().map(|node| (node, replica_bytes(node))).collect();
         let members = ring.members().as_slice();
-        RingView::assemble(cluster, replicas, (ring.version(), members, next), owner_bytes, ring.given_up())
+        RingView::assemble(cluster, replicas, (ring.version(), members, next), replica_bytes, ring.given_up())
     }
 
     /// Builds a view, reusing a live view on this thread, or at least its rings, where possible.
@@ -179,7 +179,7 @@ impl RingView {
         cluster: ClusterId,
         replicas: Replicas,
         (version, members, next): (RingVersion, &[RingMember], Option<NextMembers<'_>>),
-        owner_bytes: BTreeMap<NodeId, OwnerBytes>,
+        replica_bytes: BTreeMap<NodeId, ReplicaBytes>,
         given_up: &[NodeId],
     ) -> RingView {
         let in_use: Vec<Arc<RingState>> = VIEWS_IN_USE.with_borrow_mut(|views| {
@@ -188,13 +188,13 @@ impl RingView {
         });
         let is_same = |view: &&Arc<RingState>| {
             // The version determines the stage, so the stage need not be compared.
-            let next_of = |change: &OwnerChange| {
+            let next_of = |change: &ReplicaChange| {
                 next.is_some_and(|(next, replicas, _)| {
                     change.next.replicas() == replicas && change.next.is_of(next)
                 })
             };
             (view.cluster, view.version, view.ring.replicas()) == (cluster, version, replicas)
-                && view.owner_bytes == owner_bytes
+                && view.replica_bytes == replica_bytes
                 && view.ring.is_of(members)
                 && view.change.as_ref().map_or(next.is_none(), next_of)
         };
@@ -209,23 +209,23 @@ impl RingView {
             same.map_or_else(|| Arc::new(Ring::build(members, replicas)), Arc::clone)
         };
         let ring = ring_of(members, replicas);
-        let change =
-            next.map(|(next, replicas, is_joint)| OwnerChange::new(&ring, ring_of(next, replicas), is_joint));
+        let change = next
+            .map(|(next, replicas, is_joint)| ReplicaChange::new(&ring, ring_of(next, replicas), is_joint));
         let joint = change.as_ref().filter(|change| change.is_joint).map(|change| &*change.next);
         let groups = SlotGroups::new(&ring, change.as_ref().map_or(&ring, |change| &change.next));
-        let digests = digests(cluster, version, &ring, joint, &groups, &owner_bytes);
-        let shared_slots = owner_bytes.keys().map(|node| (*node, OnceLock::new())).collect();
+        let digests = digests(cluster, version, &ring, joint, &groups, &replica_bytes);
+        let shared_slots = replica_bytes.keys().map(|node| (*node, OnceLock::new())).collect();
         let given_up = given_up.to_vec();
         let view = Arc::new(RingState {
             cluster,
             version,
             ring,
             change,
-            owner_bytes,
+            replica_bytes,
             groups,
             digests,
             shared_slots,
-            owner_sets: OnceLock::new(),
+            replica_sets: OnceLock::new(),
             digest: OnceLock::new(),
             given_up,
         });
@@ -237,7 +237,7 @@ impl RingView {
     #[must_use]
     pub fn is_current(&self, version: RingVersion, amnesia: impl Fn(NodeId) -> u32) -> bool {
         self.0.version == version
-            && self.0.owner_bytes.iter().all(|(node, bytes)| bytes.ends_with(&amnesia(*node).to_le_bytes()))
+            && self.0.replica_bytes.iter().all(|(node, bytes)| bytes.ends_with(&amnesia(*node).to_le_bytes()))
     }
 
     /// The version of the ring.
@@ -255,15 +255,15 @@ impl RingView {
 
     /// The number of replicas per slot. During a change, the smaller of the old and the new number.
     #[must_use]
-    pub fn fewest_owners(&self) -> usize {
+    pub fn fewest_replicas(&self) -> usize {
         let next = self.0.change.as_ref().map(|change| &change.next);
-        let owners = |ring: &Arc<Ring>| ring.members().len().min(ring.replicas().get());
-        std::iter::once(&self.0.ring).chain(next).map(owners).min().unwrap_or_default()
+        let replicas = |ring: &Arc<Ring>| ring.members().len().min(ring.replicas().get());
+        std::iter::once(&self.0.ring).chain(next).map(replicas).min().unwrap_or_default()
     }
 
     /// The union of the members before and after the current change.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.0.owner_bytes.keys().copied()
+        self.0.replica_bytes.keys().copied()
     }
 
     /// The lost members that the current change removes without waiting for them.
@@ -287,8 +287,11 @@ impl RingView {
     /// The replicas of a slot after the current change, or its current replicas if the ring is stable.
     #[must_use]
     #[inline]
-    pub fn next_owners(&self, slot: Slot) -> &[NodeId] {
-        self.0.change.as_ref().map_or_else(|| self.0.ring.owners(slot), |change| change.next.owners(slot))
+    pub fn next_replicas(&self, slot: Slot) -> &[NodeId] {
+        self.0
+            .change
+            .as_ref()
+            .map_or_else(|| self.0.ring.replicas_of(slot), |change| change.next.replicas_of(slot))
     }
 
     /// The slots whose replica set the current change modifies.
@@ -297,13 +300,13 @@ impl RingView {
         self.0.change.as_ref().map(|change| change.changed.clone()).unwrap_or_default()
     }
 
-    /// The slots for which requests use `node` as a replica; see [`SlotView::is_owner`].
+    /// The slots for which requests use `node` as a replica; see [`SlotView::is_replica`].
     #[must_use]
-    pub fn owned_slots(&self, node: NodeId) -> SlotSet {
+    pub fn replicated_slots(&self, node: NodeId) -> SlotSet {
         if self.is_joint() { self.held_slots(node) } else { self.0.ring.slots_of(node) }
     }
 
-    /// The slots that `node` stores after the current change; see [`next_owners`](RingView::next_owners).
+    /// The slots that `node` stores after the current change; see [`next_replicas`](RingView::next_replicas).
     #[must_use]
     pub fn next_slots(&self, node: NodeId) -> SlotSet {
         self.0.change.as_ref().map_or(&self.0.ring, |change| &change.next).slots_of(node)
@@ -333,12 +336,12 @@ impl RingView {
     #[must_use]
     #[inline]
     pub fn slot(&self, slot: Slot) -> SlotView<'_> {
-        let (digest, present) = (self.digest_of(slot), self.0.ring.owners(slot));
+        let (digest, present) = (self.digest_of(slot), self.0.ring.replicas_of(slot));
         let Some(change) = self.0.change.as_ref().filter(|change| change.is_joint) else {
-            return SlotView { slot, digest, owners: present, quorum_sets: (present, None) };
+            return SlotView { slot, digest, replicas: present, quorum_sets: (present, None) };
         };
-        let quorum_sets = (present, change.changed.contains(slot).then_some(change.next.owners(slot)));
-        SlotView { slot, digest, owners: self.holders(slot), quorum_sets }
+        let quorum_sets = (present, change.changed.contains(slot).then_some(change.next.replicas_of(slot)));
+        SlotView { slot, digest, replicas: self.holders(slot), quorum_sets }
     }
 
     #[inline]
@@ -363,10 +366,10 @@ impl RingView {
 
     /// The distinct replica sets. A request that spans all slots needs a quorum in each of them.
     #[must_use]
-    pub fn owner_sets(&self) -> Arc<OwnerSets> {
+    pub fn replica_sets(&self) -> Arc<ReplicaSets> {
         let of_all =
-            || OwnerSets::of(self.representative_slots().flat_map(|slot| self.slot(slot).quorum_sets()));
-        Arc::clone(self.0.owner_sets.get_or_init(|| Arc::new(of_all())))
+            || ReplicaSets::of(self.representative_slots().flat_map(|slot| self.slot(slot).quorum_sets()));
+        Arc::clone(self.0.replica_sets.get_or_init(|| Arc::new(of_all())))
     }
 
     /// The nodes that store a slot: its replicas, plus any nodes that become replicas in the current change.
@@ -387,9 +390,9 @@ impl RingView {
 
     /// The nodes that may hold hints for a slot: all members that are not replicas, in preference order.
     pub fn fallback_nodes(&self, slot: Slot) -> impl Iterator<Item = NodeId> + use<'_> {
-        let owners = self.slot(slot).read_set();
-        let others = self.0.ring.preference(slot).into_iter().filter(|preference| !preference.owner);
-        others.map(|preference| preference.node).filter(|node| !owners.contains(node))
+        let replicas = self.slot(slot).read_set();
+        let others = self.0.ring.preference(slot).into_iter().filter(|preference| !preference.replica);
+        others.map(|preference| preference.node).filter(|node| !replicas.contains(node))
     }
 
     /// The slots that `own` shares with each other [holder](RingView::holders); empty if it is not in the ring.
@@ -407,7 +410,7 @@ impl PartialEq for RingView {
     fn eq(&self, other: &RingView) -> bool {
         let (a, b) = (&*self.0, &*other.0);
         Arc::ptr_eq(&self.0, &other.0)
-            || ((a.cluster, a.version, &a.owner_bytes) == (b.cluster, b.version, &b.owner_bytes)
+            || ((a.cluster, a.version, &a.replica_bytes) == (b.cluster, b.version, &b.replica_bytes)
                 && a.ring == b.ring
                 && a.change.as_ref().map(|change| &change.next)
                     == b.change.as_ref().map(|change| &change.next))
@@ -430,7 +433,7 @@ fn digests(
     ring: &Ring,
     joint: Option<&Ring>,
     groups: &SlotGroups,
-    owner_bytes: &BTreeMap<NodeId, OwnerBytes>,
+    replica_bytes: &BTreeMap<NodeId, ReplicaBytes>,
 ) -> Vec<SlotDigest> {
     let mut bytes = cluster.0.to_le_bytes().to_vec();
     bytes.push(u8::from(ring.replicas()));
@@ -440,10 +443,14 @@ fn digests(
     let common = bytes.len();
     let digest = |group: &SlotGroup| {
         let (present, next) =
-            (ring.owners(group.first), joint.map_or(&[][..], |next| next.owners(group.first)));
+            (ring.replicas_of(group.first), joint.map_or(&[][..], |next| next.replicas_of(group.first)));
         bytes.truncate(common);
         // No separator is needed: the ring version determines where the first set ends.
-        present.iter().chain(next).filter_map(|owner| owner_bytes.get(owner)).for_each(|of| bytes.extend(of));
+        present
+            .iter()
+            .chain(next)
+            .filter_map(|replica| replica_bytes.get(replica))
+            .for_each(|of| bytes.extend(of));
         SlotDigest(xxh3_64(&bytes))
     };
     groups.all().iter().map(digest).collect()
@@ -452,16 +459,16 @@ fn digests(
 /// Converts the active entries to ring members and their contributions to slot digests.
 fn ring_members<'a>(
     entries: impl IntoIterator<Item = &'a Entry>,
-) -> Option<(Vec<RingMember>, BTreeMap<NodeId, OwnerBytes>)> {
+) -> Option<(Vec<RingMember>, BTreeMap<NodeId, ReplicaBytes>)> {
     let active = |entry: &&Entry| entry.phase.stage == Stage::Active;
-    let owner_bytes: BTreeMap<NodeId, &Entry> =
+    let replica_bytes: BTreeMap<NodeId, &Entry> =
         entries.into_iter().filter(active).map(|entry| (entry.id, entry)).collect();
-    let members: Vec<RingMember> = owner_bytes.values().map(|entry| RingMember::from(*entry)).collect();
-    let owner_bytes = owner_bytes.into_iter().map(|(node, entry)| (node, digest_bytes(entry))).collect();
-    (!members.is_empty()).then_some((members, owner_bytes))
+    let members: Vec<RingMember> = replica_bytes.values().map(|entry| RingMember::from(*entry)).collect();
+    let replica_bytes = replica_bytes.into_iter().map(|(node, entry)| (node, digest_bytes(entry))).collect();
+    (!members.is_empty()).then_some((members, replica_bytes))
 }
 
-fn digest_bytes(entry: &Entry) -> OwnerBytes {
+fn digest_bytes(entry: &Entry) -> ReplicaBytes {
     let (id, phase, amnesia) = (entry.id.0.to_le_bytes(), entry.phase, entry.amnesia.to_le_bytes());
     [&id[..], &phase.generation.to_le_bytes(), &[phase.stage as u8], &amnesia].concat()
 }
@@ -509,8 +516,8 @@ mod tests {
         let view = build(7, Replicas::THREE, &entries);
         for slot in Slot::all() {
             let mut bytes = [&ClusterId(7).0.to_le_bytes()[..], &[3]].concat();
-            for owner in view.ring().owners(slot) {
-                let Entry { id, phase, amnesia, .. } = &entries[owner.0 as usize - 1];
+            for replica in view.ring().replicas_of(slot) {
+                let Entry { id, phase, amnesia, .. } = &entries[replica.0 as usize - 1];
                 bytes.extend(id.0.to_le_bytes());
                 bytes.extend(phase.generation.to_le_bytes());
                 bytes.push(phase.stage as u8);
@@ -564,7 +571,7 @@ mod tests {
             others.sort_unstable();
             assert!(others.iter().copied().eq((1..=5).map(node).filter(|id| *id != own)));
             for (other, common) in view.shared_slots(own) {
-                let both = |slot: &Slot| [own, *other].iter().all(|node| view.slot(*slot).is_owner(*node));
+                let both = |slot: &Slot| [own, *other].iter().all(|node| view.slot(*slot).is_replica(*node));
                 assert!(common.slots().iter().eq(Slot::all().filter(both)), "{own} {other}");
                 let theirs = view.shared_slots(*other).iter().find(|(node, _)| *node == own).unwrap();
                 assert_eq!(theirs.1, *common);
@@ -590,8 +597,8 @@ mod tests {
 
     #[test]
     fn joint_stage_needs_both_quorums_where_replicas_differ() {
-        let founded = VersionedRing::founded(versioned(1..=5));
-        let preparing = founded.prepare(versioned(1..=6)).unwrap();
+        let bootstrapped = VersionedRing::bootstrapped(versioned(1..=5));
+        let preparing = bootstrapped.prepare(versioned(1..=6)).unwrap();
         let joint = preparing.enter_joint().unwrap();
         let of = |ring: &VersionedRing| RingView::of_version(ClusterId(7), Replicas::THREE, ring, |_| 0);
         let (before, present, after) = (of(&preparing), of(&joint), of(&joint.finish().unwrap()));
@@ -603,13 +610,13 @@ mod tests {
                 "the old replicas form the quorum while the new ones copy"
             );
             let view = present.slot(slot);
-            if new.is_owner(NodeId(6)) {
+            if new.is_replica(NodeId(6)) {
                 gained += 1;
                 assert!(view.quorum_sets().eq([old.read_set(), new.read_set()]));
-                assert!(view.read_set().starts_with(old.read_set()) && view.is_owner(NodeId(6)));
+                assert!(view.read_set().starts_with(old.read_set()) && view.is_replica(NodeId(6)));
             }
-            assert!(view.read_set().iter().all(|node| old.is_owner(*node) || new.is_owner(*node)));
-            assert!(present.fallback_nodes(slot).all(|node| !view.is_owner(node)));
+            assert!(view.read_set().iter().all(|node| old.is_replica(*node) || new.is_replica(*node)));
+            assert!(present.fallback_nodes(slot).all(|node| !view.is_replica(node)));
             let digests = [old.digest, view.digest, new.digest];
             assert!(digests.iter().collect::<std::collections::BTreeSet<_>>().len() == 3, "{slot:?}");
         }
@@ -642,12 +649,12 @@ mod tests {
         for (old, new) in
             [(&[1, 2, 3, 4, 5][..], &[2, 3, 4, 5, 6][..]), (&[1], &[1, 2, 3]), (&[1, 2, 3], &[1, 2])]
         {
-            let preparing = VersionedRing::founded(members(old)).prepare(members(new)).unwrap();
+            let preparing = VersionedRing::bootstrapped(members(old)).prepare(members(new)).unwrap();
             let joint = preparing.enter_joint().unwrap();
             for ring in [joint.finish().unwrap(), joint, preparing] {
                 let view = RingView::of_version(ClusterId(1), Replicas::THREE, &ring, |_| 0);
-                let is_old = |node, slot| view.ring().owns(node, slot);
-                let is_new = |node, slot| view.next_owners(slot).contains(&node);
+                let is_old = |node, slot| view.ring().replicates(node, slot);
+                let is_new = |node, slot| view.next_replicas(slot).contains(&node);
                 let nodes = || (1..=7).map(NodeId);
                 for node in nodes() {
                     let held = slots_where(&|slot| is_old(node, slot) || is_new(node, slot));
@@ -657,7 +664,10 @@ mod tests {
                         held
                     );
                     assert_eq!(view.next_slots(node), slots_where(&|slot| is_new(node, slot)));
-                    assert_eq!(view.owned_slots(node), slots_where(&|slot| view.slot(slot).is_owner(node)));
+                    assert_eq!(
+                        view.replicated_slots(node),
+                        slots_where(&|slot| view.slot(slot).is_replica(node))
+                    );
                 }
                 let changed =
                     slots_where(&|slot| nodes().any(|node| is_old(node, slot) != is_new(node, slot)));

@@ -17,14 +17,14 @@ pub use super::client_fault::{ClientFault, ClientFaultSource};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
 pub use super::direct_read::{DirectRead, DirectReply};
 pub use super::encoding::InvalidWrite;
-pub use super::explanation::{Explanation, Reaping, ReplicaView};
+pub use super::explanation::{Explanation, GcStatus, ReplicaView};
 pub use super::fault::{Direction, Fault, FaultRule, Injected};
 use super::feature::Feature;
+pub use super::gc::{GcCause, GcWait, Obstacle};
 pub use super::insert::{Insert, Inserted};
 pub use super::keys::{ListKeys, ListedKeys};
 pub use super::local_record::{LocalRecord, ReadLocal};
-pub use super::program::{NodeProgram, Program, Programs};
-pub use super::reap::{Obstacle, ReapCause, ReapWait};
+pub use super::release_info::{NodeRelease, ReleaseInfo, Releases};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
 pub use super::write::{Mutation, Replace, Write};
@@ -50,14 +50,14 @@ pub enum Level {
 }
 
 impl Level {
-    /// The number of replicas this level requires for a key that has `owners` replicas.
+    /// The number of replicas this level requires for a key that has `replicas` replicas.
     #[must_use]
-    pub fn of(self, owners: usize) -> usize {
+    pub fn of(self, replicas: usize) -> usize {
         match self {
             Level::One => 1,
-            Level::Majority => owners / 2 + 1,
-            Level::All => owners,
-            Level::Count(count) => usize::from(count).clamp(1, owners.max(1)),
+            Level::Majority => replicas / 2 + 1,
+            Level::All => replicas,
+            Level::Count(count) => usize::from(count).clamp(1, replicas.max(1)),
         }
     }
 }
@@ -81,7 +81,7 @@ pub enum Request {
     /// Requires the admin role. Handled by the server rather than the protocol.
     Admin(AdminRequest),
     /// Fetches the Starling version of each node. Handled by the server.
-    Programs,
+    Releases,
     /// Fetches the ring, and optionally requests a ring change.
     Ring(RingRequest),
     /// Lists keys in order.
@@ -117,7 +117,7 @@ impl Request {
             | Request::Topology
             | Request::Status
             | Request::Admin(_)
-            | Request::Programs
+            | Request::Releases
             | Request::ListKeys(_)
             | Request::ReadLocal(_)
             | Request::PollChanges(_)
@@ -151,7 +151,7 @@ impl Request {
             | Request::Topology
             | Request::Status
             | Request::Admin(_)
-            | Request::Programs
+            | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_) => (0, 0, 0),
@@ -187,8 +187,8 @@ pub enum Answer {
     Admin(AdminAnswer),
     /// The request was rejected before it started. Nothing was changed.
     Refused(Problem),
-    /// Response to `Programs`.
-    Programs(Programs),
+    /// Response to `Releases`.
+    Releases(Releases),
     /// Response to `Ring`.
     Ring(RingAnswer),
     /// Response to `ListKeys`.
@@ -230,7 +230,7 @@ impl Answer {
             | Answer::Topology(_)
             | Answer::Status(_)
             | Answer::Admin(_)
-            | Answer::Programs(_)
+            | Answer::Releases(_)
             | Answer::Ring(_)
             | Answer::Keys(_)
             | Answer::LocalRecord(_)
@@ -252,7 +252,7 @@ impl Answer {
             | Answer::Topology(_)
             | Answer::Status(_)
             | Answer::Admin(_)
-            | Answer::Programs(_)
+            | Answer::Releases(_)
             | Answer::Ring(_)
             | Answer::Keys(_)
             | Answer::LocalRecord(_)

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::boot::LogProgress;
 use crate::causality::RecordHash;
-use crate::id::{ReapEpoch, RequestId};
+use crate::id::{GcEpoch, RequestId};
 use crate::ring::view::SlotDigest;
 
 /// A [`Fetch`](super::peer::PeerMessage::Fetch) that includes the hash of the coordinator's record.
@@ -37,9 +37,9 @@ pub struct Equal {
     /// The hash that matched. Echoing it keeps a late reply from being counted for a different record.
     pub hash: RecordHash,
     /// The highest GC epoch the replica has agreed to.
-    pub raised: ReapEpoch,
+    pub raised: GcEpoch,
     /// The highest GC epoch the replica has committed.
-    pub committed: ReapEpoch,
+    pub committed: GcEpoch,
     /// The replica's log position, which covers this record.
     pub progress: LogProgress,
 }

@@ -51,10 +51,10 @@ impl Kind {
     const VERSION_1: Kind = Kind(0);
     /// The receiver did not recognise the kind of the message with this number, and ignored it. Has no body.
     pub const UNSUPPORTED: Kind = Kind(1);
-    /// [`Program`](super::program::Program).
-    pub const PROGRAM: Kind = Kind(2);
-    /// An empty request and its response, [`Programs`](super::program::Programs).
-    pub const PROGRAMS: Kind = Kind(3);
+    /// [`ReleaseInfo`](super::release_info::ReleaseInfo).
+    pub const RELEASE_INFO: Kind = Kind(2);
+    /// An empty request and its response, [`Releases`](super::release_info::Releases).
+    pub const RELEASES: Kind = Kind(3);
     /// [`RingMessage`](super::ring::RingMessage).
     pub const RING: Kind = Kind(4);
     /// [`RingRequest`](super::ring_request::RingRequest) and its response,

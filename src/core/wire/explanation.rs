@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::client::Problem;
-use super::reap::ReapWait;
+use super::gc::GcWait;
 use crate::causality::Record;
 use crate::id::NodeId;
 
@@ -30,7 +30,7 @@ pub struct Explanation {
     /// Every replica, in ring order.
     pub replicas: Vec<ReplicaView>,
     /// If a replica holds a tombstone, why it has not been garbage-collected yet.
-    pub reaping: Option<Reaping>,
+    pub reaping: Option<GcStatus>,
 }
 
 /// The wire form of an [`Explanation`].
@@ -40,7 +40,7 @@ struct Packed {
     records: Vec<Record>,
     /// Each replica's record as a 1-based index into `records`, or 0 if it has none.
     replicas: Vec<(NodeId, bool, Result<u8, Problem>)>,
-    reaping: Option<Reaping>,
+    reaping: Option<GcStatus>,
 }
 
 impl From<Explanation> for Packed {
@@ -88,13 +88,13 @@ impl TryFrom<Packed> for Explanation {
     }
 }
 
-/// Why a tombstone has not been garbage-collected ("reaped") yet.
+/// Why a tombstone has not been garbage-collected yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reaping {
+pub struct GcStatus {
     /// The node that drives tombstone GC for the slot: its first replica.
     pub driver: NodeId,
     /// The reason why the driver is waiting, or the error that prevented asking it.
-    pub wait: Result<ReapWait, Problem>,
+    pub wait: Result<GcWait, Problem>,
 }
 
 #[cfg(test)]

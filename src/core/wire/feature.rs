@@ -2,7 +2,7 @@
 
 use super::client::{Code, Problem};
 use super::envelope::ProtocolVersion;
-use super::program::Program;
+use super::release_info::ReleaseInfo;
 use crate::id::NodeId;
 use crate::ring::version::{RingVersion, VersionedRing};
 
@@ -20,8 +20,9 @@ impl Release {
 
     /// The release of a peer, judging by its protocol version and the version number that it has reported.
     #[must_use]
-    pub fn of_peer(protocol: ProtocolVersion, program: Option<&Program>) -> Release {
-        let reports = |prefix| program.is_some_and(|program| program.version.starts_with(prefix));
+    pub fn of_peer(protocol: ProtocolVersion, release_info: Option<&ReleaseInfo>) -> Release {
+        let reports =
+            |prefix| release_info.is_some_and(|release_info| release_info.version.starts_with(prefix));
         match protocol {
             ProtocolVersion::V1 => Release::V0_1,
             // Release 0.2.0 reports itself as 0.1.0.
@@ -133,7 +134,8 @@ mod tests {
     #[test]
     fn atomic_updates_need_release_0_3() {
         let allows = |version: &str| {
-            let release = Release::of_peer(ProtocolVersion::V2, Some(&Program { version: version.into() }));
+            let release =
+                Release::of_peer(ProtocolVersion::V2, Some(&ReleaseInfo { version: version.into() }));
             FeatureLevel::of([(release, NodeId(1))]).check(Feature::AtomicUpdates).is_ok()
         };
         assert_eq!(["0.1.0 (7d55f99)", "0.3.0", "0.10.0"].map(allows), [false, true, true]);

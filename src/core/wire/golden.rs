@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::antientropy::AntiEntropyMessage;
 use super::boot::LogProgress;
 use super::changes::{HistoryMessage, KeyChange, WatchCursor};
 use super::client::*;
@@ -16,18 +17,17 @@ use super::client_frame::ReceivedRequest;
 use super::digest_read::Equal;
 use super::envelope::ProtocolVersion::{self, V1, V2};
 use super::envelope::{self, Kind};
-use super::exchange::Exchange;
+use super::gc::GcMessage;
 use super::gossip::{Body, Gossip};
 use super::history::HistoryQuery;
 use super::insert::{InsertMessage, Insertion};
 use super::keys::{KeyRange, KeysMessage};
 use super::peer::{Hello, PeerMessage, PeerRefusal, ReceivedMessage};
-use super::reap::Reap;
 use super::ring::RingMessage;
 use crate::causality::{
     Condition, ContextToken, Dot, Expected, OperationId, Record, RecordHash, Revision, Sibling,
 };
-use crate::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, ReapEpoch, RequestId};
+use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId, Place, RequestId};
 use crate::ring::edit::{self, RingEdit};
 use crate::ring::entry::{Entry, Name, Phase};
 use crate::ring::member::RingMember;
@@ -130,7 +130,7 @@ fn cursor() -> WatchCursor {
 }
 
 fn ring_with_replicas() -> VersionedRing {
-    let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
+    let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
     let edits = [RingEdit::Replicas(Replicas::new(5).unwrap())];
     edit::apply(&ring, Replicas::THREE, &edits, |_| None).unwrap().unwrap()
 }
@@ -157,7 +157,7 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
     let ring = RingRequest { edits: vec![RingEdit::Add { node: NODE }], ..RingRequest::QUESTION };
     let source = ClientFaultSource { port: 7, exempt_client: "lab".into() };
     let without_deadline = vec![
-        ("programs", Request::Programs),
+        ("programs", Request::Releases),
         ("settings", Request::Settings),
         ("ring", Request::Ring(ring)),
         ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
@@ -259,8 +259,8 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     };
     let (fault, injected) = Default::default();
     let rule = FaultRule { peer: ADDRESS, direction: Direction::Outbound, fault, injected };
-    let program = NodeProgram { node: NODE, program: Program { version: "0.2.0".into() } };
-    let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
+    let release_info = NodeRelease { node: NODE, release_info: ReleaseInfo { version: "0.2.0".into() } };
+    let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
     let page = ChangePage {
         changes: vec![KeyChange::new(key(), read(Some(WallTime(8)), &[None]), None)],
         undecided: vec!["a".into()],
@@ -278,7 +278,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         ("status", Answer::Status(status)),
         ("admin-done", Answer::Admin(AdminAnswer::Done)),
         ("faults", Answer::Admin(AdminAnswer::Faults(vec![rule]))),
-        ("programs", Answer::Programs(Programs { nodes: vec![program] })),
+        ("programs", Answer::Releases(Releases { nodes: vec![release_info] })),
         ("ring", Answer::Ring(RingAnswer { ring, leader: Some(NODE), waits_for: None })),
         ("keys", Answer::Keys(ListedKeys { keys: vec![key()], undecided: vec![0], through: Some(key()) })),
         (
@@ -295,12 +295,12 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
 }
 
 fn peer_messages() -> Vec<(String, PeerMessage)> {
-    let (request, digest, epoch, progress) = (RequestId(0x11), SlotDigest(0x22), ReapEpoch(0x33), PROGRESS);
-    let (raised, committed, hash) = (ReapEpoch(0x44), ReapEpoch(0x55), RecordHash(0x66));
+    let (request, digest, epoch, progress) = (RequestId(0x11), SlotDigest(0x22), GcEpoch(0x33), PROGRESS);
+    let (raised, committed, hash) = (GcEpoch(0x44), GcEpoch(0x55), RecordHash(0x66));
     let (record, slot) = (Record::default, Slot::new(258).unwrap());
     let hello = Hello { node: NODE, name: name(), cluster: Some(CLUSTER), incarnation: Incarnation(1) };
     let gossip = Gossip { cluster: Some(CLUSTER), body: Body::PingRequest { target: NODE } };
-    let reap = Reap::Agreed { slot, epoch, proposal: 1, equal: vec![true], writing: DOT.actor };
+    let gc = GcMessage::Agreed { slot, epoch, proposal: 1, equal: vec![true], writing: DOT.actor };
     let query = HistoryQuery::Snapshot { at: Lsn(1), keys: vec![key()] };
     let messages = [
         ("hello", PeerMessage::Hello(hello)),
@@ -312,10 +312,10 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("fetch", PeerMessage::Fetch { request, digest, key: key(), known: None }),
         ("fetch-unless-equal", PeerMessage::Fetch { request, digest, key: key(), known: Some(hash) }),
         ("fetched", PeerMessage::Fetched { request, raised, committed, progress, record: Some(record()) }),
-        ("refused", PeerMessage::Refused { request, reason: PeerRefusal::Reaped }),
+        ("refused", PeerMessage::Refused { request, reason: PeerRefusal::Collected }),
         ("gossip", PeerMessage::Gossip(gossip)),
-        ("exchange", PeerMessage::Exchange(Exchange::Nudge { slots: vec![slot] })),
-        ("reap", PeerMessage::Reap(reap)),
+        ("exchange", PeerMessage::AntiEntropy(AntiEntropyMessage::Nudge { slots: vec![slot] })),
+        ("reap", PeerMessage::Gc(gc)),
         ("hint", PeerMessage::Hint { request, digest, epoch, target: NODE, key: key(), record: record() }),
         ("hinted", PeerMessage::Hinted { request, progress }),
         ("ask-hints", PeerMessage::AskHints { request, slots: vec![slot] }),

@@ -1,4 +1,4 @@
-//! Gossip messages: cluster bootstrap ("founding"), heartbeats, boot claims and synchronisation of member
+//! Gossip messages: cluster bootstrap, heartbeats, boot claims and synchronisation of member
 //! tables.
 //!
 //! ```text
@@ -7,7 +7,7 @@
 //!                proposer  ◀──Confirm─── candidate          durably bound to exactly that proposal
 //!                proposer  ◀──Bound───── candidate          durably bound to another proposer
 //!                proposer  ──Released──▶ candidate          no longer bound
-//!                member    ──Founded───▶ candidate          the cluster exists; here is its identity
+//!                member    ──Bootstrapped▶ candidate          the cluster exists; here is its identity
 //!
 //! heartbeats     observer  ──Ping──────▶ member             with the observer's view of the member
 //!                observer  ◀──Ack─────── member             with the member's clock and log position
@@ -32,7 +32,7 @@ mod cluster;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::cluster::{Cluster, Founders, TooManyFounders};
+pub use self::cluster::{Cluster, InitialMembers, TooManyInitialMembers};
 use super::boot::{BootClaim, BootRecord, LogProgress};
 use super::client::Health;
 use crate::id::{ClusterId, Incarnation, NodeId};
@@ -79,7 +79,8 @@ pub enum Body {
         /// The replication factor.
         replicas: Replicas,
         /// Exactly as many nodes as the bootstrap size, including the proposer.
-        founders: Founders,
+        #[serde(rename = "founders")]
+        initial_members: InitialMembers,
     },
     /// The sender is durably *bound* to this proposal: it has promised to confirm no other proposer's. Resent
     /// until the cluster exists or the proposer releases the sender.
@@ -99,7 +100,8 @@ pub enum Body {
     /// Releases the receiver from this proposal and from all of the sender's earlier ones.
     Released { ballot: u64 },
     /// The sender's cluster, sent to a node that has none.
-    Founded(Cluster),
+    #[serde(rename = "Founded")]
+    Bootstrapped(Cluster),
     /// A heartbeat (HeartBeat in *Patterns of Distributed Systems*).
     Ping {
         /// Echoed in the `Ack`.

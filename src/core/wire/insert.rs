@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::boot::LogProgress;
 use super::client::Level;
 use crate::causality::{Dot, OperationId, Record};
-use crate::id::{Actor, ReapEpoch, RequestId};
+use crate::id::{Actor, GcEpoch, RequestId};
 use crate::ring::view::SlotDigest;
 use crate::time::Timestamp;
 
@@ -92,7 +92,7 @@ pub struct InsertedRecord {
     /// The sender's hash of the slot's configuration.
     pub digest: SlotDigest,
     /// The GC epoch at which the sender read the record from storage.
-    pub epoch: ReapEpoch,
+    pub epoch: GcEpoch,
     pub key: Bytes,
     pub record: Record,
 }
@@ -119,7 +119,7 @@ mod tests {
         let words = |words: &[u64]| Vec::from_iter(words.iter().flat_map(|word| word.to_le_bytes()));
         let (request, progress, digest) = (RequestId(0x11), LogProgress::default(), SlotDigest(0x22));
         let record =
-            InsertedRecord { digest, epoch: ReapEpoch(0x33), key: "k".into(), record: Record::default() };
+            InsertedRecord { digest, epoch: GcEpoch(0x33), key: "k".into(), record: Record::default() };
         let reply = |reply| InsertMessage::Reply { request, progress, reply };
         let cases: [(InsertMessage, &[&[u8]]); 4] = [
             (

@@ -1,6 +1,7 @@
 //! The messages that nodes exchange with each other and with clients. They are plain data. The private
 //! `encoding` module translates them to and from bytes, and [`frame`] delimits them on a stream.
 
+pub mod antientropy;
 pub mod boot;
 pub mod changes;
 pub mod client;
@@ -10,11 +11,11 @@ pub mod digest_read;
 pub mod direct_read;
 mod encoding;
 pub mod envelope;
-pub mod exchange;
 pub mod explanation;
 pub mod fault;
 pub mod feature;
 pub mod frame;
+pub mod gc;
 #[cfg(test)]
 mod golden;
 pub mod gossip;
@@ -23,8 +24,7 @@ pub mod insert;
 pub mod keys;
 pub mod local_record;
 pub mod peer;
-pub mod program;
-pub mod reap;
+pub mod release_info;
 pub mod ring;
 pub mod ring_request;
 pub mod settings;

@@ -15,8 +15,8 @@
 //! coordinator ◀──Hinted───── hint holder    once the hint is durable
 //! replica     ──AskHints───▶ hint holder    may I remove you from my hint-holder list?
 //! replica     ◀──NoHints──── hint holder    valid for that request only
-//! replica     ──Exchange───▶ replica        anti-entropy, see wire::exchange
-//! replica     ──Reap───────▶ replica        tombstone GC, see wire::reap
+//! replica     ─AntiEntropy─▶ replica        anti-entropy, see wire::antientropy
+//! replica     ──Gc─────────▶ replica        tombstone GC, see wire::gc
 //! node        ──Ring───────▶ node           ring versions, see wire::ring
 //! coordinator ──Keys───────▶ replica        key listings, see wire::keys
 //! coordinator ──Insert─────▶ replica        bulk inserts, see wire::insert
@@ -32,22 +32,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::antientropy::AntiEntropyMessage;
 use super::boot::LogProgress;
 use super::changes::HistoryMessage;
 use super::client::{Answer, Request};
 use super::digest_read::Equal;
 use super::envelope::Kind;
-use super::exchange::Exchange;
 use super::frame::LARGE_BYTES;
+use super::gc::GcMessage;
 use super::gossip::Gossip;
 use super::insert::InsertMessage;
 use super::keys::KeysMessage;
-use super::program::Program;
-use super::reap::Reap;
+use super::release_info::ReleaseInfo;
 use super::ring::RingMessage;
 use crate::causality::{Record, RecordHash};
 use crate::codec::DecodeError;
-use crate::id::{Actor, ClusterId, Incarnation, NodeId, ReapEpoch, RequestId};
+use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::slot::Slot;
 use crate::ring::view::SlotDigest;
@@ -69,7 +69,7 @@ pub enum PeerMessage {
         /// The sender's hash of the slot's configuration. The replica refuses if its own differs.
         digest: SlotDigest,
         /// The GC epoch at which the record was read from storage.
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// The actor of the write. The replica returns its context entry for this actor in `Stored`.
         actor: Actor,
         key: Bytes,
@@ -104,9 +104,9 @@ pub enum PeerMessage {
     Fetched {
         request: RequestId,
         /// The highest GC epoch the replica has agreed to.
-        raised: ReapEpoch,
+        raised: GcEpoch,
         /// The highest GC epoch the replica has committed.
-        committed: ReapEpoch,
+        committed: GcEpoch,
         /// The replica's log position, which covers this record.
         progress: LogProgress,
         /// `None` if the key is absent.
@@ -133,10 +133,10 @@ pub enum PeerMessage {
     },
     /// Membership; see [`gossip`](super::gossip).
     Gossip(Gossip),
-    /// Anti-entropy between two replicas; see [`exchange`](super::exchange).
-    Exchange(Exchange),
-    /// Tombstone GC; see [`reap`](super::reap).
-    Reap(Reap),
+    /// Anti-entropy between two replicas; see [`antientropy`](super::antientropy).
+    AntiEntropy(AntiEntropyMessage),
+    /// Tombstone GC; see [`gc`](super::gc).
+    Gc(GcMessage),
     /// Asks the receiver to hold a record for an unreachable replica (hinted handoff, section 4.6 of the
     /// Dynamo paper).
     Hint {
@@ -144,7 +144,7 @@ pub enum PeerMessage {
         /// As in `Replicate`.
         digest: SlotDigest,
         /// As in `Replicate`.
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// The replica the hint is meant for.
         target: NodeId,
         key: Bytes,
@@ -203,7 +203,9 @@ impl PeerMessage {
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         let bytes = match self {
-            PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. }) => return true,
+            PeerMessage::AntiEntropy(
+                AntiEntropyMessage::Records { .. } | AntiEntropyMessage::PulledRecords { .. },
+            ) => return true,
             PeerMessage::Replicate { record, .. }
             | PeerMessage::Hint { record, .. }
             | PeerMessage::Fetched { record: Some(record), .. } => record.encoded_len() as usize,
@@ -222,7 +224,7 @@ impl PeerMessage {
 pub enum ReceivedMessage {
     Known(PeerMessage),
     /// The binary that the peer runs.
-    Program(Program),
+    ReleaseInfo(ReleaseInfo),
     /// The peer did not recognise a message from this node.
     Unsupported,
     /// A message from a newer release. Unless `number` is zero, the peer expects a reply.
@@ -261,10 +263,12 @@ pub enum PeerRefusal {
     Lost,
     /// The record was read from storage before a GC round that this replica has since completed. The sender
     /// rereads or drops it.
-    Reaped,
+    #[serde(rename = "Reaped")]
+    Collected,
     /// The replica has lost data in the slot and is rebuilding it from the other replicas. Until it finishes
     /// it does not count towards read quorums, and at first it refuses writes too.
-    Refilling,
+    #[serde(rename = "Refilling")]
+    Rebuilding,
 }
 
 #[cfg(test)]
@@ -276,7 +280,7 @@ mod tests {
     #[test]
     fn acknowledgements_carry_the_log_position() {
         let (request, progress) = (RequestId(1), LogProgress { nonce: 2, position: Lsn(3) });
-        let (raised, committed, entry) = (ReapEpoch(4), ReapEpoch(5), Timestamp(6));
+        let (raised, committed, entry) = (GcEpoch(4), GcEpoch(5), Timestamp(6));
         let answer = Answer::Refused(Problem::new(Code::Timeout, ""));
         for message in [
             PeerMessage::Stored { request, entry, progress },

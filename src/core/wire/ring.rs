@@ -186,7 +186,8 @@ pub enum RingWait {
     /// This node is copying the slots it will own after the change.
     Copying(NodeId),
     /// A replica is unreachable, and some slots have too few other replicas to copy from.
-    MissingOwner {
+    #[serde(rename = "MissingOwner")]
+    MissingReplica {
         node: NodeId,
         /// How many slots are waiting for it.
         slots: u16,
@@ -221,7 +222,7 @@ impl RingWait {
             ),
             RingWait::Unreachable(node) => format!("{} cannot be reached", name(*node)),
             RingWait::Copying(node) => format!("{} is copying records for its new slots", name(*node)),
-            RingWait::MissingOwner { node, slots } => {
+            RingWait::MissingReplica { node, slots } => {
                 format!("{} cannot be reached, and {slots} slots must be copied from it", name(*node))
             }
             RingWait::HandingOver(node) => {

@@ -56,9 +56,11 @@ pub struct Evidence {
 enum Line {
     Run {
         options: String,
-        owners: usize,
+        #[serde(rename = "owners")]
+        replicas: usize,
         #[serde(default)]
-        owners_change: bool,
+        #[serde(rename = "owners_change")]
+        replicas_change: bool,
         retries_are_exact: bool,
     },
     LostDisk {
@@ -136,8 +138,8 @@ impl Evidence {
             serde_json::to_writer(&mut out, line)?;
             out.write_all(b"\n")
         };
-        let History { owners, owners_change, retries_are_exact, .. } = self.history;
-        write(&Line::Run { options: self.options.clone(), owners, owners_change, retries_are_exact })?;
+        let History { replicas, replicas_change, retries_are_exact, .. } = self.history;
+        write(&Line::Run { options: self.options.clone(), replicas, replicas_change, retries_are_exact })?;
         for disk in &self.history.lost_disks {
             write(&Line::LostDisk { from: disk.from.0, at: disk.until.0, machine: disk.machine })?;
         }
@@ -187,10 +189,10 @@ impl Evidence {
 
     fn add(&mut self, line: Line) -> Option<()> {
         match line {
-            Line::Run { options, owners, owners_change, retries_are_exact } => {
-                self.history.owners_change = owners_change;
+            Line::Run { options, replicas, replicas_change, retries_are_exact } => {
+                self.history.replicas_change = replicas_change;
                 self.options = options;
-                self.history.owners = owners;
+                self.history.replicas = replicas;
                 self.history.retries_are_exact = retries_are_exact;
             }
             Line::LostDisk { from, at, machine } => {
@@ -206,7 +208,7 @@ impl Evidence {
                 self.history.registers.push(Register { key: key.into(), operations });
             }
             Line::FinalReads { key, read, held } => {
-                let owners = held.into_iter().map(|(node, held)| {
+                let replicas = held.into_iter().map(|(node, held)| {
                     let record = match held {
                         Held::Silent => None,
                         Held::Absent => Some(None),
@@ -214,7 +216,7 @@ impl Evidence {
                     };
                     Some((NodeId(u64::from_str_radix(&node, 16).ok()?), record))
                 });
-                let final_reads = FinalReads { read, owners: owners.collect::<Option<_>>()? };
+                let final_reads = FinalReads { read, replicas: replicas.collect::<Option<_>>()? };
                 self.history.final_reads.insert(Bytes::from(key), final_reads);
             }
         }
@@ -223,7 +225,7 @@ impl Evidence {
 }
 
 fn final_reads_line(key: &Bytes, final_reads: &FinalReads) -> Line {
-    let held = final_reads.owners.iter().map(|(node, record)| {
+    let held = final_reads.replicas.iter().map(|(node, record)| {
         let held = match record {
             None => Held::Silent,
             Some(None) => Held::Absent,
@@ -403,15 +405,15 @@ mod tests {
             attempts: 2,
             must_succeed_by: (at == 4).then_some(Moment(1_000)),
         };
-        let owners =
+        let replicas =
             vec![(NodeId(1), None), (NodeId(2), Some(None)), (NodeId(3), Some(Some(Record::default())))];
         let history = History {
-            owners: 3,
+            replicas: 3,
             operations: (0..).zip(told).map(operation).collect(),
             lost_disks: vec![LostDisk { from: Moment(5), ..LostDisk::at(Moment(7), 2) }],
-            owners_change: true,
+            replicas_change: true,
             retries_are_exact: true,
-            final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, owners })]),
+            final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, replicas })]),
             ..History::default()
         };
         let event = |at, what: &str| ClusterEvent { at: Moment(at), what: what.to_owned() };
@@ -424,8 +426,8 @@ mod tests {
         assert_eq!(format!("{loaded:?}"), format!("{evidence:?}"));
 
         let file = dir.path().join(FILE);
-        let damaged = std::fs::read_to_string(&file).unwrap().replace("not_applied", "applied");
-        std::fs::write(&file, damaged).unwrap();
+        let corrupt = std::fs::read_to_string(&file).unwrap().replace("not_applied", "applied");
+        std::fs::write(&file, corrupt).unwrap();
         assert!(Evidence::load(dir.path()).unwrap_err().to_string().contains("line 6"));
     }
 }

@@ -52,7 +52,7 @@ async fn read_one(recorder: &HistoryRecorder, store: &Client, key: &str, deadlin
     let (read, Some(_)) = recorder.read(READER, store, request).await else { return };
     // Read repair runs after the reply is sent, so the replicas converge slightly later.
     let deadline = Instant::now() + CONVERGENCE_MAX;
-    let owners = loop {
+    let replicas = loop {
         let held: Vec<_> = match store.explain(key).await {
             Ok(held) => held.replicas.into_iter().map(|r| (r.node, r.record.ok())).collect(),
             Err(_) => Vec::new(),
@@ -63,5 +63,5 @@ async fn read_one(recorder: &HistoryRecorder, store: &Client, key: &str, deadlin
         }
         sleep(Duration::from_millis(20)).await;
     };
-    recorder.record_final_reads(key, FinalReads { read, owners });
+    recorder.record_final_reads(key, FinalReads { read, replicas });
 }

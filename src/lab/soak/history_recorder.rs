@@ -20,7 +20,7 @@ use starling_core::time::Moment;
 #[derive(Debug)]
 pub struct HistoryRecorder {
     started: Instant,
-    owners: usize,
+    replicas: usize,
     state: Mutex<RecorderState>,
     tally: Tally,
     next_write: AtomicU64,
@@ -156,12 +156,12 @@ pub struct WriteRequest<'a> {
 }
 
 impl HistoryRecorder {
-    /// Starts recording for a cluster with `owners` replicas per key.
+    /// Starts recording for a cluster with `replicas` replicas per key.
     #[must_use]
-    pub fn begin(owners: usize) -> Arc<HistoryRecorder> {
+    pub fn begin(replicas: usize) -> Arc<HistoryRecorder> {
         Arc::new(HistoryRecorder {
             started: Instant::now(),
-            owners,
+            replicas,
             state: Mutex::default(),
             tally: Tally::default(),
             next_write: AtomicU64::new(1),
@@ -307,11 +307,11 @@ impl HistoryRecorder {
             (key, FinalReads { read: place[final_reads.read], ..final_reads })
         };
         let history = History {
-            owners: self.owners,
+            replicas: self.replicas,
             lost_disks,
             // Retries are deduplicated exactly, because all nodes run on one machine and share a clock. The
-            // caller sets `owners_change`.
-            owners_change: false,
+            // caller sets `replicas_change`.
+            replicas_change: false,
             retries_are_exact: true,
             final_reads: final_reads.into_iter().map(moved).collect(),
             operations: order.into_iter().map(|(_, operation)| operation).collect(),

@@ -93,8 +93,8 @@ impl Soak {
                 return Err(error);
             }
         };
-        let owners = usize::from(options.nodes).min(usize::from(REPLICAS));
-        Ok(Soak { options, lab, connections, redis, recorder: HistoryRecorder::begin(owners) })
+        let replicas = usize::from(options.nodes).min(usize::from(REPLICAS));
+        Ok(Soak { options, lab, connections, redis, recorder: HistoryRecorder::begin(replicas) })
     }
 
     /// The options of this run.
@@ -137,7 +137,7 @@ impl Soak {
         ));
         recorder.set_status("checking the history");
         let (mut history, events) = recorder.close();
-        history.owners_change = options.faults.contains(&FaultKind::Members);
+        history.replicas_change = options.faults.contains(&FaultKind::Members);
         let mut nemesis_report = nemesis.end();
         if let Some((registers, result)) = redis {
             history.registers = registers;

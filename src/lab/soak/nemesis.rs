@@ -132,7 +132,7 @@ impl Nemesis {
                 .violated(Invariant::Liveness, format!("the cluster did not recover after healing: {why}")),
         }
         let started = Instant::now();
-        while let Some(node) = self.refilling() {
+        while let Some(node) = self.rebuilding() {
             if started.elapsed() > RECOVERY_MAX {
                 let text = format!("{node} did not finish rebuilding its data after healing");
                 self.violated(Invariant::Liveness, text);
@@ -181,7 +181,7 @@ impl Nemesis {
         let is_well = self.active.is_empty()
             && !self.lab.is_changing()
             && self.down().is_empty()
-            && self.refilling().is_none();
+            && self.rebuilding().is_none();
         if !is_well {
             std::thread::sleep(RECOVERY_POLL);
         }
@@ -189,8 +189,8 @@ impl Nemesis {
     }
 
     /// Finds a node that is still rebuilding after a wipe, or does not respond.
-    fn refilling(&mut self) -> Option<String> {
-        let is_refilled = |status: &Status| {
+    fn rebuilding(&mut self) -> Option<String> {
+        let is_rebuilt = |status: &Status| {
             let has_no_slot_left = |(name, count): &(String, u64)| name == "slots_refilling" && *count == 0;
             let cannot_vote = |(name, count): &(String, u64)| name == "ring_vote_lost" && *count > 0;
             status.waiting_for.is_none()
@@ -200,7 +200,7 @@ impl Nemesis {
         let is_there =
             |report: &NodeReport| report.state != State::Left && !self.abandoned.contains(&report.name);
         let mut reports = self.lab.report().into_iter().filter(is_there);
-        reports.find(|report| !report.status.as_ref().is_ok_and(is_refilled)).map(|report| report.name)
+        reports.find(|report| !report.status.as_ref().is_ok_and(is_rebuilt)).map(|report| report.name)
     }
 
     fn begin(&mut self, ScheduledFault { mut fault, span, .. }: ScheduledFault) {

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::shared_slots::PairDigest;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{EXCHANGE_BYTES_MAX, Exchange, Item};
+use starling_core::wire::antientropy::{AntiEntropyMessage, Item, SESSION_MESSAGE_BYTES_MAX};
 
 use crate::repair_budget::RepairBudget;
 use crate::storage::op::DiskRequest;
@@ -20,7 +20,7 @@ pub(super) const RECORDS_PER_MESSAGE: usize = 64;
 /// Soft limit on the record bytes per message. A larger record is sent on its own.
 const RECORD_BYTES_PER_MESSAGE: u64 = 64 << 10;
 
-const _: () = assert!(EXCHANGE_BYTES_MAX as u64 >= 3 * RECORD_BYTES_PER_MESSAGE);
+const _: () = assert!(SESSION_MESSAGE_BYTES_MAX as u64 >= 3 * RECORD_BYTES_PER_MESSAGE);
 
 /// Identifies a request to the local disk, and is returned with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +30,7 @@ pub struct Token(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message to another replica.
-    Send { to: NodeId, message: Exchange },
+    Send { to: NodeId, message: AntiEntropyMessage },
     /// Send a request to the local disk.
     Disk {
         /// Returned with the reply.
@@ -46,7 +46,7 @@ pub enum Effect {
         /// The record as received.
         record: Record,
         /// The GC epoch at which the other replica read the record.
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
     },
     /// The rebuild made progress.
     Rebuilt {
@@ -78,7 +78,7 @@ pub struct Counts {
 }
 
 /// The state that a session can use while handling one input.
-pub(super) struct ExchangeEnv<'a> {
+pub(super) struct AntiEntropyEnv<'a> {
     pub(super) now: Moment,
     pub(super) budget: &'a mut RepairBudget,
     pub(super) counts: &'a mut Counts,
@@ -86,7 +86,7 @@ pub(super) struct ExchangeEnv<'a> {
     pub(super) out: &'a mut Vec<Effect>,
 }
 
-impl ExchangeEnv<'_> {
+impl AntiEntropyEnv<'_> {
     /// A number that has not been used before in this run.
     pub(super) fn number(&mut self) -> u64 {
         *self.next = self.next.wrapping_add(1);
@@ -101,7 +101,7 @@ impl ExchangeEnv<'_> {
     }
 
     /// Asks the local disk to merge another replica's record.
-    pub(super) fn merge(&mut self, key: Bytes, record: Record, epoch: ReapEpoch) -> Token {
+    pub(super) fn merge(&mut self, key: Bytes, record: Record, epoch: GcEpoch) -> Token {
         let token = Token(self.number());
         self.out.push(Effect::Merge { token, key, record, epoch });
         token
@@ -119,7 +119,7 @@ impl ExchangeEnv<'_> {
     }
 
     /// Sends a message to another replica and charges the repair budget.
-    pub(super) fn send(&mut self, to: NodeId, message: Exchange) {
+    pub(super) fn send(&mut self, to: NodeId, message: AntiEntropyMessage) {
         let bytes = message.wire_bytes();
         self.counts.bytes_sent += bytes;
         self.budget.charge(self.now, 0, bytes);
@@ -134,7 +134,7 @@ impl ExchangeEnv<'_> {
         self.counts.keys_sent += items.len() as u64;
         self.budget.charge(self.now, items.len() as u64, 0);
         let bytes = items.iter().map(Item::wire_bytes).sum();
-        self.send(to, Exchange::Records { digest, items });
+        self.send(to, AntiEntropyMessage::Records { digest, items });
         bytes
     }
 }

@@ -24,10 +24,12 @@ use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{Exchange, ExchangeRefusal, Parts, QuestionId, Salt, ShortHash};
+use starling_core::wire::antientropy::{
+    AntiEntropyMessage, Parts, QuestionId, Salt, SessionRefusal, ShortHash,
+};
 
 use super::batch_size::BatchSize;
-use super::env::{ExchangeEnv, Token};
+use super::env::{AntiEntropyEnv, Token};
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits};
 use crate::storage::op::{DiskRequest, Page, Stored};
@@ -60,7 +62,7 @@ const STALLS_MAX: u32 = 3;
 
 /// How a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ExchangeResult {
+pub(super) enum SessionResult {
     /// The root hashes, which cover all shared slots, were equal.
     Equal,
     /// The hashes differed at first, but no records had to be transferred.
@@ -145,7 +147,7 @@ enum Step {
 #[derive(Debug)]
 struct PendingRequest {
     id: QuestionId,
-    message: Exchange,
+    message: AntiEntropyMessage,
     /// When the request was first sent.
     sent: Moment,
     again_at: Moment,
@@ -160,8 +162,8 @@ impl Initiator {
         shared: Arc<SharedSlots>,
         salt: Salt,
         missed: BTreeSet<Slot>,
-        env: &mut ExchangeEnv<'_>,
-    ) -> (Initiator, Option<ExchangeResult>) {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> (Initiator, Option<SessionResult>) {
         let queue: VecDeque<Slot> = missed.into_iter().filter(|slot| shared.has(*slot)).collect();
         let mut initiator = Initiator {
             peer,
@@ -203,16 +205,16 @@ impl Initiator {
     }
 
     /// Estimates how many records remain to be transferred, from the average per slot so far.
-    pub(super) fn debt_keys(&self) -> u64 {
+    pub(super) fn backlog_keys(&self) -> u64 {
         let slots = (self.queue.len() + self.differing.len()) as u64;
         let per_slot = self.progress.moved.checked_div(self.progress.repaired).unwrap_or(1).max(1);
         slots * per_slot + self.push.len() as u64
     }
 
     /// Estimates the size of the records still to be transferred, from the average per record so far.
-    pub(super) fn debt_bytes(&self) -> u64 {
+    pub(super) fn backlog_bytes(&self) -> u64 {
         let per_record = self.progress.bytes.checked_div(self.progress.moved).unwrap_or(0);
-        self.debt_keys() * per_record
+        self.backlog_keys() * per_record
     }
 
     /// The slots that differed in this session, plus the slots that have undelivered writes and have not been
@@ -231,7 +233,7 @@ impl Initiator {
     }
 
     /// Continues after a delay, or resends an unanswered request.
-    pub(super) fn on_deadline(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
+    pub(super) fn on_deadline(&mut self, env: &mut AntiEntropyEnv<'_>) -> Option<SessionResult> {
         let due = self.due();
         if env.now < due {
             return None;
@@ -248,7 +250,7 @@ impl Initiator {
             }
             Step::AwaitingReply { request, .. } => {
                 if request.attempts >= ATTEMPTS_MAX {
-                    return Some(ExchangeResult::Failed);
+                    return Some(SessionResult::Failed);
                 }
                 request.attempts += 1;
                 request.pause *= 2;
@@ -262,7 +264,7 @@ impl Initiator {
     }
 
     /// Starts the next step. Later stages of the pipeline go first, which bounds the size of the queues.
-    fn advance(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
+    fn advance(&mut self, env: &mut AntiEntropyEnv<'_>) -> Option<SessionResult> {
         let available_at = env.budget.available_at(env.now);
         if available_at > env.now {
             self.step = Step::Throttled { until: available_at };
@@ -283,17 +285,13 @@ impl Initiator {
         } else if !self.suspects.is_empty() {
             self.step = Step::Settling { until: env.now + SETTLE_DELAY };
         } else {
-            return Some(if self.progress.moved > 0 {
-                ExchangeResult::Moved
-            } else {
-                ExchangeResult::Unmoved
-            });
+            return Some(if self.progress.moved > 0 { SessionResult::Moved } else { SessionResult::Unmoved });
         }
         None
     }
 
     /// Requests the local slot checksums (record count and sum of record hashes) for the next comparison.
-    fn request_sums(&mut self, env: &mut ExchangeEnv<'_>) -> Option<ExchangeResult> {
+    fn request_sums(&mut self, env: &mut AntiEntropyEnv<'_>) -> Option<SessionResult> {
         let ranges: Vec<HashRange> = if self.queue.is_empty() {
             let at = self.frontier.len().saturating_sub(RANGES_PER_MESSAGE);
             self.frontier.split_off(at)
@@ -314,8 +312,8 @@ impl Initiator {
         &mut self,
         token: Token,
         sums: SlotSums,
-        env: &mut ExchangeEnv<'_>,
-    ) -> Option<ExchangeResult> {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> Option<SessionResult> {
         let ranges = match &mut self.step {
             Step::ReadingSums { token: awaited, ranges } if *awaited == token => std::mem::take(ranges),
             _ => return None,
@@ -342,15 +340,15 @@ impl Initiator {
         let hashes = asked.iter().map(|range| (*range, sums.hash(*range, &self.shared, self.salt))).collect();
         let digest = self.shared.digest();
         let salt = self.salt;
-        self.send_request(sums, |id| Exchange::Compare { id, digest, salt, ranges: hashes }, env);
+        self.send_request(sums, |id| AntiEntropyMessage::Compare { id, digest, salt, ranges: hashes }, env);
         None
     }
 
     fn send_request(
         &mut self,
         sums: SlotSums,
-        message: impl FnOnce(QuestionId) -> Exchange,
-        env: &mut ExchangeEnv<'_>,
+        message: impl FnOnce(QuestionId) -> AntiEntropyMessage,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let id = QuestionId(env.number());
         let message = message(id);
@@ -367,10 +365,10 @@ impl Initiator {
         id: QuestionId,
         differing: Vec<Parts>,
         left: Vec<HashRange>,
-        env: &mut ExchangeEnv<'_>,
-    ) -> Option<ExchangeResult> {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> Option<SessionResult> {
         let Step::AwaitingReply { request, sums } = &self.step else { return None };
-        let Exchange::Compare { ranges, .. } = &request.message else { return None };
+        let AntiEntropyMessage::Compare { ranges, .. } = &request.message else { return None };
         if request.id != id {
             return None;
         }
@@ -379,7 +377,7 @@ impl Initiator {
         let was_asked = |range: &HashRange| asked.contains(range);
         if ranges[..] == [(HashRange::CIRCLE, ranges[0].1)] && differing.is_empty() && left.is_empty() {
             // All shared slots are equal, including those with undelivered writes, which were compared first.
-            return Some(if self.progress.moved > 0 { ExchangeResult::Moved } else { ExchangeResult::Equal });
+            return Some(if self.progress.moved > 0 { SessionResult::Moved } else { SessionResult::Equal });
         }
         env.counts.slots_compared += ranges.iter().filter(|(range, _)| !range.spans_slots()).count() as u64;
         for parts in differing {
@@ -424,8 +422,8 @@ impl Initiator {
         &mut self,
         token: Token,
         page: Option<Page>,
-        env: &mut ExchangeEnv<'_>,
-    ) -> Option<ExchangeResult> {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> Option<SessionResult> {
         let Step::Listing { listing, parts } = &mut self.step else { return None };
         match listing.on_page(token, page, env) {
             ListingProgress::Foreign => None,
@@ -481,7 +479,7 @@ impl Initiator {
         }
     }
 
-    fn offer(&mut self, env: &mut ExchangeEnv<'_>) {
+    fn offer(&mut self, env: &mut AntiEntropyEnv<'_>) {
         self.offered.clear();
         self.received.clear();
         let mut ranges = Vec::new();
@@ -494,7 +492,7 @@ impl Initiator {
             self.offered.extend(hashes);
         }
         let (digest, salt) = (self.shared.digest(), self.salt);
-        let message = |id| Exchange::Offer { id, digest, salt, ranges };
+        let message = |id| AntiEntropyMessage::Offer { id, digest, salt, ranges };
         self.send_request(SlotSums::default(), message, env);
     }
 
@@ -516,8 +514,8 @@ impl Initiator {
         &mut self,
         token: Token,
         applied: Applied,
-        env: &mut ExchangeEnv<'_>,
-    ) -> Option<ExchangeResult> {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> Option<SessionResult> {
         let (key, theirs) = self.merges.remove(&token)?;
         if let Applied::Changed { record, .. }
         | Applied::Adopted { record, .. }
@@ -538,10 +536,10 @@ impl Initiator {
         id: QuestionId,
         lacking: Vec<ShortHash>,
         left: Vec<HashRange>,
-        env: &mut ExchangeEnv<'_>,
-    ) -> Option<ExchangeResult> {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> Option<SessionResult> {
         let Step::AwaitingReply { request, .. } = &self.step else { return None };
-        if request.id != id || !matches!(request.message, Exchange::Offer { .. }) {
+        if request.id != id || !matches!(request.message, AntiEntropyMessage::Offer { .. }) {
             return None;
         }
         self.batch.on_reply(env.now.since(request.sent));
@@ -557,7 +555,7 @@ impl Initiator {
         }
         self.stalls = if has_moved || left.is_empty() { 0 } else { self.stalls + 1 };
         if self.stalls > STALLS_MAX {
-            return Some(ExchangeResult::Failed);
+            return Some(SessionResult::Failed);
         }
         let slots: BTreeSet<Slot> = left.into_iter().map(|range| range.slots().0).collect();
         for slot in slots.into_iter().rev().filter(|slot| self.shared.has(*slot)) {
@@ -573,8 +571,8 @@ impl Initiator {
         &mut self,
         token: Token,
         found: Vec<(Bytes, Stored)>,
-        env: &mut ExchangeEnv<'_>,
-    ) -> Option<ExchangeResult> {
+        env: &mut AntiEntropyEnv<'_>,
+    ) -> Option<SessionResult> {
         match self.step {
             Step::ReadingRecords { token: awaited } if awaited == token => {}
             _ => return None,
@@ -588,11 +586,11 @@ impl Initiator {
     }
 
     /// Handles the peer's refusal.
-    pub(super) fn on_refused(&mut self, id: QuestionId, reason: &ExchangeRefusal) -> Option<ExchangeResult> {
+    pub(super) fn on_refused(&mut self, id: QuestionId, reason: &SessionRefusal) -> Option<SessionResult> {
         match &self.step {
             Step::AwaitingReply { request, .. } if request.id == id => match reason {
-                ExchangeRefusal::Busy => Some(ExchangeResult::Busy),
-                ExchangeRefusal::OtherRing(_) => Some(ExchangeResult::Failed),
+                SessionRefusal::Busy => Some(SessionResult::Busy),
+                SessionRefusal::OtherRing(_) => Some(SessionResult::Failed),
             },
             _ => None,
         }

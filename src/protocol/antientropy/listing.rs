@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
-use starling_core::id::ReapEpoch;
+use starling_core::id::GcEpoch;
 use starling_core::ring::slot::Slot;
-use starling_core::wire::exchange::Item;
+use starling_core::wire::antientropy::Item;
 
-use super::env::{ExchangeEnv, Token};
+use super::env::{AntiEntropyEnv, Token};
 use crate::storage::op::{Page, Stored};
 
 /// A listing in progress.
@@ -36,7 +36,7 @@ impl Listing {
     }
 
     /// Requests the next page, unless a request is in flight.
-    pub(super) fn ask(&mut self, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn ask(&mut self, env: &mut AntiEntropyEnv<'_>) {
         if self.token.is_none() {
             self.token = Some(env.list(self.slot, self.after.clone()));
         }
@@ -52,7 +52,7 @@ impl Listing {
         &mut self,
         token: Token,
         page: Option<Page>,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) -> ListingProgress {
         if self.token != Some(token) {
             return ListingProgress::Foreign;
@@ -62,7 +62,7 @@ impl Listing {
         env.budget.charge_listing(env.now, page.entries.len() as u64 + 1);
         self.entries.extend(page.entries);
         self.after = page.next;
-        planted!(ExchangeOfOnePage => self.after = None);
+        planted!(SessionOfOnePage => self.after = None);
         if self.after.is_some() {
             return ListingProgress::More;
         }
@@ -78,7 +78,7 @@ impl Listing {
 /// Converts read results to message items, omitting corrupt records and absent keys. The node fills in the GC
 /// epoch when it sends them.
 pub(super) fn items(found: Vec<(Bytes, Stored)>) -> Vec<Item> {
-    let item = |key: Bytes, record: Record| Item { key, epoch: ReapEpoch::default(), record };
+    let item = |key: Bytes, record: Record| Item { key, epoch: GcEpoch::default(), record };
     let present = found.into_iter().filter_map(|(key, stored)| match stored {
         Stored::Present(record) => Some(item(key, record)),
         Stored::Absent | Stored::Lost => None,

@@ -2,13 +2,13 @@
 //! 4.7 of the Dynamo paper.
 //!
 //! Hinted handoff and read repair fix only the differences that they happen to see. Anti-entropy finds the
-//! rest. Every pair of nodes that share slots periodically runs a *session* (identifiers say "exchange"),
+//! rest. Every pair of nodes that share slots periodically runs a *session*,
 //! initiated by the node with the lower id. They compare one hash of everything they share and, if it
 //! matches, are done. Otherwise they descend the tree to the records that differ, send each other what is
 //! missing, and merge.
 //!
 //! ```text
-//!             schedule ── which peer is due? ──▶ initiator ◀── Exchange ──▶ responder (on the peer)
+//!             schedule ── which peer is due? ──▶ initiator ◀── messages ──▶ responder (on the peer)
 //!   undelivered writes, returned peers             │   tree: hashes of ranges  │
 //!                                                  ▼                           ▼
 //!                      repair budget ◀── env ── Sums, List, ReadMany, Merge ──▶ local disk
@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::Applied;
-use starling_core::config::ExchangeConfig;
+use starling_core::config::AntiEntropyConfig;
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::ring::shared_slots::{PairDigest, SharedSlots};
 use starling_core::ring::slot::Slot;
@@ -50,16 +50,16 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{Exchange, ExchangeRefusal, Item, QuestionId, Salt};
+use starling_core::wire::antientropy::{AntiEntropyMessage, Item, QuestionId, Salt, SessionRefusal};
 
-use self::env::ExchangeEnv;
+use self::env::AntiEntropyEnv;
 pub use self::env::{Counts, Effect, Token};
-use self::initiator::{ExchangeResult, Initiator};
+use self::initiator::{Initiator, SessionResult};
 use self::rebuild::Rebuild;
 use self::rebuild_sender::{PullRequest, RebuildSenders};
 use self::rebuild_source::SlotComparison;
 use self::responder::{RangeComparison, Responder};
-use self::schedule::ExchangeSchedule;
+use self::schedule::SessionSchedule;
 use self::tree::SlotSums;
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
@@ -80,7 +80,7 @@ const MERGES_MAX: usize = 512;
 #[derive(Debug)]
 pub struct AntiEntropy {
     own: NodeId,
-    schedule: ExchangeSchedule,
+    schedule: SessionSchedule,
     budget: RepairBudget,
     counts: Counts,
     initiator: Option<Initiator>,
@@ -101,10 +101,10 @@ pub struct AntiEntropy {
 impl AntiEntropy {
     /// Creates an idle instance. Nothing happens until the first call to `on_ring_change`.
     #[must_use]
-    pub fn new(own: NodeId, config: &ExchangeConfig, mut rng: Rng) -> AntiEntropy {
+    pub fn new(own: NodeId, config: &AntiEntropyConfig, mut rng: Rng) -> AntiEntropy {
         AntiEntropy {
             own,
-            schedule: ExchangeSchedule::new(config.cycle),
+            schedule: SessionSchedule::new(config.cycle),
             budget: RepairBudget::new(config),
             counts: Counts::default(),
             initiator: None,
@@ -195,17 +195,17 @@ impl AntiEntropy {
             self.next_reachability_check = now + REACHABILITY_INTERVAL;
             self.schedule.update_reachability(now, &|node| peers.reachable_incarnation(node), &mut self.rng);
             for (node, slots) in self.schedule.take_nudges() {
-                self.env(now, out).send(node, Exchange::Nudge { slots });
+                self.env(now, out).send(node, AntiEntropyMessage::Nudge { slots });
             }
         }
         self.with_responder(now, out, |responder, env| responder.on_deadline(env));
         self.responder.take_if(|responder| responder.is_expired(now));
         if let Some(initiator) = &self.initiator {
             if !self.schedule.is_reachable(initiator.peer()) {
-                self.end(now, ExchangeResult::Failed);
+                self.end(now, SessionResult::Failed);
             } else if initiator.starts_transfer(now) && self.responder.is_some() {
                 // A peer started a session with this node during the settling delay, and takes priority.
-                self.end(now, ExchangeResult::Busy);
+                self.end(now, SessionResult::Busy);
             }
         }
         self.with_initiator(now, out, |initiator, env| initiator.on_deadline(env));
@@ -232,26 +232,26 @@ impl AntiEntropy {
         }
     }
 
-    fn end(&mut self, now: Moment, end: ExchangeResult) {
+    fn end(&mut self, now: Moment, end: SessionResult) {
         let Some(initiator) = self.initiator.take() else { return };
-        if !matches!(end, ExchangeResult::Busy | ExchangeResult::Failed) {
+        if !matches!(end, SessionResult::Busy | SessionResult::Failed) {
             self.counts.rounds += 1;
-            self.counts.rounds_equal += u64::from(end == ExchangeResult::Equal);
+            self.counts.rounds_equal += u64::from(end == SessionResult::Equal);
         }
         let dirty = initiator.dirty().collect();
         self.schedule.end(now, initiator.peer(), end, initiator.progress.differing, dirty, &mut self.rng);
     }
 
-    fn env<'a>(&'a mut self, now: Moment, out: &'a mut Vec<Effect>) -> ExchangeEnv<'a> {
+    fn env<'a>(&'a mut self, now: Moment, out: &'a mut Vec<Effect>) -> AntiEntropyEnv<'a> {
         let AntiEntropy { budget, counts, next, .. } = self;
-        ExchangeEnv { now, budget, counts, next, out }
+        AntiEntropyEnv { now, budget, counts, next, out }
     }
 
     fn with_initiator(
         &mut self,
         now: Moment,
         out: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Initiator, &mut ExchangeEnv<'_>) -> Option<ExchangeResult>,
+        act: impl FnOnce(&mut Initiator, &mut AntiEntropyEnv<'_>) -> Option<SessionResult>,
     ) {
         let Some(mut initiator) = self.initiator.take() else { return };
         let end = act(&mut initiator, &mut self.env(now, out));
@@ -265,7 +265,7 @@ impl AntiEntropy {
         &mut self,
         now: Moment,
         out: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Responder, &mut ExchangeEnv<'_>),
+        act: impl FnOnce(&mut Responder, &mut AntiEntropyEnv<'_>),
     ) {
         let Some(mut responder) = self.responder.take() else { return };
         act(&mut responder, &mut self.env(now, out));
@@ -276,19 +276,19 @@ impl AntiEntropy {
         &mut self,
         now: Moment,
         out: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Rebuild, &ExchangeSchedule, Salt, &mut ExchangeEnv<'_>),
+        act: impl FnOnce(&mut Rebuild, &SessionSchedule, Salt, &mut AntiEntropyEnv<'_>),
     ) {
         let salt = if self.rebuild.slots_left() > 0 { Salt(self.rng.bits()) } else { Salt::default() };
         let AntiEntropy { rebuild, schedule, budget, counts, next, .. } = self;
         let earlier = out.len();
-        act(rebuild, schedule, salt, &mut ExchangeEnv { now, budget, counts, next, out });
+        act(rebuild, schedule, salt, &mut AntiEntropyEnv { now, budget, counts, next, out });
         self.merges_in_flight +=
             out[earlier..].iter().filter(|effect| matches!(effect, Effect::Merge { .. })).count();
     }
 
     fn serve_pulls(&mut self, now: Moment, out: &mut Vec<Effect>) {
         let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-        let env = &mut ExchangeEnv { now, budget, counts, next, out };
+        let env = &mut AntiEntropyEnv { now, budget, counts, next, out };
         rebuild_senders.start_pulls(|slot| rebuild.slot_status(slot), env);
     }
 
@@ -297,7 +297,7 @@ impl AntiEntropy {
         &mut self,
         now: Moment,
         from: NodeId,
-        message: Exchange,
+        message: AntiEntropyMessage,
         peers: &dyn Peers,
         out: &mut Vec<Effect>,
     ) {
@@ -306,13 +306,13 @@ impl AntiEntropy {
         }
         self.counts.bytes_received += message.wire_bytes();
         match message {
-            Exchange::Compare { id, digest, salt, ranges } => {
+            AntiEntropyMessage::Compare { id, digest, salt, ranges } => {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
                 self.on_compare(now, RangeComparison { initiator_node: from, id, salt, shared, ranges }, out);
             }
-            Exchange::Offer { id, digest, salt, ranges } => {
+            AntiEntropyMessage::Offer { id, digest, salt, ranges } => {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
@@ -320,23 +320,23 @@ impl AntiEntropy {
                     return;
                 }
                 if self.is_busy_for(now, from) {
-                    return self.refuse(now, from, id, ExchangeRefusal::Busy, out);
+                    return self.refuse(now, from, id, SessionRefusal::Busy, out);
                 }
                 let env = &mut self.env(now, out);
                 self.responder = Some(Responder::match_offer(from, id, salt, shared, ranges, env));
             }
-            Exchange::Records { digest, items } => self.on_records(now, from, digest, items, out),
-            Exchange::Compared { id, differing, left } => {
+            AntiEntropyMessage::Records { digest, items } => self.on_records(now, from, digest, items, out),
+            AntiEntropyMessage::Compared { id, differing, left } => {
                 self.with_initiator_for(now, from, out, |initiator, env| {
                     initiator.on_compared(id, differing, left, env)
                 });
             }
-            Exchange::Answered { id, lacking, left } => {
+            AntiEntropyMessage::Answered { id, lacking, left } => {
                 self.with_initiator_for(now, from, out, |initiator, env| {
                     initiator.on_answered(id, lacking, left, env)
                 });
             }
-            Exchange::CompareSlots { id, digest, salt, slots } => {
+            AntiEntropyMessage::CompareSlots { id, digest, salt, slots } => {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
@@ -347,10 +347,10 @@ impl AntiEntropy {
                     salt,
                     shared,
                     slots,
-                    &mut ExchangeEnv { now, budget, counts, next, out },
+                    &mut AntiEntropyEnv { now, budget, counts, next, out },
                 );
             }
-            Exchange::PullRecords { id, digest, salt, slot, after, held } => {
+            AntiEntropyMessage::PullRecords { id, digest, salt, slot, after, held } => {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
@@ -361,23 +361,23 @@ impl AntiEntropy {
                     RebuildSenders::decline(from, id, &mut self.env(now, out));
                 }
             }
-            Exchange::SlotsCompared { id, differing, voteless: unreadable, closed, epochs: _ } => {
+            AntiEntropyMessage::SlotsCompared { id, differing, voteless: unreadable, closed, epochs: _ } => {
                 self.with_rebuild(now, out, |rebuild, _, _, env| {
                     let comparison =
                         SlotComparison { differing: &differing, unreadable: &unreadable, closed: &closed };
                     rebuild.on_slots_compared(from, id, comparison, env);
                 });
             }
-            Exchange::PulledRecords { id, items, next, is_whole } => {
+            AntiEntropyMessage::PulledRecords { id, items, next, is_whole } => {
                 self.with_rebuild(now, out, |rebuild, _, _, env| {
                     rebuild.on_records_pulled(from, id, items, next, is_whole, env);
                 });
             }
-            Exchange::Refused { id, reason } => {
+            AntiEntropyMessage::Refused { id, reason } => {
                 self.rebuild.on_refused(from, id, now);
                 self.with_initiator_for(now, from, out, |initiator, _| initiator.on_refused(id, &reason));
             }
-            Exchange::Nudge { slots } => self.schedule.on_nudge(now, from, slots),
+            AntiEntropyMessage::Nudge { slots } => self.schedule.on_nudge(now, from, slots),
         }
         self.begin(now, out);
     }
@@ -387,7 +387,7 @@ impl AntiEntropy {
         now: Moment,
         peer: NodeId,
         out: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Initiator, &mut ExchangeEnv<'_>) -> Option<ExchangeResult>,
+        act: impl FnOnce(&mut Initiator, &mut AntiEntropyEnv<'_>) -> Option<SessionResult>,
     ) {
         if self.initiator.as_ref().is_some_and(|initiator| initiator.peer() == peer) {
             self.with_initiator(now, out, act);
@@ -409,7 +409,7 @@ impl AntiEntropy {
         let shared = self.schedule.shared_under(digest, from);
         if shared.is_none() {
             let entries = [self.own, from].into_iter().filter_map(|node| peers.entry(node)).collect();
-            self.refuse(now, from, id, ExchangeRefusal::OtherRing(entries), out);
+            self.refuse(now, from, id, SessionRefusal::OtherRing(entries), out);
         }
         shared
     }
@@ -419,10 +419,10 @@ impl AntiEntropy {
         now: Moment,
         to: NodeId,
         id: QuestionId,
-        reason: ExchangeRefusal,
+        reason: SessionRefusal,
         out: &mut Vec<Effect>,
     ) {
-        self.env(now, out).send(to, Exchange::Refused { id, reason });
+        self.env(now, out).send(to, AntiEntropyMessage::Refused { id, reason });
     }
 
     /// Whether this node is transferring records with a peer other than `initiator_node`, or is rebuilding
@@ -456,7 +456,7 @@ impl AntiEntropy {
             return;
         }
         if self.is_busy_for(now, request.initiator_node) {
-            return self.refuse(now, request.initiator_node, request.id, ExchangeRefusal::Busy, out);
+            return self.refuse(now, request.initiator_node, request.id, SessionRefusal::Busy, out);
         }
         self.responder = Responder::compare(request, &mut self.env(now, out));
     }
@@ -507,7 +507,7 @@ impl AntiEntropy {
     fn on_sums(&mut self, now: Moment, token: Token, sums: SlotSums, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
             let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-            let env = &mut ExchangeEnv { now, budget, counts, next, out };
+            let env = &mut AntiEntropyEnv { now, budget, counts, next, out };
             return rebuild_senders.on_sums(token, &sums, |slot| rebuild.slot_status(slot), env);
         }
         self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_sums(token, &sums, salt, env));
@@ -517,11 +517,11 @@ impl AntiEntropy {
             // If this node is too busy to continue the session, it refuses now, because the peer could do
             // nothing with the differing ranges.
             if !differing.is_empty() && self.is_busy_for(now, initiator_node) {
-                return self.refuse(now, initiator_node, id, ExchangeRefusal::Busy, out);
+                return self.refuse(now, initiator_node, id, SessionRefusal::Busy, out);
             }
             return self
                 .env(now, out)
-                .send(initiator_node, Exchange::Compared { id, differing, left: Vec::new() });
+                .send(initiator_node, AntiEntropyMessage::Compared { id, differing, left: Vec::new() });
         }
         self.with_responder(now, out, |responder, env| responder.on_sums(token, &sums, env));
         self.with_initiator(now, out, |initiator, env| initiator.on_sums(token, sums, env));
@@ -530,7 +530,7 @@ impl AntiEntropy {
     fn on_page(&mut self, now: Moment, token: Token, page: Option<Page>, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
             let AntiEntropy { rebuild_senders, budget, counts, next, .. } = self;
-            rebuild_senders.on_page(token, page, &mut ExchangeEnv { now, budget, counts, next, out });
+            rebuild_senders.on_page(token, page, &mut AntiEntropyEnv { now, budget, counts, next, out });
         } else if self.rebuild.awaits(token) {
             self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_page(token, page, salt, env));
         } else if self.responder.as_ref().is_some_and(|responder| responder.awaits(token)) {
@@ -543,7 +543,7 @@ impl AntiEntropy {
     fn on_read(&mut self, now: Moment, token: Token, found: Vec<(Bytes, Stored)>, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
             let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-            let env = &mut ExchangeEnv { now, budget, counts, next, out };
+            let env = &mut AntiEntropyEnv { now, budget, counts, next, out };
             rebuild_senders.on_read(token, found, |slot| rebuild.slot_status(slot), env);
         } else if self.responder.as_ref().is_some_and(|responder| responder.awaits(token)) {
             self.with_responder(now, out, |responder, env| responder.on_read(token, found, env));
@@ -589,22 +589,22 @@ impl AntiEntropy {
         self.schedule.dirty().chain(self.initiator.iter().flat_map(Initiator::dirty)).collect()
     }
 
-    /// See [`ExchangeSchedule::compared`].
+    /// See [`SessionSchedule::compared`].
     pub fn compared(&self) -> impl Iterator<Item = (NodeId, Option<Incarnation>)> {
         self.schedule.compared()
     }
 
     /// Estimates how many records the current session still has to transfer.
     #[must_use]
-    pub fn debt_keys(&self) -> u64 {
-        self.initiator.as_ref().map_or(0, Initiator::debt_keys)
+    pub fn backlog_keys(&self) -> u64 {
+        self.initiator.as_ref().map_or(0, Initiator::backlog_keys)
     }
 
     /// Estimates the size of the records still to be transferred; 0 until the first record has been
     /// transferred.
     #[must_use]
-    pub fn debt_bytes(&self) -> u64 {
-        self.initiator.as_ref().map_or(0, Initiator::debt_bytes)
+    pub fn backlog_bytes(&self) -> u64 {
+        self.initiator.as_ref().map_or(0, Initiator::backlog_bytes)
     }
 
     /// The budget shared by all repair work on this node.

@@ -53,12 +53,12 @@ use starling_core::id::NodeId;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
-use starling_core::ring::version::enough_owners;
+use starling_core::ring::version::enough_replicas;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{Item, QuestionId, Salt};
+use starling_core::wire::antientropy::{Item, QuestionId, Salt};
 
-use super::env::{Effect, ExchangeEnv, Token};
+use super::env::{AntiEntropyEnv, Effect, Token};
 use super::rebuild_index::SourceIndex;
 use super::rebuild_pulls::PageSize;
 use super::rebuild_source::{Context, RebuildSource, SlotComparison, Step};
@@ -221,7 +221,7 @@ impl Rebuild {
     }
 
     /// Advances each source that is due.
-    pub(super) fn tick(&mut self, can_ask: impl Fn(NodeId) -> bool, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn tick(&mut self, can_ask: impl Fn(NodeId) -> bool, env: &mut AntiEntropyEnv<'_>) {
         if self.wanted.is_empty() {
             return;
         }
@@ -248,8 +248,8 @@ impl Rebuild {
     fn with(
         &mut self,
         node: NodeId,
-        env: &mut ExchangeEnv<'_>,
-        act: impl FnOnce(&mut RebuildSource, &Context<'_>, &mut ExchangeEnv<'_>),
+        env: &mut AntiEntropyEnv<'_>,
+        act: impl FnOnce(&mut RebuildSource, &Context<'_>, &mut AntiEntropyEnv<'_>),
     ) {
         let Some(mut source) = self.sources.remove(&node) else { return };
         let context = Context {
@@ -334,12 +334,13 @@ impl Rebuild {
         };
         let slot_view = view.slot(slot);
         let source = |node: NodeId| self.sources.get(&node).filter(|source| source.has_compared(slot));
-        let others = || slot_view.read_set().iter().filter(|owner| *owner != own).map(|node| source(*node));
+        let others =
+            || slot_view.read_set().iter().filter(|replica| *replica != own).map(|node| source(*node));
         // A source that is rebuilding the slot may have lost the epochs too.
         let has_epochs = others().flatten().any(|source| !source.unreadable.contains(slot))
             || others().all(|source| source.is_some());
         let mut sets = slot_view.quorum_sets();
-        has_epochs && sets.all(|owners| has_enough(view, owners, |node| source(node).is_some()))
+        has_epochs && sets.all(|replicas| has_enough(view, replicas, |node| source(node).is_some()))
     }
 
     /// Whether a lost slot has been rebuilt: it again holds every write that this node may have acknowledged,
@@ -349,11 +350,11 @@ impl Rebuild {
             return false;
         };
         let slot_view = view.slot(slot);
-        let mut others = slot_view.read_set().iter().filter(|owner| *owner != own).peekable();
+        let mut others = slot_view.read_set().iter().filter(|replica| *replica != own).peekable();
         let is_asked = |node: &NodeId| self.sources.get(node).is_some_and(|source| source.is_copied(slot));
         let mut sets = slot_view.quorum_sets();
         others.peek().is_some()
-            && (sets.all(|owners| has_enough(view, owners, |node| self.is_copied(node, slot)))
+            && (sets.all(|replicas| has_enough(view, replicas, |node| self.is_copied(node, slot)))
                 || others.all(is_asked))
     }
 
@@ -363,8 +364,8 @@ impl Rebuild {
         let holds_all = |node: NodeId| {
             if node == *own { !self.unreadable.contains(slot) } else { self.is_copied(node, slot) }
         };
-        planted!(CopiedFromOneReplica => return view.ring().owners(slot).iter().copied().any(holds_all));
-        has_enough(view, view.ring().owners(slot), holds_all)
+        planted!(CopiedFromOneReplica => return view.ring().replicas_of(slot).iter().copied().any(holds_all));
+        has_enough(view, view.ring().replicas_of(slot), holds_all)
     }
 
     /// Whether the slot was copied from `node` at a time when `node` could serve reads for it.
@@ -373,7 +374,13 @@ impl Rebuild {
     }
 
     /// Handles the local slot checksums for a comparison with a source.
-    pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, salt: Salt, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_sums(
+        &mut self,
+        token: Token,
+        sums: &SlotSums,
+        salt: Salt,
+        env: &mut AntiEntropyEnv<'_>,
+    ) {
         let awaits = |source: &RebuildSource| matches!(&source.step, Step::ReadingSums { token: t, .. } if *t == token);
         if let Some(node) = self.source_where(awaits) {
             self.with(node, env, |source, context, env| source.compare_slots(context, sums, salt, env));
@@ -391,7 +398,7 @@ impl Rebuild {
         token: Token,
         page: Option<Page>,
         salt: Salt,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         if let Some(node) = self.source_where(|source| source.is_listing(token)) {
             self.with(node, env, |source, context, env| source.on_page(context, token, page, salt, env));
@@ -404,7 +411,7 @@ impl Rebuild {
         from: NodeId,
         id: QuestionId,
         comparison: SlotComparison<'_>,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         self.with(from, env, |source, context, env| source.on_slots_compared(context, id, comparison, env));
     }
@@ -417,7 +424,7 @@ impl Rebuild {
         items: Vec<Item>,
         next: Option<Bytes>,
         is_whole: bool,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         if self.sources.get(&from).is_none_or(|source| source.pulls.asked_by(id).is_none()) {
             return;
@@ -435,7 +442,7 @@ impl Rebuild {
     }
 
     /// Handles the result of merging a record.
-    pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut AntiEntropyEnv<'_>) {
         if let Some(node) = self.source_where(|source| source.pulls.awaits_merge(token)) {
             self.with(node, env, |source, context, env| {
                 source.pulls.on_merged(token, applied, env);
@@ -458,11 +465,11 @@ impl Rebuild {
     }
 }
 
-/// Whether enough of these replicas satisfy `is_counted`; see [`enough_owners`].
-fn has_enough(view: &RingView, owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
+/// Whether enough of these replicas satisfy `is_counted`; see [`enough_replicas`].
+fn has_enough(view: &RingView, replicas: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
     let given_up = view.given_up();
     planted!(GivenUpWaitedFor => let given_up = &[]);
-    owners.iter().filter(|owner| is_counted(**owner)).count() >= enough_owners(owners, given_up)
+    replicas.iter().filter(|replica| is_counted(**replica)).count() >= enough_replicas(replicas, given_up)
 }
 
 #[cfg(test)]
@@ -479,14 +486,14 @@ mod tests {
         let members = |ids: &[u64]| {
             RingMembers::new(ids.iter().map(|id| RingMember::new(NodeId(*id))).collect()).unwrap()
         };
-        let owners = [1, 2, 3].map(NodeId);
+        let replicas = [1, 2, 3].map(NodeId);
         let is_enough = |given_up: &[u64], copied: &[u64]| {
             let next: Vec<u64> = (1..=4).filter(|id| !given_up.contains(id)).collect();
             let lost: Vec<NodeId> = given_up.iter().copied().map(NodeId).collect();
-            let ring = VersionedRing::founded(members(&[1, 2, 3, 4]));
+            let ring = VersionedRing::bootstrapped(members(&[1, 2, 3, 4]));
             let ring = ring.prepare_without(members(&next), &lost, &lost).unwrap();
             let view = RingView::of_version(ClusterId(1), Replicas::THREE, &ring, |_| 0);
-            has_enough(&view, &owners, |node| copied.contains(&node.0))
+            has_enough(&view, &replicas, |node| copied.contains(&node.0))
         };
         // The majority that acknowledged a write may have been the lost replica plus any one of the others.
         assert!(!is_enough(&[1], &[2]) && is_enough(&[1], &[2, 3]));

@@ -13,9 +13,9 @@ use starling_core::id::NodeId;
 use starling_core::ring::shared_slots::PairDigest;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
+use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
 
-use super::env::{ExchangeEnv, Token};
+use super::env::{AntiEntropyEnv, Token};
 use super::rebuild_request::PendingRequest;
 
 /// The maximum number of local record hashes that one request lists, so that the source can skip those
@@ -132,14 +132,20 @@ impl Pulls {
     }
 
     /// Requests a slot's next page.
-    pub(super) fn ask(&mut self, slot: Slot, source: NodeId, digest: PairDigest, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn ask(
+        &mut self,
+        slot: Slot,
+        source: NodeId,
+        digest: PairDigest,
+        env: &mut AntiEntropyEnv<'_>,
+    ) {
         let round_trip = self.round_trip();
         let Some(pull) = self.pulls.get_mut(&slot) else { return };
         let reserved = if pull.held.is_empty() { self.last_first_copy } else { self.last_top_up };
         let (after, salt) = (pull.next.take(), pull.salt);
         let is_ahead = |(key, _): &&(Bytes, ContentHash)| after.as_ref().is_none_or(|after| key > after);
         let held = pull.held.iter().filter(is_ahead).take(HELD_HASHES_MAX).map(|(_, hash)| *hash).collect();
-        let message = |id| Exchange::PullRecords { id, digest, salt, slot, after, held };
+        let message = |id| AntiEntropyMessage::PullRecords { id, digest, salt, slot, after, held };
         // If pages were charged only on arrival, all requests would leave in one burst.
         env.budget.reserve(env.now, reserved.records, reserved.bytes);
         pull.stage =
@@ -159,7 +165,7 @@ impl Pulls {
     }
 
     /// Resends or abandons the requests that have timed out.
-    pub(super) fn resend(&mut self, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn resend(&mut self, env: &mut AntiEntropyEnv<'_>) {
         let abandoned = self.pulls.extract_if(.., |_, pull| match &mut pull.stage {
             Stage::Asked { request, .. } => !request.resend_if_due(env),
             _ => false,
@@ -174,7 +180,7 @@ impl Pulls {
         mut items: Vec<Item>,
         next: Option<Bytes>,
         is_whole: bool,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let Some(slot) = self.asked_by(id) else { return };
         let Some(pull) = self.pulls.get_mut(&slot) else { return };
@@ -217,7 +223,7 @@ impl Pulls {
         self.merging.as_ref().is_some_and(|(_, merges)| merges.contains(&token))
     }
 
-    pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_merged(&mut self, token: Token, applied: &Applied, env: &mut AntiEntropyEnv<'_>) {
         let Some((slot, merges)) = &mut self.merging else { return };
         merges.remove(&token);
         if let Some(pull) = self.pulls.get_mut(slot) {
@@ -227,7 +233,7 @@ impl Pulls {
     }
 
     /// Finishes the current page if it has been merged, and submits the next one to the disk.
-    fn merge_next(&mut self, env: &mut ExchangeEnv<'_>) {
+    fn merge_next(&mut self, env: &mut AntiEntropyEnv<'_>) {
         while self.merging.as_ref().is_none_or(|(_, merges)| merges.is_empty()) {
             if let Some((slot, _)) = self.merging.take() {
                 self.finish_page(slot);

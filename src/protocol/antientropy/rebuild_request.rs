@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{Exchange, QuestionId};
+use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId};
 
-use super::env::ExchangeEnv;
+use super::env::AntiEntropyEnv;
 
 /// The delay before an unanswered request is resent, unless the source is far away. Doubles each time.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ pub(super) struct PendingRequest {
     pub(super) sent: Moment,
     pub(super) again_at: Moment,
     to: NodeId,
-    message: Exchange,
+    message: AntiEntropyMessage,
     pause: Duration,
     attempts: u32,
 }
@@ -33,8 +33,8 @@ impl PendingRequest {
     pub(super) fn ask(
         to: NodeId,
         round_trip: Duration,
-        message: impl FnOnce(QuestionId) -> Exchange,
-        env: &mut ExchangeEnv<'_>,
+        message: impl FnOnce(QuestionId) -> AntiEntropyMessage,
+        env: &mut AntiEntropyEnv<'_>,
     ) -> PendingRequest {
         let id = QuestionId(env.number());
         let (message, pause) = (message(id), (round_trip * 2).clamp(RETRY_AFTER, RETRY_AFTER_MAX));
@@ -48,7 +48,7 @@ impl PendingRequest {
     }
 
     /// Resends the request if that is due. Returns false if it should be abandoned instead.
-    pub(super) fn resend_if_due(&mut self, env: &mut ExchangeEnv<'_>) -> bool {
+    pub(super) fn resend_if_due(&mut self, env: &mut AntiEntropyEnv<'_>) -> bool {
         if env.now < self.again_at {
             return true;
         }

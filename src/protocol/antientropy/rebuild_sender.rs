@@ -13,9 +13,9 @@ use starling_core::id::NodeId;
 use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
-use starling_core::wire::exchange::{ContentHash, Exchange, Item, QuestionId, Salt};
+use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
 
-use super::env::{ExchangeEnv, RECORDS_PER_MESSAGE, Token};
+use super::env::{AntiEntropyEnv, RECORDS_PER_MESSAGE, Token};
 use super::listing::items;
 use super::rebuild_pulls::PULLS_MAX;
 use super::tree::{SlotSums, full_record_hash};
@@ -86,7 +86,7 @@ impl RebuildSenders {
         salt: Salt,
         shared: Arc<SharedSlots>,
         slots: Vec<(Slot, ContentHash)>,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let numbers = || slots.iter().map(|(slot, _)| *slot);
         let (Some(first), Some(last)) = (numbers().min(), numbers().max()) else { return };
@@ -111,7 +111,7 @@ impl RebuildSenders {
     pub(super) fn start_pulls(
         &mut self,
         slot_status: impl Fn(Slot) -> SlotStatus,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         self.queued.retain(|&to, queue| {
             while !self.running.values().any(|other| other.to == to && other.is_pull())
@@ -129,8 +129,11 @@ impl RebuildSenders {
     }
 
     /// Replies that this node cannot supply the slot's contents.
-    pub(super) fn decline(to: NodeId, id: QuestionId, env: &mut ExchangeEnv<'_>) {
-        env.send(to, Exchange::PulledRecords { id, items: Vec::new(), next: None, is_whole: false });
+    pub(super) fn decline(to: NodeId, id: QuestionId, env: &mut AntiEntropyEnv<'_>) {
+        env.send(
+            to,
+            AntiEntropyMessage::PulledRecords { id, items: Vec::new(), next: None, is_whole: false },
+        );
     }
 
     /// Handles the local sums of the compared slots.
@@ -139,7 +142,7 @@ impl RebuildSenders {
         token: Token,
         sums: &SlotSums,
         slot_status: impl Fn(Slot) -> SlotStatus,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let Some(RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } }) =
             self.running.remove(&token)
@@ -162,11 +165,14 @@ impl RebuildSenders {
                 differing.push(slot);
             }
         }
-        env.send(to, Exchange::SlotsCompared { id, differing, voteless: unreadable, closed, epochs });
+        env.send(
+            to,
+            AntiEntropyMessage::SlotsCompared { id, differing, voteless: unreadable, closed, epochs },
+        );
     }
 
     /// Handles a page of the slot's keys.
-    pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut AntiEntropyEnv<'_>) {
         let Some(RebuildSender { to, id, work: Work::Listing { salt, slot, held } }) =
             self.running.remove(&token)
         else {
@@ -182,7 +188,7 @@ impl RebuildSenders {
             next = keys.last().cloned();
         }
         if keys.is_empty() {
-            env.send(to, Exchange::PulledRecords { id, items: Vec::new(), next, is_whole: true });
+            env.send(to, AntiEntropyMessage::PulledRecords { id, items: Vec::new(), next, is_whole: true });
             return;
         }
         let token = env.read(&keys);
@@ -195,7 +201,7 @@ impl RebuildSenders {
         token: Token,
         found: Vec<(Bytes, Stored)>,
         slot_status: impl Fn(Slot) -> SlotStatus,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let Some(RebuildSender { to, id, work: Work::ReadingRecords { slot, keys, mut next } }) =
             self.running.remove(&token)
@@ -212,6 +218,6 @@ impl RebuildSenders {
         let items: Vec<Item> = items(found);
         env.counts.keys_sent += items.len() as u64;
         env.budget.charge(env.now, items.len() as u64, 0);
-        env.send(to, Exchange::PulledRecords { id, items, next, is_whole: true });
+        env.send(to, AntiEntropyMessage::PulledRecords { id, items, next, is_whole: true });
     }
 }

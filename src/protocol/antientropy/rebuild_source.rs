@@ -10,9 +10,9 @@ use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{Exchange, QuestionId, Salt};
+use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId, Salt};
 
-use super::env::{ExchangeEnv, Token};
+use super::env::{AntiEntropyEnv, Token};
 use super::listing::{Listing, ListingProgress};
 use super::rebuild_pulls::Pulls;
 use super::rebuild_request::PendingRequest;
@@ -172,7 +172,7 @@ impl RebuildSource {
         })
     }
 
-    pub(super) fn on_deadline(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_deadline(&mut self, context: &Context<'_>, env: &mut AntiEntropyEnv<'_>) {
         self.pulls.resend(env);
         if !self.pulls.ended.is_empty() {
             self.on_pulls_advanced(context, env.now);
@@ -208,7 +208,7 @@ impl RebuildSource {
     }
 
     /// Requests further pages and starts the next step, as far as the repair budget allows.
-    fn advance(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
+    fn advance(&mut self, context: &Context<'_>, env: &mut AntiEntropyEnv<'_>) {
         self.step = loop {
             let (ready, available_at) = (self.pulls.ready(), env.budget.available_at(env.now));
             match ready {
@@ -222,7 +222,7 @@ impl RebuildSource {
     }
 
     /// Starts to pull another slot, or to compare more slots.
-    fn begin_step(&mut self, context: &Context<'_>, env: &mut ExchangeEnv<'_>) {
+    fn begin_step(&mut self, context: &Context<'_>, env: &mut AntiEntropyEnv<'_>) {
         let is_open = |slot: &Slot| context.wanted.contains(*slot) && !self.copied.contains(*slot);
         while self.differing.pop_front_if(|slot| !is_open(slot)).is_some() {}
         // After a lost disk, a slot refuses writes until it has been compared, so comparisons take priority
@@ -276,7 +276,7 @@ impl RebuildSource {
         context: &Context<'_>,
         sums: &SlotSums,
         salt: Salt,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let Step::ReadingSums { slots, .. } = &mut self.step else { return };
         let mut slots = std::mem::take(slots);
@@ -289,7 +289,7 @@ impl RebuildSource {
         let hash = |slot: &Slot| (*slot, sums.hash(HashRange::of_slot(*slot), &self.shared, salt));
         let hashes = slots.iter().map(hash).collect();
         let digest = self.shared.digest();
-        let message = |id| Exchange::CompareSlots { id, digest, salt, slots: hashes };
+        let message = |id| AntiEntropyMessage::CompareSlots { id, digest, salt, slots: hashes };
         let request = PendingRequest::ask(context.node, self.pulls.round_trip(), message, env);
         self.step = Step::ComparingSlots { request, slots };
     }
@@ -299,7 +299,7 @@ impl RebuildSource {
         context: &Context<'_>,
         id: QuestionId,
         comparison: SlotComparison<'_>,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let slots = match &mut self.step {
             Step::ComparingSlots { request, slots } if request.id == id => std::mem::take(slots),
@@ -352,7 +352,7 @@ impl RebuildSource {
         token: Token,
         page: Option<Page>,
         salt: Salt,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) {
         let Step::Listing { listing } = &mut self.step else { return };
         match listing.on_page(token, page, env) {

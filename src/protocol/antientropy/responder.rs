@@ -15,10 +15,10 @@ use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::{Slot, key_hash};
 use starling_core::time::Moment;
-use starling_core::wire::exchange::{ContentHash, Exchange, Parts, QuestionId, Salt, ShortHash};
+use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Parts, QuestionId, Salt, ShortHash};
 
 use super::batch_size::FACTOR_MAX;
-use super::env::{ExchangeEnv, Token};
+use super::env::{AntiEntropyEnv, Token};
 use super::initiator::RANGES_PER_MESSAGE;
 use super::listing::{Listing, ListingProgress, items};
 use super::tree::{SlotSums, bucket_bits, bucket_hashes, short_record_hash, slots_touched, split_bits};
@@ -48,7 +48,7 @@ pub(super) struct RangeComparison {
 
 impl RangeComparison {
     /// Requests the slot checksums from the local disk.
-    pub(super) fn ask(&self, env: &mut ExchangeEnv<'_>) -> Option<Token> {
+    pub(super) fn ask(&self, env: &mut AntiEntropyEnv<'_>) -> Option<Token> {
         let (first, last) = slots_touched(self.ranges.iter().map(|(range, _)| *range))?;
         Some(env.ask(DiskRequest::Sums { first, last }))
     }
@@ -133,7 +133,7 @@ impl Responder {
     }
 
     /// Starts comparing individual slots.
-    pub(super) fn compare(request: RangeComparison, env: &mut ExchangeEnv<'_>) -> Option<Responder> {
+    pub(super) fn compare(request: RangeComparison, env: &mut AntiEntropyEnv<'_>) -> Option<Responder> {
         let token = request.ask(env)?;
         let RangeComparison { initiator_node, id, salt, shared, ranges } = request;
         let ranges = ranges.into_iter().filter(|(range, _)| !range.spans_slots()).collect();
@@ -147,7 +147,7 @@ impl Responder {
         salt: Salt,
         shared: Arc<SharedSlots>,
         ranges: Vec<(HashRange, Vec<ShortHash>)>,
-        env: &mut ExchangeEnv<'_>,
+        env: &mut AntiEntropyEnv<'_>,
     ) -> Responder {
         let mut by_slot: BTreeMap<Slot, Vec<(HashRange, BTreeSet<ShortHash>)>> = BTreeMap::new();
         for (range, hashes) in ranges {
@@ -213,14 +213,14 @@ impl Responder {
     }
 
     /// Continues if the repair budget allows it again.
-    pub(super) fn on_deadline(&mut self, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_deadline(&mut self, env: &mut AntiEntropyEnv<'_>) {
         if let Some(due) = self.throttled_until.take_if(|due| *due <= env.now) {
             env.budget.on_wakeup(env.now, due);
             self.advance(env);
         }
     }
 
-    fn advance(&mut self, env: &mut ExchangeEnv<'_>) {
+    fn advance(&mut self, env: &mut AntiEntropyEnv<'_>) {
         self.last_heard = env.now;
         let open = env.budget.available_at(env.now);
         if open > env.now {
@@ -239,7 +239,10 @@ impl Responder {
                         let left = todo.drain(..).map(HashRange::of_slot).collect();
                         let differing = std::mem::take(differing);
                         self.work = Work::Done;
-                        env.send(self.initiator_node, Exchange::Compared { id: self.id, differing, left });
+                        env.send(
+                            self.initiator_node,
+                            AntiEntropyMessage::Compared { id: self.id, differing, left },
+                        );
                     }
                 }
             }
@@ -274,13 +277,13 @@ impl Responder {
                 let lacking = std::mem::take(&mut result.lacking);
                 let left = result.left.iter().map(|slot| HashRange::of_slot(*slot)).collect();
                 self.work = Work::Done;
-                env.send(self.initiator_node, Exchange::Answered { id: self.id, lacking, left });
+                env.send(self.initiator_node, AntiEntropyMessage::Answered { id: self.id, lacking, left });
             }
         }
     }
 
     /// Handles the local checksums of the compared slots.
-    pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_sums(&mut self, token: Token, sums: &SlotSums, env: &mut AntiEntropyEnv<'_>) {
         let Work::ReadingSums { token: awaited, ranges } = &self.work else { return };
         if *awaited != token {
             return;
@@ -298,7 +301,7 @@ impl Responder {
     }
 
     /// Handles a page of a slot's keys.
-    pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_page(&mut self, token: Token, page: Option<Page>, env: &mut AntiEntropyEnv<'_>) {
         let (Work::Marking { listing, .. } | Work::Matching { listing, .. }) = &mut self.work else { return };
         let Some(gathered) = listing.as_mut().map(|listing| listing.on_page(token, page, env)) else {
             return;
@@ -331,7 +334,12 @@ impl Responder {
     }
 
     /// Sends the records that the initiator is missing, now that they have been read.
-    pub(super) fn on_read(&mut self, token: Token, found: Vec<(Bytes, Stored)>, env: &mut ExchangeEnv<'_>) {
+    pub(super) fn on_read(
+        &mut self,
+        token: Token,
+        found: Vec<(Bytes, Stored)>,
+        env: &mut AntiEntropyEnv<'_>,
+    ) {
         let Work::Sending { token: awaited, sent_bytes, result } = &mut self.work else { return };
         if *awaited != Some(token) {
             return;

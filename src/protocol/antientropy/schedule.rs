@@ -10,7 +10,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 
-use super::initiator::ExchangeResult;
+use super::initiator::SessionResult;
 
 /// The delay before a follow-up to a session that transferred records. The follow-up catches writes that
 /// arrived too late for the first session.
@@ -29,12 +29,12 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The maximum number of slots with undelivered writes to remember per peer. Hash comparison finds the rest.
 const MISSED_MAX: usize = 1_024;
 
-/// Slots per [`Exchange::Nudge`](starling_core::wire::exchange::Exchange::Nudge).
+/// Slots per [`AntiEntropyMessage::Nudge`](starling_core::wire::antientropy::AntiEntropyMessage::Nudge).
 pub(super) const NUDGED_MAX: usize = 256;
 
 /// The peers that share slots with this node, and when the next session with each is due.
 #[derive(Debug)]
-pub(super) struct ExchangeSchedule {
+pub(super) struct SessionSchedule {
     peers: BTreeMap<NodeId, PeerState>,
     /// The next session that this node initiates. Cached, because it is read after every input.
     earliest: Option<(Moment, NodeId)>,
@@ -66,9 +66,9 @@ struct PeerState {
     dirty: BTreeSet<Slot>,
 }
 
-impl ExchangeSchedule {
-    pub(super) fn new(cycle: Duration) -> ExchangeSchedule {
-        ExchangeSchedule { peers: BTreeMap::new(), earliest: None, cycle }
+impl SessionSchedule {
+    pub(super) fn new(cycle: Duration) -> SessionSchedule {
+        SessionSchedule { peers: BTreeMap::new(), earliest: None, cycle }
     }
 
     /// Updates the slots shared with each peer. Returns the peers for which they changed.
@@ -220,13 +220,13 @@ impl ExchangeSchedule {
         &mut self,
         now: Moment,
         node: NodeId,
-        end: ExchangeResult,
+        end: SessionResult,
         differing: u64,
         dirty: BTreeSet<Slot>,
         rng: &mut Rng,
     ) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        if matches!(end, ExchangeResult::Failed | ExchangeResult::Busy) {
+        if matches!(end, SessionResult::Failed | SessionResult::Busy) {
             peer.dirty.extend(dirty);
         } else {
             peer.compared_with = peer.started_with;
@@ -234,17 +234,17 @@ impl ExchangeSchedule {
             peer.dirty = dirty;
             peer.retry = RETRY_MIN;
         }
-        planted!(RequestedExchangeForgotten => peer.is_requested = false);
+        planted!(RequestedSessionForgotten => peer.is_requested = false);
         let pause = match end {
-            ExchangeResult::Equal | ExchangeResult::Unmoved if peer.is_requested => AFTER_TRANSFER,
-            ExchangeResult::Equal | ExchangeResult::Unmoved => {
+            SessionResult::Equal | SessionResult::Unmoved if peer.is_requested => AFTER_TRANSFER,
+            SessionResult::Equal | SessionResult::Unmoved => {
                 // Add jitter, so that different pairs of nodes do not run in lockstep.
                 let eighth = u64::try_from(self.cycle.as_millis()).unwrap_or(u64::MAX) / 8;
                 self.cycle - millis((0, eighth), rng)
             }
-            ExchangeResult::Moved => AFTER_TRANSFER,
-            ExchangeResult::Busy => millis(AFTER_BUSY_MS, rng),
-            ExchangeResult::Failed => {
+            SessionResult::Moved => AFTER_TRANSFER,
+            SessionResult::Busy => millis(AFTER_BUSY_MS, rng),
+            SessionResult::Failed => {
                 let pause = peer.retry;
                 peer.retry = (peer.retry * 2).min(self.cycle);
                 pause

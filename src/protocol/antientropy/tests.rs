@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ::bytes::Bytes;
 use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge, RecordHash};
-use starling_core::config::{ExchangeConfig, Limits};
+use starling_core::config::{AntiEntropyConfig, Limits};
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId, Place};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{Weight, Zone};
@@ -23,7 +23,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp, WallTime};
-use starling_core::wire::exchange::Exchange;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 
 use super::{AntiEntropy, Effect};
 use crate::membership::{NodeTime, TimeSource};
@@ -77,7 +77,7 @@ fn key(number: usize) -> Bytes {
 struct Host {
     id: NodeId,
     engine: Engine<MemoryStore>,
-    exchanges: AntiEntropy,
+    antientropy: AntiEntropy,
     untrusted: BTreeSet<Slot>,
     fenced: BTreeSet<Slot>,
     /// The slots that are still being rebuilt.
@@ -177,7 +177,7 @@ struct Flying {
     number: u64,
     from: usize,
     to: usize,
-    message: Exchange,
+    message: AntiEntropyMessage,
 }
 
 impl PartialEq for Flying {
@@ -213,15 +213,15 @@ struct World {
     time_per_byte: Duration,
     bytes: u64,
     longest: u64,
-    config: ExchangeConfig,
+    config: AntiEntropyConfig,
 }
 
 impl World {
     fn new(nodes: u64) -> World {
-        World::with(nodes, ExchangeConfig::default(), 1)
+        World::with(nodes, AntiEntropyConfig::default(), 1)
     }
 
-    fn with(nodes: u64, config: ExchangeConfig, seed: u64) -> World {
+    fn with(nodes: u64, config: AntiEntropyConfig, seed: u64) -> World {
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut world = World {
             hosts: Vec::new(),
@@ -239,11 +239,11 @@ impl World {
         };
         for id in ids {
             let engine = Engine::recover(MemoryStore::default(), Scanner::new(LogId(1)).finish()).unwrap();
-            let exchanges = AntiEntropy::new(id, &world.config, world.rng.fork());
+            let antientropy = AntiEntropy::new(id, &world.config, world.rng.fork());
             world.hosts.push(Host {
                 id,
                 engine,
-                exchanges,
+                antientropy,
                 untrusted: BTreeSet::new(),
                 fenced: BTreeSet::new(),
                 lost: SlotSet::new(),
@@ -260,7 +260,7 @@ impl World {
     fn change_ring(&mut self, amnesia: u32) {
         let view = self.view(amnesia);
         let now = self.now;
-        self.hosts.iter_mut().for_each(|host| host.exchanges.on_ring_change(now, &view));
+        self.hosts.iter_mut().for_each(|host| host.antientropy.on_ring_change(now, &view));
     }
 
     fn view(&self, amnesia: u32) -> RingView {
@@ -281,9 +281,9 @@ impl World {
         let id = self.hosts[host].id;
         *self.alive.entry(id).or_insert(1) += 1;
         let rng = self.rng.fork();
-        self.hosts[host].exchanges = AntiEntropy::new(id, &self.config, rng);
+        self.hosts[host].antientropy = AntiEntropy::new(id, &self.config, rng);
         let (view, now) = (self.view(0), self.now);
-        self.hosts[host].exchanges.on_ring_change(now, &view);
+        self.hosts[host].antientropy.on_ring_change(now, &view);
     }
 
     fn carry_out(&mut self, from: usize, effects: Vec<Effect>) {
@@ -296,7 +296,7 @@ impl World {
                     if !rebuilt.is_empty() {
                         // As on a real node, rebuilt slots can serve reads again.
                         host.lost.subtract(&rebuilt.iter().copied().collect());
-                        host.exchanges.rebuild(self.now, host.lost.clone(), host.lost.clone());
+                        host.antientropy.rebuild(self.now, host.lost.clone(), host.lost.clone());
                     }
                     host.rebuilt.extend(rebuilt);
                 }
@@ -314,7 +314,7 @@ impl World {
                         }
                     };
                     let mut effects = Vec::new();
-                    host.exchanges.on_merged(self.now, token, applied, &mut effects);
+                    host.antientropy.on_merged(self.now, token, applied, &mut effects);
                     self.carry_out(from, effects);
                 }
                 Effect::Disk { token, mut request } => {
@@ -332,17 +332,17 @@ impl World {
                         }
                     };
                     let mut effects = Vec::new();
-                    host.exchanges.on_disk(self.now, token, reply, &mut effects);
+                    host.antientropy.on_disk(self.now, token, reply, &mut effects);
                     self.carry_out(from, effects);
                 }
             }
         }
     }
 
-    fn send(&mut self, from: usize, to: NodeId, message: Exchange) {
+    fn send(&mut self, from: usize, to: NodeId, message: AntiEntropyMessage) {
         let bytes = message.wire_bytes();
         self.bytes += bytes;
-        let is_single = matches!(&message, Exchange::Records { items, .. } if items.len() == 1);
+        let is_single = matches!(&message, AntiEntropyMessage::Records { items, .. } if items.len() == 1);
         if !is_single {
             self.longest = self.longest.max(bytes);
         }
@@ -363,7 +363,7 @@ impl World {
         let end = self.now + span;
         loop {
             let due = self.hosts.iter().filter(|host| self.alive.contains_key(&host.id));
-            let due = due.map(|host| host.exchanges.next_deadline()).min().unwrap_or(Moment::NEVER);
+            let due = due.map(|host| host.antientropy.next_deadline()).min().unwrap_or(Moment::NEVER);
             let arrival = self.flying.peek().map_or(Moment::NEVER, |Reverse(flying)| flying.at);
             let next = due.min(arrival).max(self.now);
             if next > end {
@@ -379,19 +379,19 @@ impl World {
                 }
                 let mut effects = Vec::new();
                 let peers = Neighbours(&self.alive);
-                self.hosts[to].exchanges.handle(self.now, from, flying.message, &peers, &mut effects);
+                self.hosts[to].antientropy.handle(self.now, from, flying.message, &peers, &mut effects);
                 self.carry_out(to, effects);
                 continue;
             }
             for host in 0..self.hosts.len() {
                 if self.alive.contains_key(&self.hosts[host].id)
-                    && self.hosts[host].exchanges.next_deadline() <= self.now
+                    && self.hosts[host].antientropy.next_deadline() <= self.now
                 {
                     let mut effects = Vec::new();
                     let peers = Neighbours(&self.alive);
-                    self.hosts[host].exchanges.tick(self.now, &peers, &mut effects);
+                    self.hosts[host].antientropy.tick(self.now, &peers, &mut effects);
                     self.carry_out(host, effects);
-                    let next = self.hosts[host].exchanges.next_deadline();
+                    let next = self.hosts[host].antientropy.next_deadline();
                     assert!(next > self.now, "host {host} keeps asking to be woken immediately");
                 }
             }
@@ -414,14 +414,14 @@ impl World {
         let view = self.view(0);
         (first.get()..=last.get()).all(|slot| {
             let slot = Slot::new(slot).unwrap();
-            let owners = self.hosts.iter().filter(|host| view.slot(slot).is_owner(host.id));
-            let mut sums = owners.map(|host| host.engine.sums().get(slot));
+            let replicas = self.hosts.iter().filter(|host| view.slot(slot).is_replica(host.id));
+            let mut sums = replicas.map(|host| host.engine.sums().get(slot));
             let one = sums.next();
             sums.all(|sum| Some(sum) == one)
         })
     }
 
     fn moved(&self) -> u64 {
-        self.hosts.iter().map(|host| host.exchanges.counts().keys_sent).sum()
+        self.hosts.iter().map(|host| host.antientropy.counts().keys_sent).sum()
     }
 }

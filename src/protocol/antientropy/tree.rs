@@ -16,7 +16,7 @@ use starling_core::causality::RecordHash;
 use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
-use starling_core::wire::exchange::{ContentHash, Salt, ShortHash};
+use starling_core::wire::antientropy::{ContentHash, Salt, ShortHash};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::storage::sums::SlotSum;

@@ -130,7 +130,7 @@ pub fn tick(env: &mut HintsEnv<'_>) {
         let node = &env.node;
         let can_be_asked = |slot: &Slot| {
             let slot = node.slots.view.slot(*slot);
-            slot.read_set().iter().all(|owner| node.can_reach(*owner))
+            slot.read_set().iter().all(|replica| node.can_reach(*replica))
         };
         let (to_list, postponed) =
             std::mem::take(&mut comparison.postponed).into_iter().partition(can_be_asked);
@@ -155,18 +155,18 @@ fn offer(env: &mut HintsEnv<'_>) {
     for (key, hash) in listed.drain(..count).collect::<Vec<_>>() {
         let slot = env.node.slots.view.slot(key.0);
         let digest = slot.digest;
-        for owner in slot.read_set().iter().filter(|owner| env.node.can_reach(**owner)) {
-            let (positions, of_owner) = offered.entry(*owner).or_default();
+        for replica in slot.read_set().iter().filter(|replica| env.node.can_reach(**replica)) {
+            let (positions, of_replica) = offered.entry(*replica).or_default();
             positions.push(records.len());
-            of_owner.push(OfferedRecord { digest, key: key.1.clone(), hash });
+            of_replica.push(OfferedRecord { digest, key: key.1.clone(), hash });
         }
         records.push(Candidate { key, hash, digest, held_by: 0, is_lacking: false });
     }
     let mut awaited = BTreeMap::new();
-    for (owner, (positions, records)) in offered {
+    for (replica, (positions, records)) in offered {
         env.repair_budget.charge_listing(now, records.len() as u64);
-        env.node.send(owner, PeerMessage::Ring(RingMessage::Offer { request, records }));
-        awaited.insert(owner, positions);
+        env.node.send(replica, PeerMessage::Ring(RingMessage::Offer { request, records }));
+        awaited.insert(replica, positions);
     }
     let deadline = if awaited.is_empty() { now } else { now + ANSWER_WITHIN };
     env.store.comparison.offer = Some(Offer { request, records, awaited, deadline });
@@ -201,7 +201,7 @@ fn finish(env: &mut HintsEnv<'_>) {
             continue;
         }
         let is_held = held_by == slot.read_set().len();
-        planted!(SilentOwnersHold => let is_held = true);
+        planted!(SilentReplicasHold => let is_held = true);
         if slot.digest != digest {
             env.store.comparison.postponed.insert(key.0);
         } else if is_lacking {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::peer::PeerMessage;
 
@@ -12,7 +12,7 @@ use crate::slots::table::SlotStatus;
 
 /// The number of fallback nodes to try for each replica. If they all fail, anti-entropy delivers the write
 /// instead.
-const ATTEMPTS_PER_OWNER_MAX: usize = 2;
+const ATTEMPTS_PER_REPLICA_MAX: usize = 2;
 
 /// The fallback nodes of one write. For each unreachable replica, the next non-replica in the preference list
 /// holds the record (hinted handoff; the Dynamo paper, section 4.6).
@@ -31,7 +31,7 @@ pub struct FallbackNodes {
 /// An unreachable replica, and the node that holds the write for it.
 #[derive(Debug)]
 struct Assignment {
-    owner: NodeId,
+    replica: NodeId,
     fallback: NodeId,
     state: State,
 }
@@ -56,7 +56,7 @@ pub struct HintedWrite<'a> {
     /// The record after the write.
     pub record: &'a Record,
     /// The GC epoch at which the record was read from the local store.
-    pub epoch: ReapEpoch,
+    pub epoch: GcEpoch,
     /// The unreachable replicas that have not acknowledged the write.
     pub unreachable: &'a [NodeId],
 }
@@ -70,7 +70,7 @@ impl HintedWrite<'_> {
             // While this node cannot serve reads for the slot, it may not know the latest GC epochs. If the
             // hint carried an outdated epoch, replicas would refuse it as garbage-collected, even though they
             // never had the record.
-            self.unreachable.iter().for_each(|owner| node.report_missed_write(*owner, self.key));
+            self.unreachable.iter().for_each(|replica| node.report_missed_write(*replica, self.key));
             return false;
         }
         if self.epoch < node.slots.read_epoch(Slot::of_key(self.key)) {
@@ -92,15 +92,16 @@ impl FallbackNodes {
 
     /// Assigns a fallback node to every unreachable replica that has none.
     pub fn assign(&mut self, write: &HintedWrite<'_>, holders: &mut HintHolders, node: &mut LocalNode<'_>) {
-        for owner in write.unreachable {
-            let of_owner = || self.assignments.iter().filter(|assignment| assignment.owner == *owner);
-            if of_owner().any(|assignment| assignment.state != State::Failed) {
+        for replica in write.unreachable {
+            let of_replica = || self.assignments.iter().filter(|assignment| assignment.replica == *replica);
+            if of_replica().any(|assignment| assignment.state != State::Failed) {
                 continue;
             }
-            if of_owner().count() >= ATTEMPTS_PER_OWNER_MAX || !self.assign_next(*owner, write, holders, node)
+            if of_replica().count() >= ATTEMPTS_PER_REPLICA_MAX
+                || !self.assign_next(*replica, write, holders, node)
             {
                 // No fallback node is left, so leave the write to anti-entropy.
-                node.report_missed_write(*owner, write.key);
+                node.report_missed_write(*replica, write.key);
             }
         }
     }
@@ -119,7 +120,7 @@ impl FallbackNodes {
     pub fn on_hinted(&mut self, fallback: NodeId) -> Option<NodeId> {
         let assignment = self.assignments.iter_mut().find(|assignment| assignment.fallback == fallback)?;
         assignment.state = State::Held;
-        Some(assignment.owner)
+        Some(assignment.replica)
     }
 
     /// Handles a refusal. If it came from a fallback node, tries another one.
@@ -162,7 +163,7 @@ impl FallbackNodes {
     /// have missed the write.
     pub fn abandon(&self, key: &[u8], node: &mut LocalNode<'_>) {
         for assignment in self.assignments.iter().filter(|assignment| assignment.is_open()) {
-            node.report_missed_write(assignment.owner, key);
+            node.report_missed_write(assignment.replica, key);
         }
     }
 
@@ -189,7 +190,7 @@ impl FallbackNodes {
     /// replica, so that the number of copies reported to the client is accurate.
     fn assign_next(
         &mut self,
-        owner: NodeId,
+        replica: NodeId,
         write: &HintedWrite<'_>,
         holders: &mut HintHolders,
         node: &mut LocalNode<'_>,
@@ -198,7 +199,7 @@ impl FallbackNodes {
         let is_free = |id: NodeId| self.assignments.iter().all(|assignment| assignment.fallback != id);
         let next = node.slots.view.fallback_nodes(slot).find(|id| is_free(*id) && node.can_reach(*id));
         let Some(fallback) = next else { return false };
-        let mut assignment = Assignment { owner, fallback, state: State::Registering };
+        let mut assignment = Assignment { replica, fallback, state: State::Registering };
         if holders.add(slot, fallback, write.request, node) {
             assignment.state = State::Asked;
             send(&assignment, write, node);
@@ -220,7 +221,7 @@ fn send(assignment: &Assignment, write: &HintedWrite<'_>, node: &mut LocalNode<'
         request: write.request,
         digest: node.slots.of_key(write.key).digest,
         epoch: write.epoch,
-        target: assignment.owner,
+        target: assignment.replica,
         key: write.key.clone(),
         record: write.record.clone(),
     };

@@ -246,7 +246,7 @@ impl HintHolders {
         if view.is_changing() {
             return Vec::new();
         }
-        let is_replica = |node, slot| view.slot(slot).is_owner(node);
+        let is_replica = |node, slot| view.slot(slot).is_replica(node);
         self.has_unsaved_suspects |= self.suspects.remove_slots(is_replica);
         self.remove_holders(is_replica)
     }

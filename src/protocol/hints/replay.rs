@@ -94,7 +94,7 @@ fn read_if_deliverable(hint_key: &HintKey, env: &mut HintsEnv<'_>) -> bool {
         return false;
     }
     let is_deliverable =
-        |owner: &&NodeId| !hint.acked_by.contains(owner) && env.node.peers.is_reachable(**owner);
+        |replica: &&NodeId| !hint.acked_by.contains(replica) && env.node.peers.is_reachable(**replica);
     let copies = slot.read_set().iter().filter(is_deliverable).count() as u64;
     if copies == 0 {
         return false;
@@ -143,16 +143,16 @@ pub fn on_read(key: Bytes, stored: Stored, env: &mut HintsEnv<'_>) {
     hint.attempts += 1;
     store.replays.insert(request, hint_key.clone());
     let is_deliverable =
-        |owner: &&NodeId| !hint.acked_by.contains(owner) && env.node.peers.is_reachable(**owner);
-    let owners: Vec<NodeId> =
+        |replica: &&NodeId| !hint.acked_by.contains(replica) && env.node.peers.is_reachable(**replica);
+    let replicas: Vec<NodeId> =
         env.node.slots.view.slot(hint_key.0).read_set().iter().filter(is_deliverable).copied().collect();
-    for owner in owners {
-        send(owner, request, &hint_key, &record, env);
+    for replica in replicas {
+        send(replica, request, &hint_key, &record, env);
     }
     planted!(HintTriedOnce => remove_from_disk(&hint_key, hash, env));
 }
 
-fn send(owner: NodeId, request: RequestId, hint_key: &HintKey, record: &Record, env: &mut HintsEnv<'_>) {
+fn send(replica: NodeId, request: RequestId, hint_key: &HintKey, record: &Record, env: &mut HintsEnv<'_>) {
     let message = PeerMessage::Replicate {
         request,
         digest: env.node.slots.view.slot(hint_key.0).digest,
@@ -161,7 +161,7 @@ fn send(owner: NodeId, request: RequestId, hint_key: &HintKey, record: &Record, 
         key: hint_key.1.clone(),
         record: record.clone(),
     };
-    env.node.send(owner, message);
+    env.node.send(replica, message);
 }
 
 /// Handles a replica's reply that it has stored a replayed hint, or that it refuses the hint as already
@@ -175,7 +175,7 @@ pub fn on_delivered(from: NodeId, request: RequestId, env: &mut HintsEnv<'_>) {
     }
     hint.acked_by.insert(from);
     let Delivery::Sent { hash, .. } = hint.delivery else { return };
-    if slot.read_set().iter().all(|owner| hint.acked_by.contains(owner)) {
+    if slot.read_set().iter().all(|replica| hint.acked_by.contains(replica)) {
         env.store.replays.remove(&request);
         remove_from_disk(&hint_key, hash, env);
     }

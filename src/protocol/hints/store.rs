@@ -6,7 +6,7 @@ use bytes::Bytes;
 use starling_core::causality::{Applied, RecordHash, Refusal};
 use starling_core::codec;
 use starling_core::config::HintConfig;
-use starling_core::id::{Lsn, NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, Lsn, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::time::Moment;
@@ -52,7 +52,7 @@ pub struct HintStore {
     /// totals.
     bytes_by_target: BTreeMap<NodeId, u64>,
     /// See [`epoch`](HintStore::epoch).
-    epochs: BTreeMap<Slot, ReapEpoch>,
+    epochs: BTreeMap<Slot, GcEpoch>,
     pub(super) scan: HintScan,
     pub(super) comparison: Comparison,
     /// The last hint examined by the previous replay tick, or `None` to start from the beginning.
@@ -209,7 +209,7 @@ impl HintStore {
     /// The GC epoch at which a slot's hints were read from their coordinators' stores. All hints for a slot
     /// share one epoch. Leftovers from a slot that this node used to own have the node's own epoch.
     #[must_use]
-    pub fn epoch(&self, slot: Slot, slots: &LocalSlots<'_>) -> ReapEpoch {
+    pub fn epoch(&self, slot: Slot, slots: &LocalSlots<'_>) -> GcEpoch {
         self.epochs.get(&slot).copied().unwrap_or_else(|| slots.read_epoch(slot))
     }
 
@@ -232,7 +232,7 @@ impl HintStore {
             let lost = before.held_slots(own) - &view.held_slots(own);
             self.scan.resume(lost.iter());
         }
-        let owned = self.epochs.extract_if(.., |slot, _| view.slot(*slot).is_owner(own));
+        let owned = self.epochs.extract_if(.., |slot, _| view.slot(*slot).is_replica(own));
         owned.map(|(slot, _)| (MetaKey::HintEpoch(slot), None)).collect()
     }
 
@@ -323,7 +323,7 @@ impl HintStore {
     /// cannot be combined. If the slot kept the lower epoch, replicas would refuse the newer hint as
     /// garbage-collected although they never had it. If it kept the higher epoch, the older hint could
     /// resurrect a deleted value.
-    fn accepts_epoch(&self, slot: Slot, epoch: ReapEpoch, node: &LocalNode<'_>) -> bool {
+    fn accepts_epoch(&self, slot: Slot, epoch: GcEpoch, node: &LocalNode<'_>) -> bool {
         self.epoch(slot, &node.slots) == epoch || !self.may_hold_any_of(slot, node)
     }
 
@@ -332,7 +332,7 @@ impl HintStore {
     fn set_epoch(
         &mut self,
         slot: Slot,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         slots: &LocalSlots<'_>,
     ) -> Option<(MetaKey, Option<Bytes>)> {
         if self.epoch(slot, slots) == epoch {
@@ -360,7 +360,7 @@ pub fn on_hint(from: NodeId, request: RequestId, hint: IncomingHint, env: &mut H
     let slot = env.node.slots.of_key(&key);
     let bytes = key.len() as u64 + record.record.encoded_len() + MEMORY_OVERHEAD_BYTES;
     let hint_key = (slot.slot, key.clone());
-    let reason = if slot.digest != digest || slot.is_owner(env.node.id) {
+    let reason = if slot.digest != digest || slot.is_replica(env.node.id) {
         let entries = slot.read_set().iter().filter_map(|node| env.node.peers.entry(*node)).collect();
         PeerRefusal::OtherRing(entries)
     } else if env.node.is_disk_behind() || !env.store.accepts_epoch(slot.slot, record.epoch, &env.node) {

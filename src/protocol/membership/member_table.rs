@@ -6,7 +6,7 @@ use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Stage};
 use starling_core::wire::client::Health;
-use starling_core::wire::gossip::{ADDRESSES_MAX, BUCKETS, Founders, MemberUpdate};
+use starling_core::wire::gossip::{ADDRESSES_MAX, BUCKETS, InitialMembers, MemberUpdate};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::member_index::MemberIndex;
@@ -59,7 +59,7 @@ pub(super) struct MemberTable {
     added_or_evicted: Vec<NodeId>,
     /// Sums of the row hashes, bucketed by the leading bits of the member id.
     buckets: [u64; BUCKETS],
-    founders: Option<Founders>,
+    initial_members: Option<InitialMembers>,
     gone_max: usize,
     /// Members with unsaved changes.
     unsaved: BTreeSet<NodeId>,
@@ -93,7 +93,7 @@ impl MemberTable {
     /// Creates a table from this node's entry and the entries recovered from disk.
     pub(super) fn new(
         own: Entry,
-        founders: Option<Founders>,
+        initial_members: Option<InitialMembers>,
         recovered: Vec<MemberUpdate>,
         gone_max: usize,
     ) -> MemberTable {
@@ -103,7 +103,7 @@ impl MemberTable {
             index: MemberIndex::default(),
             added_or_evicted: Vec::new(),
             buckets: [0; BUCKETS],
-            founders,
+            initial_members,
             gone_max,
             unsaved: BTreeSet::new(),
             version: 1,
@@ -124,8 +124,8 @@ impl MemberTable {
     /// Replaces this node's entry and sets its health to *alive*.
     pub(super) fn write_own(&mut self, mut entry: Entry) {
         assert_eq!(entry.id, self.own, "a node can only write its own entry");
-        if let Some(founders) = &self.founders {
-            founders.pin(&mut entry);
+        if let Some(initial_members) = &self.initial_members {
+            initial_members.pin(&mut entry);
         }
         self.set(MemberUpdate { entry, health: Health::Alive });
     }
@@ -138,8 +138,8 @@ impl MemberTable {
 
     /// Records the initial members once they are known, and resets their place, zone and weight to the values
     /// agreed at bootstrap.
-    pub(super) fn pin_founders(&mut self, founders: Founders) {
-        self.founders = Some(founders);
+    pub(super) fn pin_initial_members(&mut self, initial_members: InitialMembers) {
+        self.initial_members = Some(initial_members);
         let lines: Vec<MemberUpdate> = self.members.values().map(|member| member.update.clone()).collect();
         for mut update in lines {
             self.pin(&mut update.entry);
@@ -148,8 +148,8 @@ impl MemberTable {
     }
 
     fn pin(&self, entry: &mut Entry) {
-        if let Some(founders) = &self.founders {
-            founders.pin(entry);
+        if let Some(initial_members) = &self.initial_members {
+            initial_members.pin(entry);
         }
     }
 
@@ -225,7 +225,8 @@ impl MemberTable {
         let (id, amnesia) = (update.entry.id, update.entry.amnesia);
         // An initial member's entry always counts as a ring change, even if that member has since left,
         // because a node serves only once it has stored the entries of all initial members.
-        let is_founder = self.founders.as_ref().is_some_and(|founders| founders.contains(id));
+        let is_initial_member =
+            self.initial_members.as_ref().is_some_and(|initial_members| initial_members.contains(id));
         self.set(update);
         self.evict_gone_members();
         if !self.members.contains_key(&id) {
@@ -237,7 +238,7 @@ impl MemberTable {
             health_changed: true,
             // If a member lost its disk before joining the ring, its amnesia generation still applies once it
             // joins.
-            ring_changed: is_in_ring || amnesia > 0 || is_founder,
+            ring_changed: is_in_ring || amnesia > 0 || is_initial_member,
             ..MergeResult::default()
         }
     }
@@ -248,10 +249,11 @@ impl MemberTable {
         if self.members.len() <= self.gone_max {
             return;
         }
-        let (own, founders) = (self.own, self.founders.as_ref());
+        let (own, initial_members) = (self.own, self.initial_members.as_ref());
         let is_gone = |member: &Row| {
             member.update.entry.id != own
-                && !founders.is_some_and(|founders| founders.contains(member.update.entry.id))
+                && !initial_members
+                    .is_some_and(|initial_members| initial_members.contains(member.update.entry.id))
                 && member.update.entry.phase.stage != Stage::Active
                 && matches!(member.update.health, Health::Down | Health::Stopped)
         };
@@ -428,9 +430,9 @@ mod tests {
     #[test]
     fn only_surplus_down_members_outside_the_ring_are_evicted() {
         let mut table = table();
-        let mut founder = update(2, Health::Down);
-        founder.entry.phase = Phase { generation: 1, stage: Stage::Active };
-        table.merge(founder);
+        let mut initial_member = update(2, Health::Down);
+        initial_member.entry.phase = Phase { generation: 1, stage: Stage::Active };
+        table.merge(initial_member);
         (3..20).for_each(|id| {
             table.merge(update(id, Health::Down));
         });

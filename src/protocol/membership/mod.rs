@@ -27,11 +27,11 @@
 
 mod boot_records;
 mod bootstrap;
+mod bootstrap_diagnosis;
+mod bootstrap_messages;
+mod candidate;
 mod detector;
 mod dissemination;
-mod founding;
-mod founding_diagnosis;
-mod founding_messages;
 mod member_index;
 mod member_table;
 mod name_check;
@@ -61,16 +61,16 @@ use starling_core::time::{Moment, Now};
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
 use starling_core::wire::client::{Health, MemberView};
 use starling_core::wire::gossip::{ADDRESSES_MAX, Body, Gossip, MemberUpdate};
-pub use starling_core::wire::gossip::{Cluster, Founders};
+pub use starling_core::wire::gossip::{Cluster, InitialMembers};
 
 use self::boot_records::BootRecords;
 pub use self::boot_records::OwnBootRecord;
-use self::bootstrap::Bootstrap;
+use self::bootstrap::{Bootstrap, BootstrapAction};
+pub use self::bootstrap::{BootstrapPromise, BootstrapVote};
+use self::bootstrap_messages as messages;
+use self::candidate::Candidate;
 use self::detector::DetectorAction;
 use self::dissemination::Dissemination;
-use self::founding::{Founding, FoundingAction};
-pub use self::founding::{FoundingPromise, FoundingVote};
-use self::founding_messages as messages;
 use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
 use self::node_clock::NodeClock;
 pub use self::node_clock::{NodeTime, TimeSource};
@@ -126,7 +126,7 @@ pub enum Effect {
     /// Report an event to operators.
     Notice(Notice),
     /// The member entries from which the ring is computed have changed, and the change is durable: recompute
-    /// the ring view. Only emitted after `Founded`.
+    /// the ring view. Only emitted after `Bootstrapped`.
     Changed,
     /// Another process is running under this identity with a higher amnesia generation (the variant's value).
     /// This process must exit.
@@ -147,8 +147,8 @@ pub enum Effect {
     /// [`Membership::confirm_run`].
     RunConfirmed,
     /// The cluster and the entries of all its initial members are durable: build the ring from
-    /// [`Membership::founders`] and start serving. Emitted once per run.
-    Founded,
+    /// [`Membership::initial_members`] and start serving. Emitted once per run.
+    Bootstrapped,
 }
 
 /// One node's membership state machine: the member table, failure detection, gossip and bootstrap. It does no
@@ -169,7 +169,7 @@ pub struct Membership {
     period: Duration,
     run_state: RunState,
     /// Present until the node belongs to a cluster.
-    bootstrap: Option<Bootstrap>,
+    candidate: Option<Candidate>,
     cluster: Option<Cluster>,
     seeds: Seeds,
     table: MemberTable,
@@ -211,7 +211,7 @@ impl Membership {
         recovered: Recovered,
         mut rng: Rng,
     ) -> Membership {
-        let Recovered { cluster, founding_vote, members, seeds, own_boot_record: _, boot_records } =
+        let Recovered { cluster, bootstrap_vote, members, seeds, own_boot_record: _, boot_records } =
             recovered;
         own.addresses.truncate(ADDRESSES_MAX);
         if let Some(MemberUpdate { entry: stored, .. }) =
@@ -228,21 +228,21 @@ impl Membership {
         let settings = &config.membership;
         // With neither seeds nor an initial cluster size, the node bootstraps a single-node cluster. A
         // promise from an earlier run still binds it.
-        let founds_alone = seeds.current().is_empty() && !config.awaits_seeds;
-        let founding_size = config.found.or(founds_alone.then_some(1));
-        let bootstrap = cluster.is_none().then(|| {
+        let bootstraps_alone = seeds.current().is_empty() && !config.awaits_seeds;
+        let initial_size = config.found.or(bootstraps_alone.then_some(1));
+        let candidate = cluster.is_none().then(|| {
             let (seeds, period) = (seeds.current().to_vec(), settings.period);
-            let founding =
-                Founding::new(own.clone(), founding_size, config.replicas, seeds, period, founding_vote);
-            Bootstrap::new(founding, period)
+            let bootstrap =
+                Bootstrap::new(own.clone(), initial_size, config.replicas, seeds, period, bootstrap_vote);
+            Candidate::new(bootstrap, period)
         });
-        let founders = cluster.as_ref().map(|cluster| cluster.founders.clone());
-        let table = MemberTable::new(own.clone(), founders, members, settings.book_max);
+        let initial_members = cluster.as_ref().map(|cluster| cluster.initial_members.clone());
+        let table = MemberTable::new(own.clone(), initial_members, members, settings.book_max);
         Membership {
             id: own.id,
             period: settings.period,
             run_state: RunState::Starting,
-            bootstrap,
+            candidate,
             cluster,
             seeds,
             ring_entries: RingEntries::new(table.iter().map(|update| &update.entry)),
@@ -451,8 +451,8 @@ impl Membership {
         if self.seeds.replace(seeds) {
             self.save_seeds(out);
         }
-        if let Some(bootstrap) = &mut self.bootstrap {
-            bootstrap.founding.relocate(self.table.own().clone(), self.seeds.current().to_vec());
+        if let Some(candidate) = &mut self.candidate {
+            candidate.bootstrap.relocate(self.table.own().clone(), self.seeds.current().to_vec());
         }
         self.run_due(out);
     }
@@ -610,7 +610,7 @@ impl Membership {
     /// The addresses that a member or bootstrap candidate advertises, in order of preference.
     #[must_use]
     pub fn addresses(&self, id: NodeId) -> &[SocketAddr] {
-        let candidate = || self.bootstrap.as_ref()?.founding.entry(id);
+        let candidate = || self.candidate.as_ref()?.bootstrap.entry(id);
         self.entry(id).or_else(candidate).map_or(&[], |entry| &entry.addresses)
     }
 
@@ -648,13 +648,15 @@ impl Membership {
 
     /// The durable entries of the initial members, with the phases (such as active or learning) that they had
     /// at bootstrap. The current phases cannot be used, because gossip may report that a node has joined or
-    /// left before this node learns of the matching ring version. Empty before [`Effect::Founded`].
+    /// left before this node learns of the matching ring version. Empty before [`Effect::Bootstrapped`].
     #[must_use]
-    pub fn founders(&self) -> Vec<Entry> {
-        self.cluster.as_ref().map_or_else(Vec::new, |cluster| self.ring_entries.initial(&cluster.founders))
+    pub fn initial_members(&self) -> Vec<Entry> {
+        self.cluster
+            .as_ref()
+            .map_or_else(Vec::new, |cluster| self.ring_entries.initial(&cluster.initial_members))
     }
 
-    /// The durable entries of the members that store slots, sorted by id; empty before [`Effect::Founded`].
+    /// The durable entries of the members that store slots, sorted by id; empty before [`Effect::Bootstrapped`].
     pub fn ring_members(&self) -> impl Iterator<Item = &Entry> {
         self.ring_entries.active()
     }
@@ -728,11 +730,11 @@ impl Membership {
         if self.ring_entries.is_complete() {
             return None;
         }
-        match (&self.bootstrap, &self.cluster) {
-            (Some(bootstrap), _) => Some(bootstrap.founding.waiting_for(self.now.monotonic)),
+        match (&self.candidate, &self.cluster) {
+            (Some(candidate), _) => Some(candidate.bootstrap.waiting_for(self.now.monotonic)),
             (None, Some(cluster)) => {
-                let known = self.ring_entries.count_known(&cluster.founders);
-                Some(messages::missing_entries(known, cluster.founders.len()))
+                let known = self.ring_entries.count_known(&cluster.initial_members);
+                Some(messages::missing_entries(known, cluster.initial_members.len()))
             }
             (None, None) => None,
         }
@@ -750,12 +752,12 @@ impl Membership {
             (Some(_), Some(_)) => self.receive_from_member(from, message.body, out),
             // The sender has no cluster, so tell it about this one. If the sender meant to bootstrap another
             // cluster, it will warn its operator.
-            (Some(cluster), None) => self.send(from, Body::Founded(cluster.clone()), out),
+            (Some(cluster), None) => self.send(from, Body::Bootstrapped(cluster.clone()), out),
             (None, _) => {
-                let Some(bootstrap) = &mut self.bootstrap else { return };
+                let Some(candidate) = &mut self.candidate else { return };
                 let (now, own) = (self.now.monotonic, self.table.own());
-                let actions = bootstrap.receive(now, from, message, own, &mut self.rng, out);
-                self.run_founding_actions(actions, out);
+                let actions = candidate.receive(now, from, message, own, &mut self.rng, out);
+                self.run_bootstrap_actions(actions, out);
             }
         }
     }
@@ -845,7 +847,7 @@ impl Membership {
             | Body::Confirm { .. }
             | Body::Bound { .. }
             | Body::Released { .. }
-            | Body::Founded(_) => return,
+            | Body::Bootstrapped(_) => return,
         };
         for answer in answers {
             self.send(from, answer, out);
@@ -966,7 +968,7 @@ impl Membership {
         }
         theirs.phase = own.phase;
         if let Some(cluster) = &self.cluster {
-            cluster.founders.pin(&mut theirs);
+            cluster.initial_members.pin(&mut theirs);
         }
         if theirs.age() > own.age() || (theirs.age() == own.age() && theirs != own) {
             self.outbid(theirs.age(), out);
@@ -1031,10 +1033,10 @@ impl Membership {
     /// Runs the timers that are due.
     fn run_timers(&mut self, out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
-        if self.bootstrap.is_some() {
+        if self.candidate.is_some() {
             if self.next_round <= now {
                 self.next_round = self.next_period();
-                self.with_founding(out, |founding, rng, actions| founding.tick(now, rng, actions));
+                self.with_bootstrap(out, |bootstrap, rng, actions| bootstrap.tick(now, rng, actions));
             }
             return;
         }
@@ -1146,7 +1148,7 @@ impl Membership {
 
     /// The earliest time at which a timer is due.
     fn compute_deadline(&self) -> Moment {
-        if self.bootstrap.is_some() {
+        if self.candidate.is_some() {
             return self.next_round;
         }
         self.next_round
@@ -1161,9 +1163,11 @@ impl Membership {
     /// Resumes whatever was waiting for a write that is now durable.
     fn on_durable(&mut self, token: PersistToken, out: &mut Vec<Effect>) {
         match self.writer.on_durable(token) {
-            Some(WritePurpose::FoundingVote) => {
+            Some(WritePurpose::BootstrapVote) => {
                 let now = self.now.monotonic;
-                self.with_founding(out, |founding, rng, actions| founding.on_vote_durable(now, rng, actions));
+                self.with_bootstrap(out, |bootstrap, rng, actions| {
+                    bootstrap.on_vote_durable(now, rng, actions)
+                });
             }
             Some(WritePurpose::Cluster(cluster, lines)) => self.join_cluster(cluster, lines, out),
             Some(WritePurpose::RingEntries(entries)) => {
@@ -1209,42 +1213,43 @@ impl Membership {
 
     /// Calls into the protocol that creates a cluster, and carries out the actions that it returns. Does
     /// nothing if this node already belongs to a cluster.
-    fn with_founding(
+    fn with_bootstrap(
         &mut self,
         out: &mut Vec<Effect>,
-        call: impl FnOnce(&mut Founding, &mut Rng, &mut Vec<FoundingAction>),
+        call: impl FnOnce(&mut Bootstrap, &mut Rng, &mut Vec<BootstrapAction>),
     ) {
-        let Some(bootstrap) = &mut self.bootstrap else { return };
+        let Some(candidate) = &mut self.candidate else { return };
         let mut actions = Vec::new();
-        call(&mut bootstrap.founding, &mut self.rng, &mut actions);
-        self.run_founding_actions(actions, out);
+        call(&mut candidate.bootstrap, &mut self.rng, &mut actions);
+        self.run_bootstrap_actions(actions, out);
     }
 
-    fn run_founding_actions(&mut self, actions: Vec<FoundingAction>, out: &mut Vec<Effect>) {
+    fn run_bootstrap_actions(&mut self, actions: Vec<BootstrapAction>, out: &mut Vec<Effect>) {
         for step in actions {
             match step {
-                FoundingAction::Send(to, body) => self.send(to, body, out),
-                FoundingAction::SendToAddress(address, body) => {
+                BootstrapAction::Send(to, body) => self.send(to, body, out),
+                BootstrapAction::SendToAddress(address, body) => {
                     self.send_to(Destination::Address(address), body, out);
                 }
-                FoundingAction::SaveVote(founding_vote) => {
-                    self.writer.save_founding_vote(&founding_vote, out)
+                BootstrapAction::SaveVote(bootstrap_vote) => {
+                    self.writer.save_bootstrap_vote(&bootstrap_vote, out)
                 }
-                FoundingAction::SaveCluster(cluster) => {
-                    let candidates = self.bootstrap.iter().flat_map(|bootstrap| bootstrap.founding.entries());
+                BootstrapAction::SaveCluster(cluster) => {
+                    let candidates =
+                        self.candidate.iter().flat_map(|candidate| candidate.bootstrap.entries());
                     self.writer.save_cluster(cluster, self.table.own(), candidates, out);
                 }
-                FoundingAction::Warn(text) => self.warn(text, out),
+                BootstrapAction::Warn(text) => self.warn(text, out),
             }
         }
     }
 
     /// Joins the cluster once it is durable, and announces it to the other initial members.
     fn join_cluster(&mut self, cluster: Cluster, lines: Vec<MemberUpdate>, out: &mut Vec<Effect>) {
-        self.bootstrap = None;
-        self.table.pin_founders(cluster.founders.clone());
-        let founders: Vec<_> = cluster.founders.ids().filter(|id| *id != self.id).collect();
-        let is_founder = cluster.founders.contains(self.id);
+        self.candidate = None;
+        self.table.pin_initial_members(cluster.initial_members.clone());
+        let initial_members: Vec<_> = cluster.initial_members.ids().filter(|id| *id != self.id).collect();
+        let is_initial_member = cluster.initial_members.contains(self.id);
         self.cluster = Some(cluster.clone());
         for update in lines {
             let entry = update.entry.clone();
@@ -1256,15 +1261,17 @@ impl Membership {
                 self.table.merge(update);
             }
             self.table.mark_saved(entry.id);
-            if entry.phase.stage == Stage::Active || entry.amnesia > 0 || cluster.founders.contains(entry.id)
+            if entry.phase.stage == Stage::Active
+                || entry.amnesia > 0
+                || cluster.initial_members.contains(entry.id)
             {
                 self.ring_entries.insert(entry);
             }
         }
-        if is_founder {
+        if is_initial_member {
             // Every initial member tells all the others, so that none has to wait for the proposer.
-            for id in founders {
-                self.send(id, Body::Founded(cluster.clone()), out);
+            for id in initial_members {
+                self.send(id, Body::Bootstrapped(cluster.clone()), out);
             }
         }
         self.next_round = self.now.monotonic;
@@ -1274,8 +1281,12 @@ impl Membership {
 
     /// Starts serving once the entries of all initial members are durable.
     fn serve_if_ready(&mut self, out: &mut Vec<Effect>) {
-        if self.cluster.as_ref().is_some_and(|cluster| self.ring_entries.try_complete(&cluster.founders)) {
-            out.push(Effect::Founded);
+        if self
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| self.ring_entries.try_complete(&cluster.initial_members))
+        {
+            out.push(Effect::Bootstrapped);
         }
     }
 

@@ -4,9 +4,9 @@
 //! members would share that name, and nobody would notice that the node's data is missing.
 //!
 //! ```text
-//! member   ──Founded { cluster }──▶ new node
+//! member   ──Bootstrapped { cluster }──▶ new node
 //! member   ◀──Listing { empty }──── new node      the members do not learn of it until it joins
-//! member   ◀──Request { founders }─ new node
+//! member   ◀──Request { initial members } new node
 //! member   ──Items { entries }────▶ new node      if one of them has its name, the new node exits
 //! ```
 
@@ -55,7 +55,7 @@ impl NameCheck {
     pub(super) fn on_items(&mut self, from: Option<ClusterId>, updates: Vec<MemberUpdate>) {
         if from == Some(self.cluster.id) {
             let members = updates.into_iter().map(|update| update.entry).filter(|entry| {
-                entry.phase.stage == Stage::Active || self.cluster.founders.contains(entry.id)
+                entry.phase.stage == Stage::Active || self.cluster.initial_members.contains(entry.id)
             });
             self.members.extend(members.map(|entry| (entry.id, entry)));
         }
@@ -69,9 +69,9 @@ impl NameCheck {
         if let Some(entry) = self.members.values().find(is_other) {
             return NameStatus::Taken(Box::new(entry.clone()));
         }
-        let founders: Vec<NodeId> =
-            self.cluster.founders.ids().filter(|id| !self.members.contains_key(id)).collect();
-        if founders.is_empty() {
+        let initial_members: Vec<NodeId> =
+            self.cluster.initial_members.ids().filter(|id| !self.members.contains_key(id)).collect();
+        if initial_members.is_empty() {
             return NameStatus::Free;
         }
         if self.asked_at.is_some_and(|asked| now.since(asked) < period) {
@@ -79,6 +79,6 @@ impl NameCheck {
         }
         self.asked_at = Some(now);
         let all = Body::Listing { low: NodeId(0), high: NodeId(u64::MAX), members: Vec::new() };
-        NameStatus::Ask([all, Body::Request { members: founders }])
+        NameStatus::Ask([all, Body::Request { members: initial_members }])
     }
 }

@@ -11,7 +11,7 @@ use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{Cluster, MemberUpdate};
 
 use super::boot_records::BootRecords;
-use super::founding::FoundingVote;
+use super::bootstrap::BootstrapVote;
 use super::member_table::MemberTable;
 use super::recovered::write;
 use super::{Effect, PersistToken};
@@ -27,7 +27,7 @@ const TABLE_WRITE_PERIODS: u32 = 5;
 #[derive(Clone, Debug)]
 pub(super) enum WritePurpose {
     /// A bootstrap vote, which must be durable before it is sent.
-    FoundingVote,
+    BootstrapVote,
     /// The cluster and the known entries of its initial members, which must be durable before this node
     /// joins.
     Cluster(Cluster, Vec<MemberUpdate>),
@@ -92,8 +92,12 @@ impl MetadataWriter {
         out.push(Effect::Persist { token, entries });
     }
 
-    pub(super) fn save_founding_vote(&mut self, founding_vote: &FoundingVote, out: &mut Vec<Effect>) {
-        self.persist(WritePurpose::FoundingVote, vec![(MetaKey::Founding, Some(write(founding_vote)))], out);
+    pub(super) fn save_bootstrap_vote(&mut self, bootstrap_vote: &BootstrapVote, out: &mut Vec<Effect>) {
+        self.persist(
+            WritePurpose::BootstrapVote,
+            vec![(MetaKey::Bootstrap, Some(write(bootstrap_vote)))],
+            out,
+        );
     }
 
     /// Writes the cluster, the known entries of its initial members, and this node's entry.
@@ -109,13 +113,13 @@ impl MetadataWriter {
         }
         let mut own = own.clone();
         own.phase.generation = own.phase.generation.max(1);
-        let founders = candidates.filter(|entry| cluster.founders.contains(entry.id)).cloned();
+        let initial_members = candidates.filter(|entry| cluster.initial_members.contains(entry.id)).cloned();
         let mut lines: Vec<MemberUpdate> =
-            founders.chain([own]).map(|entry| MemberUpdate { entry, health: Health::Alive }).collect();
-        lines.iter_mut().for_each(|update| cluster.founders.pin(&mut update.entry));
-        let mut entries = vec![(MetaKey::Cluster, Some(write(&cluster))), (MetaKey::Founding, None)];
+            initial_members.chain([own]).map(|entry| MemberUpdate { entry, health: Health::Alive }).collect();
+        lines.iter_mut().for_each(|update| cluster.initial_members.pin(&mut update.entry));
+        let mut entries = vec![(MetaKey::Cluster, Some(write(&cluster))), (MetaKey::Bootstrap, None)];
         entries.extend(lines.iter().map(line));
-        if !cluster.founders.contains(self.id) {
+        if !cluster.initial_members.contains(self.id) {
             entries.push((MetaKey::Newcomer, Some(Bytes::new())));
         }
         self.persist(WritePurpose::Cluster(cluster, lines), entries, out);
@@ -218,7 +222,7 @@ mod tests {
     use starling_core::ring::replicas::Replicas;
     use starling_core::rng::Rng;
     use starling_core::time::{Now, WallTime};
-    use starling_core::wire::gossip::{Body, Founders, Gossip};
+    use starling_core::wire::gossip::{Body, Gossip, InitialMembers};
 
     use super::super::testing::{address_of, entry, entry_at};
     use super::super::{Membership, OwnBootRecord, Recovered};
@@ -230,14 +234,14 @@ mod tests {
     /// A member of a cluster of two.
     fn member() -> Membership {
         let mut rng = Rng::from_number(1);
-        let founders = [entry(1), entry(2)];
+        let initial_members = [entry(1), entry(2)];
         let cluster = Cluster {
             id: CLUSTER,
             secret: ClusterSecret::draw(&mut rng),
             replicas: Replicas::default(),
-            founders: Founders::new(&founders).unwrap(),
+            initial_members: InitialMembers::new(&initial_members).unwrap(),
         };
-        let members = founders.map(|entry| MemberUpdate { entry, health: Health::Alive }).to_vec();
+        let members = initial_members.map(|entry| MemberUpdate { entry, health: Health::Alive }).to_vec();
         let recovered = Recovered { cluster: Some(cluster), members, ..Recovered::default() };
         let config = NodeConfig::new(Name::new("n1").unwrap(), address_of(NodeId(1)));
         let own = Entry { incarnation: Incarnation(2), ..entry(1) };

@@ -15,7 +15,7 @@ use starling_core::wire::gossip::{Cluster, MemberUpdate};
 use thiserror::Error;
 
 use super::boot_records::OwnBootRecord;
-use super::founding::FoundingVote;
+use super::bootstrap::BootstrapVote;
 use crate::storage::op::MetaKey;
 
 /// The on-disk format version, stored as the first byte of each entry.
@@ -27,7 +27,7 @@ pub struct Recovered {
     /// The cluster that the node belongs to.
     pub cluster: Option<Cluster>,
     /// The node's bootstrap vote.
-    pub founding_vote: FoundingVote,
+    pub bootstrap_vote: BootstrapVote,
     /// The member table, including this node's entry.
     pub members: Vec<MemberUpdate>,
     /// The seeds from the last run that configured any.
@@ -51,7 +51,7 @@ pub enum RecoverError {
     },
     /// An entry is corrupt.
     #[error("the stored {what} is corrupt: {error}")]
-    Damaged {
+    Corrupt {
         /// Which part of the state.
         what: &'static str,
         /// The decoding error.
@@ -72,7 +72,7 @@ impl Recovered {
         for (key, bytes) in meta {
             match key {
                 MetaKey::Cluster => recovered.cluster = Some(read("cluster", bytes)?),
-                MetaKey::Founding => recovered.founding_vote = read("bootstrap vote", bytes)?,
+                MetaKey::Bootstrap => recovered.bootstrap_vote = read("bootstrap vote", bytes)?,
                 MetaKey::Member(_) => recovered.members.push(read("address book", bytes)?),
                 MetaKey::Seed(address) => recovered.seeds.push(*address),
                 MetaKey::OwnBootRecord => {
@@ -87,7 +87,7 @@ impl Recovered {
                 | MetaKey::HintHolders(_)
                 | MetaKey::HintEpoch(_)
                 | MetaKey::HintSuspects
-                | MetaKey::Reaping(_)
+                | MetaKey::GcState(_)
                 | MetaKey::Ring(_)
                 | MetaKey::RingVote
                 | MetaKey::GainedSlots
@@ -135,7 +135,7 @@ pub(super) fn write<T: Serialize>(part: &T) -> Bytes {
 fn read<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, RecoverError> {
     match bytes.split_first() {
         None => Err(RecoverError::Empty { what }),
-        Some((&VERSION, rest)) => codec::decode(rest).map_err(|error| RecoverError::Damaged { what, error }),
+        Some((&VERSION, rest)) => codec::decode(rest).map_err(|error| RecoverError::Corrupt { what, error }),
         Some((&found, _)) => Err(RecoverError::Version { what, found }),
     }
 }
@@ -152,24 +152,24 @@ mod tests {
         let line = update(3, Health::Down);
         let meta = BTreeMap::from([
             (MetaKey::Member(NodeId(3)), write(&line)),
-            (MetaKey::Founding, write(&FoundingVote { ballot: 4, bound: None })),
+            (MetaKey::Bootstrap, write(&BootstrapVote { ballot: 4, bound: None })),
             (MetaKey::Seed("127.0.0.1:9".parse().unwrap()), Bytes::new()),
             (MetaKey::Identity, Bytes::from_static(b"something else")),
         ]);
         let recovered = Recovered::parse(&meta).unwrap();
         assert_eq!(recovered.members, [line]);
-        assert_eq!(recovered.founding_vote.ballot, 4);
+        assert_eq!(recovered.bootstrap_vote.ballot, 4);
         assert_eq!(recovered.seeds.len(), 1);
         assert_eq!(recovered.incarnation_of(NodeId(3)), Some(Incarnation(1)));
     }
 
     #[test]
     fn corruption_and_unknown_versions_are_different_errors() {
-        let damaged = BTreeMap::from([(MetaKey::Cluster, Bytes::from_static(&[VERSION, 2, 3]))]);
-        assert!(matches!(Recovered::parse(&damaged), Err(RecoverError::Damaged { what: "cluster", .. })));
+        let corrupt = BTreeMap::from([(MetaKey::Cluster, Bytes::from_static(&[VERSION, 2, 3]))]);
+        assert!(matches!(Recovered::parse(&corrupt), Err(RecoverError::Corrupt { what: "cluster", .. })));
         let later = BTreeMap::from([(MetaKey::Cluster, Bytes::from_static(&[9]))]);
         assert_eq!(Recovered::parse(&later), Err(RecoverError::Version { what: "cluster", found: 9 }));
-        let empty = BTreeMap::from([(MetaKey::Founding, Bytes::new())]);
+        let empty = BTreeMap::from([(MetaKey::Bootstrap, Bytes::new())]);
         assert!(matches!(Recovered::parse(&empty), Err(RecoverError::Empty { .. })));
     }
 }

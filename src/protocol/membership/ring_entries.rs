@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Phase, Stage};
-use starling_core::wire::gossip::Founders;
+use starling_core::wire::gossip::InitialMembers;
 
 /// The durable entries of all ring members, and of some other members. Rings are built from these rather than
 /// from the member table, which may include changes that a crash would undo.
@@ -56,8 +56,8 @@ impl RingEntries {
     }
 
     /// How many of the initial members have a durable entry.
-    pub(super) fn count_known(&self, founders: &Founders) -> usize {
-        founders.ids().filter(|id| self.durable.contains_key(id)).count()
+    pub(super) fn count_known(&self, initial_members: &InitialMembers) -> usize {
+        initial_members.ids().filter(|id| self.durable.contains_key(id)).count()
     }
 
     /// Whether [`try_complete`](RingEntries::try_complete) has succeeded.
@@ -68,8 +68,8 @@ impl RingEntries {
     /// Returns true the first time that all initial members have a durable entry. The node must wait for all
     /// of them: a ring built from only some would place keys differently from the other nodes' rings, and a
     /// node that knew no other member would be a majority by itself.
-    pub(super) fn try_complete(&mut self, founders: &Founders) -> bool {
-        let completes = !self.is_complete && self.count_known(founders) == founders.len();
+    pub(super) fn try_complete(&mut self, initial_members: &InitialMembers) -> bool {
+        let completes = !self.is_complete && self.count_known(initial_members) == initial_members.len();
         self.is_complete |= completes;
         completes
     }
@@ -80,8 +80,9 @@ impl RingEntries {
     }
 
     /// The entries of the initial members, with their phases as of bootstrap; empty until complete.
-    pub(super) fn initial(&self, founders: &Founders) -> Vec<Entry> {
-        let initial = self.durable.values().filter(|entry| self.is_complete && founders.contains(entry.id));
+    pub(super) fn initial(&self, initial_members: &InitialMembers) -> Vec<Entry> {
+        let initial =
+            self.durable.values().filter(|entry| self.is_complete && initial_members.contains(entry.id));
         initial.map(|entry| Entry { phase: Phase::FOUNDED, ..entry.clone() }).collect()
     }
 }

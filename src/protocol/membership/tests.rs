@@ -1,8 +1,8 @@
 //! Tests of whole clusters of [`Membership`](super::Membership) in virtual time, and of single nodes.
 
 mod addresses;
+mod bootstrap;
 mod detection;
-mod founding;
 mod large;
 mod network;
 mod partitions;

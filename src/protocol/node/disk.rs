@@ -27,12 +27,12 @@ impl Node {
             DiskReply::Applied { ticket, slot, lsn, applied } => {
                 self.membership.on_own_write(lsn);
                 if let Applied::Changed { record, .. } = &applied {
-                    self.with_reaper(now, out, |reaper, env| reaper.note(slot, record, env));
+                    self.with_collector(now, out, |collector, env| collector.note(slot, record, env));
                 }
                 let purpose = self.disk_tracker.take_purpose(ticket);
-                if let Some(DiskPurpose::Reap(token)) = purpose {
+                if let Some(DiskPurpose::Gc(token)) = purpose {
                     let reply = DiskReply::Applied { ticket, slot, lsn, applied };
-                    return self.on_reap_reply(now, token, reply, out);
+                    return self.on_gc_reply(now, token, reply, out);
                 }
                 self.on_applied(now, purpose, lsn, applied, out);
             }
@@ -67,7 +67,7 @@ impl Node {
                             replay::on_removed(key, lsn, is_gone, &mut env);
                         }
                     }
-                    Some(DiskPurpose::Reap(token)) => self.on_reap_reply(now, token, reply, out),
+                    Some(DiskPurpose::Gc(token)) => self.on_gc_reply(now, token, reply, out),
                     Some(_) | None => {}
                 }
             }
@@ -99,7 +99,7 @@ impl Node {
             DiskReply::Sums { ticket, .. }
             | DiskReply::Listed { ticket, .. }
             | DiskReply::ReadMany { ticket, .. } => match self.disk_tracker.take_purpose(ticket) {
-                Some(DiskPurpose::Exchange(token)) => {
+                Some(DiskPurpose::AntiEntropy(token)) => {
                     self.with_antientropy(now, out, |antientropy, _, effects| {
                         antientropy.on_disk(now.monotonic, Token(token), reply, effects);
                     });
@@ -110,7 +110,7 @@ impl Node {
                         scan::on_reply(reply, &mut env);
                     }
                 }
-                Some(DiskPurpose::Reap(token)) => self.on_reap_reply(now, token, reply, out),
+                Some(DiskPurpose::Gc(token)) => self.on_gc_reply(now, token, reply, out),
                 Some(_) | None => {}
             },
             DiskReply::KeysListed { ticket, lsn, page } => {
@@ -145,8 +145,8 @@ impl Node {
                     self.wait_for_sync(now, lsn, SyncWaiter::CorruptDropped(slot), out);
                 }
             }
-            DiskReply::DamageFound { slots, why } => {
-                self.notify_recovery(now, recovery::Event::DamageFound { slots, why }, out);
+            DiskReply::CorruptionFound { slots, why } => {
+                self.notify_recovery(now, recovery::Event::CorruptionFound { slots, why }, out);
             }
             DiskReply::Durable { through } => {
                 self.membership.on_log_durable(through);
@@ -183,9 +183,9 @@ impl Node {
                     self.wait_for_sync(now, lsn, SyncWaiter::OwnWrite(request), out);
                 }
             }
-            Some(DiskPurpose::Replicate { from, request, actor, slot, subtotal }) => {
+            Some(DiskPurpose::Replicate { from, request, actor, slot, partial_sum }) => {
                 if let Some((_, mut env)) = self.replication(now, out) {
-                    replica::on_replicated(from, request, (actor, slot, subtotal), lsn, applied, &mut env);
+                    replica::on_replicated(from, request, (actor, slot, partial_sum), lsn, applied, &mut env);
                 }
             }
             Some(DiskPurpose::Insert { number, place }) => {
@@ -193,7 +193,7 @@ impl Node {
                     self.wait_for_sync(now, lsn, waiter, out);
                 }
             }
-            Some(DiskPurpose::Exchange(token)) => {
+            Some(DiskPurpose::AntiEntropy(token)) => {
                 self.with_antientropy(now, out, |antientropy, _, effects| {
                     antientropy.on_merged(now.monotonic, Token(token), applied, effects);
                 });
@@ -245,7 +245,7 @@ impl Node {
             Some(DiskPurpose::AddHintHolder(slot, holder, request)) => {
                 SyncWaiter::AddHintHolder(slot, holder, request)
             }
-            Some(DiskPurpose::Reap(token)) => SyncWaiter::Reap(token),
+            Some(DiskPurpose::Gc(token)) => SyncWaiter::Gc(token),
             Some(DiskPurpose::Ring(token)) => SyncWaiter::Ring(token),
             Some(DiskPurpose::Synchronised(number)) => SyncWaiter::Synchronised(number),
             Some(DiskPurpose::SlotTable) => {
@@ -290,8 +290,8 @@ impl Node {
                     membership.persisted(now, PersistToken(token), effects);
                 });
             }
-            SyncWaiter::Reap(token) => {
-                self.with_reaper(now, out, |reaper, env| reaper.on_durable(token, env));
+            SyncWaiter::Gc(token) => {
+                self.with_collector(now, out, |collector, env| collector.on_durable(token, env));
             }
             SyncWaiter::Ring(token) => {
                 let token = ring_change::PersistToken(token);

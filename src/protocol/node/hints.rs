@@ -86,7 +86,7 @@ impl Node {
             slots: LocalSlots {
                 view: self.view.as_ref()?,
                 statuses: self.recovery.slots(),
-                reap_epochs: &self.reap_table,
+                gc_epochs: &self.gc_table,
                 gained: self.synchronisation.gained(),
             },
             peers: &self.membership,

@@ -64,7 +64,7 @@ impl Node {
             // Until bootstrap completes, this node may not have heard of all members, and a ring built
             // without them would be wrong.
             Effect::Changed if self.view.is_none() => {}
-            Effect::Changed | Effect::Founded => self.update_ring(now, out),
+            Effect::Changed | Effect::Bootstrapped => self.update_ring(now, out),
         }
     }
 
@@ -82,11 +82,11 @@ impl Node {
         let was_serving = self.is_serving();
         if matches!(self.run_state, RunState::Starting | RunState::Running) {
             self.antientropy.on_ring_change(now.monotonic, &view);
-            self.reaper.begin(now.monotonic);
+            self.collector.begin(now.monotonic);
         }
         self.membership.set_ring_size(view.ring().members().len(), now);
         let before = self.view.replace(view);
-        self.on_new_owners(now, before.as_ref(), out);
+        self.on_new_replicas(now, before.as_ref(), out);
         self.notify_recovery(now, Event::RingChanged, out);
         if let Some((coordinator, mut env)) = self.replication(now, out) {
             coordinator.on_ring_change(&mut env);

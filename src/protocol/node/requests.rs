@@ -113,7 +113,7 @@ impl Node {
             | PeerMessage::Hinted { .. }
             | PeerMessage::AskHints { .. }
             | PeerMessage::NoHints { .. } => self.on_hint_message(now, from, message, out),
-            PeerMessage::Exchange(message) => self.on_exchange(now, from, message, out),
+            PeerMessage::AntiEntropy(message) => self.on_antientropy_message(now, from, message, out),
             PeerMessage::Ring(message) => self.on_ring_message(now, from, message, out),
             PeerMessage::Insert(message) => self.on_insert_message(now, from, message, out),
             PeerMessage::Keys(message) => self.on_keys_message(now, from, message, out),
@@ -125,7 +125,7 @@ impl Node {
             PeerMessage::History(HistoryMessage::Reply { request, directory, reply }) => {
                 self.notify_operation(now, request, Event::History { from, directory, reply }, out);
             }
-            PeerMessage::Reap(message) => self.on_reap(now, from, message, out),
+            PeerMessage::Gc(message) => self.on_gc_message(now, from, message, out),
         }
     }
 
@@ -181,7 +181,7 @@ impl Node {
         }
         match reason {
             // The replica already had the hinted record and has since garbage-collected it.
-            PeerRefusal::Reaped if is_replay(request) => self.on_replay_stored(now, from, request, out),
+            PeerRefusal::Collected if is_replay(request) => self.on_replay_stored(now, from, request, out),
             reason => self.notify_operation(now, request, Event::Refused { from, reason }, out),
         }
     }
@@ -213,7 +213,7 @@ impl Node {
                     None => Answer::Direct(None),
                 }
             }
-            Request::Admin(_) | Request::SetClientFaults(_) | Request::Programs | Request::Settings => {
+            Request::Admin(_) | Request::SetClientFaults(_) | Request::Releases | Request::Settings => {
                 Answer::Refused(Problem::new(
                     Code::BadRequest,
                     "this node does not support administrative requests",

@@ -48,7 +48,7 @@ impl Node {
     }
 
     /// Tells the other components which slots this node has gained and lost. `before` is the previous view.
-    pub(super) fn on_new_owners(&mut self, now: Now, before: Option<&RingView>, out: &mut Vec<Output>) {
+    pub(super) fn on_new_replicas(&mut self, now: Now, before: Option<&RingView>, out: &mut Vec<Output>) {
         let Some(view) = self.view.clone() else { return };
         if view.version() == RingVersion::FIRST
             || before.is_some_and(|before| before.version() == view.version())
@@ -130,7 +130,7 @@ impl Node {
     fn rebuilds_last_replica(&self, view: &RingView) -> bool {
         planted!(LastReplicaNotRebuilt => return false);
         let rebuilding = view.changed_slots() & &self.recovery.slots().incomplete();
-        rebuilding.iter().any(|slot| view.next_owners(slot) == [self.id()])
+        rebuilding.iter().any(|slot| view.next_replicas(slot) == [self.id()])
     }
 
     /// Durably records that this node has synchronised its slots, if it has.

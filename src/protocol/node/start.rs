@@ -16,16 +16,16 @@ use thiserror::Error;
 use super::{Counts, Node, PauseDetector, RunState};
 use crate::antientropy::AntiEntropy;
 use crate::disk_tracker::{DiskPurpose, DiskTracker};
+use crate::gc::Collector;
 use crate::hints::HintedHandoff;
 use crate::local_node::PeerReports;
 use crate::membership::{Membership, OwnBootRecord, Recovered};
 use crate::output::{Notice, Output};
-use crate::reaper::Reaper;
 use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, SavedRing, Synchronisation};
-use crate::slots::reap::ReapTable;
+use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
 use crate::storage::op::{DiskRequest, MetaKey};
 
@@ -88,7 +88,7 @@ struct DurableState {
     recovered: Recovered,
     slots: SlotTable,
     handoff: HintedHandoff,
-    reap_table: ReapTable,
+    gc_table: GcTable,
     ring: SavedRing,
     synchronisation: Synchronisation,
     wants_to_join: bool,
@@ -155,12 +155,12 @@ impl Node {
         }
         let unreadable = |error: codec::DecodeError| StartError::Unreadable(error.to_string());
         let handoff = HintedHandoff::parse(meta).map_err(unreadable)?;
-        let reap_table = ReapTable::parse(meta, now.monotonic).map_err(unreadable)?;
+        let gc_table = GcTable::parse(meta, now.monotonic).map_err(unreadable)?;
         let synchronisation = Synchronisation::parse(meta).map_err(unreadable)?;
         let is_newcomer = recovered.cluster.is_none() || meta.contains_key(&MetaKey::Newcomer);
         let wants_to_join = config.joins && is_newcomer;
         let state =
-            DurableState { recovered, slots, handoff, reap_table, ring, synchronisation, wants_to_join };
+            DurableState { recovered, slots, handoff, gc_table, ring, synchronisation, wants_to_join };
         Ok(Node::assemble(config, start, (own, boot_record), state, disk_tracker, now, rng))
     }
 
@@ -230,11 +230,11 @@ impl Node {
         mut rng: Rng,
     ) -> Node {
         let id = own.id;
-        let DurableState { recovered, slots, mut handoff, reap_table, ring, synchronisation, wants_to_join } =
+        let DurableState { recovered, slots, mut handoff, gc_table, ring, synchronisation, wants_to_join } =
             state;
         handoff.number_from(rng.bits());
         let membership = Membership::new(&config, own, boot_record, recovered, rng.fork());
-        let antientropy = AntiEntropy::new(id, &config.exchange, rng.fork());
+        let antientropy = AntiEntropy::new(id, &config.antientropy, rng.fork());
         Node {
             run_state: RunState::Starting,
             started_at: now.monotonic,
@@ -251,8 +251,8 @@ impl Node {
             disk_tracker,
             recovery: Recovery::new(slots),
             antientropy,
-            reaper: Reaper::new(id, &config.reap, rng.bits()),
-            reap_table,
+            collector: Collector::new(id, &config.gc, rng.bits()),
+            gc_table,
             handoff,
             reports: PeerReports::default(),
             counts: Counts::default(),

@@ -40,7 +40,7 @@ impl Node {
 
     /// Anti-entropy counters since startup.
     #[must_use]
-    pub fn exchanges(&self) -> Counts {
+    pub fn antientropy_counts(&self) -> Counts {
         self.antientropy.counts()
     }
 
@@ -70,7 +70,7 @@ impl Node {
             ));
         }
         let unreadable = self.recovery.slots().unreadable();
-        let slots = unreadable.iter().filter(|slot| view.slot(*slot).is_owner(self.id())).count();
+        let slots = unreadable.iter().filter(|slot| view.slot(*slot).is_replica(self.id())).count();
         if slots > 0 {
             return Some(format!(
                 "{slots} of the node's slots have yet to be confirmed by, or rebuilt from, the other \
@@ -86,10 +86,10 @@ impl Node {
     fn slots_without_quorum(&self) -> u64 {
         let unreachable = self.unreachable_members();
         let Some(view) = self.view.as_ref().filter(|_| !unreachable.is_empty()) else { return 0 };
-        let lacks_majority = |owners: &&[NodeId]| {
-            2 * owners.iter().filter(|owner| unreachable.contains(owner)).count() >= owners.len()
+        let lacks_majority = |replicas: &&[NodeId]| {
+            2 * replicas.iter().filter(|replica| unreachable.contains(replica)).count() >= replicas.len()
         };
-        Slot::all().map(|slot| view.ring().owners(slot)).filter(lacks_majority).count() as u64
+        Slot::all().map(|slot| view.ring().replicas_of(slot)).filter(lacks_majority).count() as u64
     }
 
     #[must_use]
@@ -116,26 +116,27 @@ impl Node {
     #[must_use]
     pub fn status(&self, now: Now) -> Status {
         let slots_owned = self.view.as_ref().map_or(0, |view| view.ring().load(self.id()));
-        let (exchange, hints) = (self.antientropy.counts(), self.handoff.store.counts());
+        let (antientropy, hints) = (self.antientropy.counts(), self.handoff.store.counts());
         let budget = self.antientropy.budget();
         let (repairs, (keys_per_second, bytes_per_second)) = (budget.read_repairs(), budget.rates());
-        let (reaping, recovery) = (self.reaper.counts(), self.recovery.counts());
+        let (gc, recovery) = (self.collector.counts(), self.recovery.counts());
         let slots = self.recovery.slots();
-        let slots_to_reap = self.view.as_ref().map_or(0, |view| self.reaper.waiting(view, &self.membership));
+        let slots_to_collect =
+            self.view.as_ref().map_or(0, |view| self.collector.waiting(view, &self.membership));
         let incarnation_of = |peer| self.membership.entry(peer).map(|entry| entry.incarnation);
         let pending =
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
         let counts = [
             ("time_unknown", u64::from(!self.membership.time(now).is_known())),
             ("actor_changes", self.counts.actor_changes),
-            ("exchange_bytes_received", exchange.bytes_received),
-            ("exchange_bytes_sent", exchange.bytes_sent),
-            ("exchange_keys_received", exchange.keys_received),
-            ("exchange_keys_sent", exchange.keys_sent),
+            ("exchange_bytes_received", antientropy.bytes_received),
+            ("exchange_bytes_sent", antientropy.bytes_sent),
+            ("exchange_keys_received", antientropy.keys_received),
+            ("exchange_keys_sent", antientropy.keys_sent),
             ("exchange_peers_pending", pending.count() as u64),
-            ("exchange_rounds", exchange.rounds),
-            ("exchange_rounds_equal", exchange.rounds_equal),
-            ("exchange_slots_compared", exchange.slots_compared),
+            ("exchange_rounds", antientropy.rounds),
+            ("exchange_rounds_equal", antientropy.rounds_equal),
+            ("exchange_slots_compared", antientropy.slots_compared),
             ("exchange_slots_differing", self.antientropy.slots_differing()),
             ("hint_bytes", self.handoff.store.bytes()),
             ("hint_holders_registered", self.handoff.holders.len() as u64),
@@ -145,13 +146,13 @@ impl Node {
             ("hints_refused", hints.refused),
             ("read_repairs", repairs.done),
             ("read_repairs_left", repairs.left),
-            ("reap_rounds", reaping.rounds),
-            ("reap_rounds_agreed", reaping.agreed),
-            ("records_compacted", reaping.compacted),
-            ("slots_to_reap", slots_to_reap as u64),
+            ("reap_rounds", gc.rounds),
+            ("reap_rounds_agreed", gc.agreed),
+            ("records_compacted", gc.compacted),
+            ("slots_to_reap", slots_to_collect as u64),
             ("expired_deletes", self.counts.expired_deletes),
-            ("tombstones_blocked", self.reaper.blocked_tombstones()),
-            ("tombstones_reaped", reaping.reaped),
+            ("tombstones_blocked", self.collector.blocked_tombstones()),
+            ("tombstones_reaped", gc.collected),
             ("direct_reads", self.counts.direct_reads),
             ("reads", self.counts.reads),
             ("records_dropped", recovery.records_dropped),
@@ -160,14 +161,14 @@ impl Node {
             ("records_replicated_from_peers", self.counts.replicated),
             ("repair_bytes_charged", budget.bytes_charged()),
             ("repair_bytes_per_second", bytes_per_second),
-            ("repair_debt_bytes", self.antientropy.debt_bytes() + self.handoff.store.bytes_to_move()),
-            ("repair_debt_keys", self.antientropy.debt_keys() + self.handoff.store.len() as u64),
+            ("repair_debt_bytes", self.antientropy.backlog_bytes() + self.handoff.store.bytes_to_move()),
+            ("repair_debt_keys", self.antientropy.backlog_keys() + self.handoff.store.len() as u64),
             ("repair_keys_per_second", keys_per_second),
             ("repair_rate_per_mille", self.antientropy.ease_per_mille()),
             ("ring_changing", u64::from(self.ring().is_some_and(|ring| *ring.stage() != RingStage::Stable))),
             ("ring_version", self.ring().map_or(0, |ring| ring.version().0)),
             ("ring_vote_lost", u64::from(self.has_forgotten_votes())),
-            ("slots_doubted", recovery.slots_damaged),
+            ("slots_doubted", recovery.slots_corrupt),
             ("slots_refilled", recovery.slots_rebuilt),
             ("slots_refilling", self.slots_to_rebuild() as u64),
             ("slots_synchronising", self.antientropy.unsynchronised().len() as u64),
@@ -178,7 +179,7 @@ impl Node {
             ("writes", self.counts.writes),
         ];
         let unsynchronised = self.antientropy.unsynchronised();
-        let copying = self.synchronisation.counts(now.monotonic, unsynchronised, exchange.bytes_received);
+        let copying = self.synchronisation.counts(now.monotonic, unsynchronised, antientropy.bytes_received);
         let mut status = Status {
             node: self.id(),
             name: self.config.name.clone(),
@@ -199,7 +200,7 @@ impl Node {
             // Report only this node's own slots. A slot that it is not a replica of can be unreadable too,
             // until the corrupt records in that slot have been dropped.
             let unreadable = slots.unreadable();
-            status.add_dirty(unreadable.iter().filter(|slot| view.slot(*slot).is_owner(self.id())));
+            status.add_dirty(unreadable.iter().filter(|slot| view.slot(*slot).is_replica(self.id())));
         }
         status
     }

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{Applied, OperationId, Record, RecordAge};
-use starling_core::id::{Lsn, ReapEpoch, RequestId, SessionId};
+use starling_core::id::{GcEpoch, Lsn, RequestId, SessionId};
 use starling_core::ring::entry::Name;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId};
 use starling_core::wire::client::{
     Answer, Code, Health, Level, Mutation, Outcome, Problem, Read, Request, Write,
 };
-use starling_core::wire::exchange::{Exchange, QuestionId};
+use starling_core::wire::gc::GcState;
 use starling_core::wire::gossip::{Body, Gossip, MemberUpdate};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
-use starling_core::wire::reap::ReapState;
 
 use super::*;
 use crate::output::Destination;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{DamageKind, DiskReply, Stored, Ticket};
+use crate::storage::op::{CorruptionKind, DiskReply, Stored, Ticket};
 
 const WALL: WallTime = WallTime(1_000_000_000);
 const PEER: NodeId = NodeId(42);
@@ -294,7 +294,7 @@ fn stopping_node_acknowledges_replicated_record() {
     let message = PeerMessage::Replicate {
         request: RequestId(5),
         digest,
-        epoch: ReapEpoch(0),
+        epoch: GcEpoch(0),
         actor: Actor(9),
         key,
         record: Record::default(),
@@ -363,7 +363,7 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let message = PeerMessage::Replicate {
         request: RequestId(5),
         digest,
-        epoch: ReapEpoch(0),
+        epoch: GcEpoch(0),
         actor: Actor(9),
         key,
         record,
@@ -377,8 +377,8 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     assert!(sends_anything(&harness.handle(fetch(0))));
 }
 
-fn find_damage(harness: &mut Harness, slot: Slot) -> Vec<Output> {
-    let reply = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
+fn find_corruption(harness: &mut Harness, slot: Slot) -> Vec<Output> {
+    let reply = DiskReply::CorruptionFound { slots: vec![slot], why: CorruptionKind::Corrupt };
     harness.handle(Input::Disk(reply))
 }
 
@@ -389,8 +389,10 @@ fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped()
     harness.run_disk();
     let (actor, slot) = (harness.node.actor(), Slot::of_key(b"k"));
     let before = harness.node.ring_view().unwrap().slot(slot).digest;
-    let out = find_damage(&mut harness, slot);
-    assert!(out.contains(&Output::Notice(Notice::DamageFound { slots: 1, why: DamageKind::Damaged })));
+    let out = find_corruption(&mut harness, slot);
+    assert!(
+        out.contains(&Output::Notice(Notice::CorruptionFound { slots: 1, why: CorruptionKind::Corrupt }))
+    );
     assert_ne!(harness.node.actor(), actor, "the actor is replaced before the next dot");
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed);
     let keys = |disk: &[(Ticket, DiskRequest)]| -> Vec<MetaKey> {
@@ -415,7 +417,7 @@ fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped()
     harness.run_disk();
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Rebuilding);
     // Corruption found after the corrupt records were dropped is a new loss.
-    assert!(!find_damage(&mut harness, slot).is_empty());
+    assert!(!find_corruption(&mut harness, slot).is_empty());
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed);
     // The new loss survives a crash.
     harness.run_disk();
@@ -428,26 +430,31 @@ fn corrupt_slot_is_closed_and_announced_before_its_corrupt_records_are_dropped()
 fn gc_states_of_peers_are_adopted_only_for_unreadable_slots() {
     let mut harness = Harness::serving();
     let (lost, whole) = (Slot::of_key(b"k"), Slot::of_key(b"another"));
-    find_damage(&mut harness, lost);
+    find_corruption(&mut harness, lost);
     harness.run_disk();
-    let of_others = ReapState { raised: ReapEpoch(3), committed: ReapEpoch(2), ..ReapState::default() };
+    let of_others = GcState { raised: GcEpoch(3), committed: GcEpoch(2), ..GcState::default() };
     let (differing, unreadable, closed) = Default::default();
     let epochs = vec![(lost, of_others), (whole, of_others)];
-    let weighed =
-        Exchange::SlotsCompared { id: QuestionId(1), differing, voteless: unreadable, closed, epochs };
-    harness.handle(Input::Peer { from: PEER, message: PeerMessage::Exchange(weighed) });
-    assert_eq!(harness.node.reap_table.newest(lost), of_others);
+    let weighed = AntiEntropyMessage::SlotsCompared {
+        id: QuestionId(1),
+        differing,
+        voteless: unreadable,
+        closed,
+        epochs,
+    };
+    harness.handle(Input::Peer { from: PEER, message: PeerMessage::AntiEntropy(weighed) });
+    assert_eq!(harness.node.gc_table.newest(lost), of_others);
     assert_eq!(
-        harness.node.reap_table.durable(lost),
-        ReapState::default(),
+        harness.node.gc_table.durable(lost),
+        GcState::default(),
         "it is not reported before it is durable"
     );
     // A slot that is not being rebuilt keeps the epochs of the rounds that this node agreed to. This node
     // must not adopt the other replicas' epochs for the slot, because it may be missing records that those
     // replicas had.
-    assert_eq!(harness.node.reap_table.newest(whole), ReapState::default());
+    assert_eq!(harness.node.gc_table.newest(whole), GcState::default());
     harness.run_disk();
-    assert_eq!(harness.node.reap_table.durable(lost), of_others);
+    assert_eq!(harness.node.gc_table.durable(lost), of_others);
 }
 
 #[test]
@@ -456,7 +463,7 @@ fn corrupt_slot_with_no_other_replica_is_readable_only_if_loss_is_accepted() {
         let mut harness = Harness::serving();
         harness.node.config.accept_loss = accepts;
         let slot = Slot::of_key(b"k");
-        find_damage(&mut harness, slot);
+        find_corruption(&mut harness, slot);
         harness.run_disk();
         let standing = if accepts { SlotStatus::Readable } else { SlotStatus::Rebuilding };
         assert_eq!(harness.node.slots().status(slot), standing);
@@ -469,7 +476,7 @@ fn corrupt_slot_with_no_other_replica_is_readable_only_if_loss_is_accepted() {
 fn loss_can_be_accepted_at_a_later_start() {
     let mut harness = Harness::serving();
     let slot = Slot::of_key(b"k");
-    find_damage(&mut harness, slot);
+    find_corruption(&mut harness, slot);
     harness.run_disk();
     for (accepts, status) in [(false, SlotStatus::Rebuilding), (true, SlotStatus::Readable)] {
         let (mut restarted, out) = Harness::start(harness.meta.clone(), 7);

@@ -34,7 +34,7 @@ use self::restart_check::{RestartCheck, Verdict};
 use crate::membership::Membership;
 use crate::output::Notice;
 use crate::slots::table::{SlotEvent, SlotTable};
-use crate::storage::op::DamageKind;
+use crate::storage::op::CorruptionKind;
 
 /// The minimum interval between increases of the amnesia generation. Each increase changes the slot digest
 /// (configuration hash) of every slot that this node stores, so every node recomputes those digests and
@@ -67,11 +67,11 @@ pub struct RecoveryEnv<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The disk found corruption.
-    DamageFound {
+    CorruptionFound {
         /// The affected slots.
         slots: Vec<Slot>,
         /// The kind of corruption.
-        why: DamageKind,
+        why: CorruptionKind,
     },
     /// The disk has applied [`Effect::DropCorrupt`] in memory and added it to the next log group.
     CorruptDropped {
@@ -144,7 +144,7 @@ pub struct Counts {
     /// Corrupt records dropped.
     pub records_dropped: u64,
     /// Slots in which corruption was found.
-    pub slots_damaged: u64,
+    pub slots_corrupt: u64,
     /// Slots rebuilt.
     pub slots_rebuilt: u64,
 }
@@ -221,12 +221,12 @@ impl Recovery {
     /// Handles an event.
     pub fn handle(&mut self, now: Moment, event: Event, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         match event {
-            Event::DamageFound { slots, why } => {
-                let damaged =
-                    slots.iter().filter(|slot| self.slots.apply(**slot, SlotEvent::DamageFound)).count();
-                if damaged > 0 {
-                    self.counts.slots_damaged += damaged as u64;
-                    out.push(Effect::Notice(Notice::DamageFound { slots: damaged, why }));
+            Event::CorruptionFound { slots, why } => {
+                let corrupt =
+                    slots.iter().filter(|slot| self.slots.apply(**slot, SlotEvent::CorruptionFound)).count();
+                if corrupt > 0 {
+                    self.counts.slots_corrupt += corrupt as u64;
+                    out.push(Effect::Notice(Notice::CorruptionFound { slots: corrupt, why }));
                     out.push(Effect::ReplaceActor);
                     self.act_on_slots(now, env, out);
                 }
@@ -239,7 +239,7 @@ impl Recovery {
                 self.slots.apply(slot, SlotEvent::DropDurable);
                 // The lost record may have been a hint. If this node is not a replica, there is nothing to
                 // rebuild.
-                self.release_unowned(env);
+                self.release_unreplicated(env);
                 planted!(ReadableBeforeRebuild => self.slots.apply(slot, SlotEvent::Rebuilt));
                 self.act_on_slots(now, env, out);
             }
@@ -260,7 +260,7 @@ impl Recovery {
                 // (`backup_gains_slots`), even if other slots are already open (`backup_learns_ring_late`).
                 if !self.is_ring_confirmed(env.membership) {
                     self.slots.close_until_confirmed();
-                    self.release_unowned(env);
+                    self.release_unreplicated(env);
                     self.check_directory(now, env, out);
                 }
                 self.on_members_change(now, env, out);
@@ -313,7 +313,7 @@ impl Recovery {
 
     /// Handles changed member entries. This node's new amnesia generation may have just become durable.
     fn on_members_change(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
-        self.release_unowned(env);
+        self.release_unreplicated(env);
         let is_disk_lost = !self.slots.unfenced().is_empty();
         if is_disk_lost && !std::mem::replace(&mut self.are_holders_suspected, true) {
             // There is no need to wait for this write to be durable: after a crash, the node repeats this
@@ -335,10 +335,10 @@ impl Recovery {
     }
 
     /// Ends the recovery of slots for which this node is not a replica.
-    fn release_unowned(&mut self, env: &RecoveryEnv<'_>) {
+    fn release_unreplicated(&mut self, env: &RecoveryEnv<'_>) {
         if let Some(view) = env.view.filter(|_| env.is_ring_known) {
             let own = env.membership.own().id;
-            self.slots.release_unowned(&view.owned_slots(own));
+            self.slots.release_unreplicated(&view.replicated_slots(own));
         }
     }
 
@@ -371,13 +371,13 @@ impl Recovery {
     fn can_raise(&self, env: &RecoveryEnv<'_>) -> bool {
         // The slot table that closes the corrupt slots must precede the new generation in the log: a node
         // that has seen the generation relies on these slots staying closed.
-        env.is_serving && self.raise.is_none() && !self.is_saving && !self.slots.damaged().is_empty()
+        env.is_serving && self.raise.is_none() && !self.is_saving && !self.slots.corrupt().is_empty()
     }
 
     fn raise_if_due(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         if self.can_raise(env) && now >= self.next_raise_at {
             self.next_raise_at = now + RAISE_PAUSE;
-            self.raise = Some(GenerationRaise { generation: None, slots: self.slots.damaged().clone() });
+            self.raise = Some(GenerationRaise { generation: None, slots: self.slots.corrupt().clone() });
             out.push(Effect::RaiseGeneration);
         }
     }

@@ -34,7 +34,7 @@ pub fn slots_to_rebuild(slots: &SlotTable, unconfirmed_view: Option<&RingView>, 
         |view: &&RingView| own.phase.stage != Stage::Active || view.members().any(|node| node == own.id);
     let mut incomplete = slots.incomplete();
     if let Some(view) = unconfirmed_view.filter(is_plausible) {
-        incomplete.intersect(&view.owned_slots(own.id));
+        incomplete.intersect(&view.replicated_slots(own.id));
     }
     incomplete.len()
 }

@@ -167,13 +167,13 @@ impl RestartCheck {
         let has_all_answers = silent.is_empty() || are_others_down;
         let own = env.membership.own().id;
         let is_open = |slot: Slot| {
-            let owners = view.slot(slot).read_set();
-            let others = owners.iter().filter(|node| **node != own);
+            let replicas = view.slot(slot).read_set();
+            let others = replicas.iter().filter(|node| **node != own);
             let is_confirmed =
                 |node: &&NodeId| self.confirmed_by.contains(node) || env.given_up.contains(node);
             let confirmed = others.filter(is_confirmed).count();
-            (has_all_answers && confirmed + 1 >= owners.len())
-                || (!self.waits_for_all && confirmed >= owners.len() / 2)
+            (has_all_answers && confirmed + 1 >= replicas.len())
+                || (!self.waits_for_all && confirmed >= replicas.len() / 2)
         };
         let unconfirmed = slots.unconfirmed();
         let open: SlotSet = if has_all_answers || !self.waits_for_all {
@@ -187,8 +187,8 @@ impl RestartCheck {
         // A node without slots needs a confirmed run too, because it may be asked to hold hints. It has no
         // replicas to ask, and must not confirm itself just because all members seem to be down.
         let has_confirmation = silent.is_empty() || !self.confirmed_by.is_empty();
-        let owns_nothing = has_all_answers && has_confirmation && unconfirmed.is_empty();
-        if !open.is_empty() || self.has_waited() || owns_nothing {
+        let replicates_nothing = has_all_answers && has_confirmation && unconfirmed.is_empty();
+        if !open.is_empty() || self.has_waited() || replicates_nothing {
             Verdict::ConfirmRun
         } else {
             Verdict::Wait

@@ -10,7 +10,7 @@ use crate::membership::testing::entry;
 use crate::membership::{CLAIMS_PER_BATCH, OwnBootRecord, Recovered};
 use crate::slots::table::{RecoveryStage, SlotStatus};
 
-const DAMAGED: DamageKind = DamageKind::Damaged;
+const CORRUPT: CorruptionKind = CorruptionKind::Corrupt;
 
 /// A `Recovery` with a membership whose durable amnesia generation the test controls.
 struct Harness {
@@ -93,8 +93,8 @@ fn membership(config: &NodeConfig, amnesia: u32) -> Membership {
 #[test]
 fn corruption_is_persisted_and_announced_before_records_are_dropped_and_rebuilt() {
     let mut harness = Harness::new();
-    let effects = harness.handle(Event::DamageFound { slots: vec![slot(1)], why: DAMAGED });
-    let notice = Effect::Notice(Notice::DamageFound { slots: 1, why: DAMAGED });
+    let effects = harness.handle(Event::CorruptionFound { slots: vec![slot(1)], why: CORRUPT });
+    let notice = Effect::Notice(Notice::CorruptionFound { slots: 1, why: CORRUPT });
     assert_eq!(effects[..2], [notice, Effect::ReplaceActor]);
     assert!(matches!(effects[2..], [Effect::SaveSlots(Some(_))]));
     assert_eq!(harness.handle(Event::SlotsSaved), [Effect::RaiseGeneration]);
@@ -108,18 +108,18 @@ fn corruption_is_persisted_and_announced_before_records_are_dropped_and_rebuilt(
     harness.handle(Event::SlotsSaved);
     let rebuilt = Event::Rebuilt { fenced: Vec::new(), rebuilt: vec![slot(1)] };
     assert_eq!(harness.handle(rebuilt), [Effect::SaveSlots(None)]);
-    let counts = Counts { records_dropped: 3, slots_damaged: 1, slots_rebuilt: 1 };
+    let counts = Counts { records_dropped: 3, slots_corrupt: 1, slots_rebuilt: 1 };
     assert_eq!((harness.stage(1), harness.recovery.counts()), (RecoveryStage::Intact, counts));
 }
 
 #[test]
 fn slots_corrupted_within_the_minimum_interval_share_the_next_generation() {
     let mut harness = Harness::new();
-    harness.handle(Event::DamageFound { slots: vec![slot(1)], why: DAMAGED });
+    harness.handle(Event::CorruptionFound { slots: vec![slot(1)], why: CORRUPT });
     assert_eq!(harness.handle(Event::SlotsSaved), [Effect::RaiseGeneration]);
     harness.recovery.generation_raised(1);
     for index in [2, 3] {
-        harness.handle(Event::DamageFound { slots: vec![slot(index)], why: DAMAGED });
+        harness.handle(Event::CorruptionFound { slots: vec![slot(index)], why: CORRUPT });
         assert_eq!(harness.handle(Event::SlotsSaved), []);
     }
     harness.membership = membership(&harness.config, 1);

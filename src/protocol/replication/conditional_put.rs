@@ -298,7 +298,8 @@ impl ConditionalPut {
             if let Some(at) = self.next_read_at(&record, env) {
                 if !record.is_register() || record.is_settled() {
                     let record = RecordAtEpoch { record, epoch: replies.epoch };
-                    let bring = |owner: &NodeId| get::bring_up_to_date(*owner, &self.write.key, &record, env);
+                    let bring =
+                        |replica: &NodeId| get::bring_up_to_date(*replica, &self.write.key, &record, env);
                     replies.stale.iter().for_each(bring);
                 }
                 self.state = State::Waiting(at);
@@ -431,7 +432,7 @@ impl ConditionalPut {
     fn finish(&self, mut written: Written, env: &mut ReplicationEnv<'_>) -> Progress {
         if let Some(problem) = written.problem.as_mut().filter(|problem| problem.code == Code::Unavailable) {
             let quorum = Quorum::of_writes(&env.node.slots.of_key(&self.write.key), Level::Majority);
-            if quorum.unreachable_set(|owner| env.node.can_reach(owner)).is_some() {
+            if quorum.unreachable_set(|replica| env.node.can_reach(replica)).is_some() {
                 let reachable = env.describe_reachable(&quorum);
                 problem.message = format!(
                     "conditional writes need a majority: {reachable}; try again when the network heals, or \
@@ -444,7 +445,7 @@ impl ConditionalPut {
     }
 
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
-        if !env.node.slots.of_key(&self.write.key).is_owner(env.node.id) {
+        if !env.node.slots.of_key(&self.write.key).is_replica(env.node.id) {
             let message = "the key's replicas changed while the write was in flight";
             return self.give_up(Problem::new(Code::RingChanged, message), env);
         }

@@ -15,11 +15,11 @@ use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp};
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
+use starling_core::wire::gc::GcWait;
 use starling_core::wire::history::HistoryReply;
 use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
-use starling_core::wire::reap::ReapWait;
 
 use super::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::conditional_put::ConditionalPut;
@@ -89,11 +89,11 @@ pub enum Event {
         answer: Answer,
     },
     /// The replica that drives tombstone GC for the key's slot reported what the next round is waiting for.
-    ReapWaitReceived {
+    GcWaitReceived {
         /// The GC driver.
         from: NodeId,
         /// The reason why the round has not started.
-        wait: ReapWait,
+        wait: GcWait,
     },
     /// A replica, which may be this node, returned a page of keys.
     KeysListed {
@@ -261,7 +261,7 @@ impl Coordinator {
             Request::Topology
             | Request::Status
             | Request::Admin(_)
-            | Request::Programs
+            | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_)
@@ -309,7 +309,7 @@ impl Coordinator {
         }
         let view = env.node.slots.of_key(key);
         let slot = view.slot;
-        if view.is_owner(env.node.id)
+        if view.is_replica(env.node.id)
             && let Err(problem) = check_disk_queue(env)
         {
             return env.answer(origin, operation.refusal(problem));

@@ -90,12 +90,12 @@ pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut Rep
 fn countable<'a>(slot: Slot, node: &LocalNode<'a>) -> Option<SlotView<'a>> {
     let is_readable = node.slots.statuses.status(slot) == SlotStatus::Readable;
     let slot = node.slots.view.slot(slot);
-    let is_owner = slot.is_owner(node.id);
+    let is_replica = slot.is_replica(node.id);
     let is_joint = slot.quorum_sets().nth(1).is_some();
-    planted!(StrangersReadDirectly => let is_owner = true);
+    planted!(StrangersReadDirectly => let is_replica = true);
     planted!(UnreadableReadDirectly => let is_readable = true);
     planted!(JointSlotsReadDirectly => let is_joint = false);
-    (is_owner && is_readable && !is_joint).then_some(slot)
+    (is_replica && is_readable && !is_joint).then_some(slot)
 }
 
 fn respond(session: SessionId, id: u64, reply: Option<DirectReply>, env: &mut ReplicationEnv<'_>) {

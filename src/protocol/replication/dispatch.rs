@@ -6,7 +6,7 @@ use starling_core::wire::client::{Answer, Code, Problem};
 use super::env::{Origin, ReplicationEnv};
 use super::forward::should_forward;
 use super::key_request::KeyRequest;
-use super::put::addition::forgotten;
+use super::put::increment::forgotten;
 use super::time;
 use crate::slots::table::SlotStatus;
 
@@ -63,7 +63,7 @@ fn decide(role: Role, kind: Kind, is_from_client: bool) -> Decision {
 fn role(request: &KeyRequest, env: &ReplicationEnv<'_>) -> Role {
     let (key, slots) = (request.key(), &env.node.slots);
     match request {
-        _ if !slots.of_key(key).is_owner(env.node.id) => Role::NotReplica,
+        _ if !slots.of_key(key).is_replica(env.node.id) => Role::NotReplica,
         _ if slots.status_of(key) == SlotStatus::Closed => Role::Closed,
         // A new replica must not coordinate writes until it has copied the slot. If it did, its records would
         // appear to predate the slot's last GC round, and the other replicas would refuse them.

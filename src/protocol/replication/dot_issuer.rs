@@ -14,13 +14,13 @@ const OFFSET_BITS: u32 = 10;
 /// The node's current actor and its hybrid clock.
 ///
 /// An actor must never forget its own writes. If the node turns out to have lost a record, or its hybrid
-/// clock is too far ahead of the wall clock, the actor becomes *doubted* and stops issuing dots. The node
+/// clock is too far ahead of the wall clock, the actor becomes *suspended* and stops issuing dots. The node
 /// then generates a new actor, which can issue dots once it is durable.
 #[derive(Debug)]
 pub struct DotIssuer {
     actor: Actor,
     is_durable: bool,
-    is_doubted: bool,
+    is_suspended: bool,
     clock: HybridClock,
     issued: Timestamp,
     /// This process's earlier actors, each with its last timestamp, oldest first.
@@ -34,7 +34,7 @@ impl DotIssuer {
         DotIssuer {
             actor,
             is_durable: false,
-            is_doubted: false,
+            is_suspended: false,
             clock: HybridClock::default(),
             issued: Timestamp::default(),
             former: Vec::new(),
@@ -61,15 +61,15 @@ impl DotIssuer {
         *self = DotIssuer { former: std::mem::take(&mut self.former), ..DotIssuer::new(actor) };
     }
 
-    /// Marks the actor as doubted, because the node has provably lost some of its writes.
+    /// Suspends the actor, because the node has provably lost some of its writes.
     pub fn doubt(&mut self) {
-        self.is_doubted = true;
+        self.is_suspended = true;
     }
 
     /// Whether the actor has to be [replaced](DotIssuer::replace).
     #[must_use]
-    pub fn is_doubted(&self) -> bool {
-        self.is_doubted
+    pub fn is_suspended(&self) -> bool {
+        self.is_suspended
     }
 
     /// Whether the actor has issued any dot.
@@ -78,13 +78,13 @@ impl DotIssuer {
         self.issued != Timestamp::default()
     }
 
-    /// Issues a new dot, unless the actor is doubted or not yet durable.
+    /// Issues a new dot, unless the actor is suspended or not yet durable.
     ///
-    /// If the wall clock has jumped back by more than the allowed skew, the actor becomes doubted. Continuing
+    /// If the wall clock has jumped back by more than the allowed skew, the actor becomes suspended. Continuing
     /// would be safe, but every write would carry a future timestamp until the wall clock caught up.
     pub fn issue(&mut self, wall: WallTime) -> Option<Dot> {
-        self.is_doubted |= self.clock.is_ahead(wall, CLOCK_SKEW_MAX);
-        if self.is_doubted || !self.is_durable {
+        self.is_suspended |= self.clock.is_ahead(wall, CLOCK_SKEW_MAX);
+        if self.is_suspended || !self.is_durable {
             return None;
         }
         let mut at = self.clock.issue(wall);
@@ -123,7 +123,7 @@ impl DotIssuer {
         }
         if dot.actor == self.actor {
             let is_unknown = entry > self.issued;
-            self.is_doubted |= is_unknown;
+            self.is_suspended |= is_unknown;
             return !is_unknown;
         }
         self.former.iter().all(|(former, issued)| *former != dot.actor || entry <= *issued)
@@ -175,7 +175,7 @@ mod tests {
         let mut dots = ready();
         assert!(dots.issue(WALL).is_some());
         let back = WallTime(WALL.0 - 501);
-        assert_eq!((dots.issue(back), dots.is_doubted()), (None, true));
+        assert_eq!((dots.issue(back), dots.is_suspended()), (None, true));
         dots.replace(Actor(2));
         dots.became_durable(Actor(2));
         assert_eq!(dots.issue(back), Some(Dot { actor: Actor(2), at: Timestamp::at(back) }));
@@ -188,7 +188,7 @@ mod tests {
             dots.observe(Timestamp::at(WallTime(WALL.0 + 3_600_000)), WALL);
             assert!(dots.issue(WALL).is_some());
         }
-        assert!(!dots.is_doubted());
+        assert!(!dots.is_suspended());
     }
 
     #[test]
@@ -197,9 +197,9 @@ mod tests {
         let issued = dots.issue(WALL).map(|dot| dot.at).unwrap();
         let dot = Dot { actor: Actor(1), at: issued };
         assert!(dots.accepts_ack(dot, issued));
-        assert!(!dots.is_doubted());
+        assert!(!dots.is_suspended());
         assert!(!dots.accepts_ack(dot, Timestamp(issued.0 + 1)));
-        assert!(dots.is_doubted());
+        assert!(dots.is_suspended());
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
         }
         // Other nodes may have issued later timestamps since.
         assert!(dots.accepts_ack(Dot { actor: Actor(7), at: Timestamp(5) }, Timestamp(1_000)));
-        assert!(!dots.is_doubted());
+        assert!(!dots.is_suspended());
     }
 
     #[test]
@@ -223,6 +223,6 @@ mod tests {
         let dot = Dot { actor: Actor(1), at: issued };
         assert!(dots.accepts_ack(dot, issued));
         assert!(!dots.accepts_ack(dot, Timestamp(issued.0 + 1)));
-        assert!(!dots.is_doubted());
+        assert!(!dots.is_suspended());
     }
 }

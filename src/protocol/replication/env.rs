@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Keyring, Record};
 use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
-use starling_core::id::{Actor, Incarnation, NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::id::{Actor, GcEpoch, Incarnation, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
+use starling_core::wire::gc::GcWait;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::ReapWait;
 
 use super::quorum::Quorum;
 use super::state::{ReadState, WriteState};
@@ -23,9 +23,9 @@ use crate::repair_budget::RepairBudget;
 const LOCAL_READ: Duration = Duration::from_millis(1);
 
 /// The tombstone GC rounds that this node drives, as reported by `explain`.
-pub trait DrivenReapRounds {
+pub trait DrivenGcRounds {
     /// Why the slot's tombstones have not been garbage-collected yet.
-    fn wait(&self, slot: Slot, now: Moment) -> ReapWait;
+    fn wait(&self, slot: Slot, now: Moment) -> GcWait;
 }
 
 /// Where a request came from, and where to send the response.
@@ -70,7 +70,7 @@ pub struct ReplicationEnv<'a> {
     /// Limits the rate of read repair.
     pub repair_budget: &'a mut RepairBudget,
     /// The tombstone GC rounds that this node drives.
-    pub reap_rounds: &'a dyn DrivenReapRounds,
+    pub gc_rounds: &'a dyn DrivenGcRounds,
 }
 
 impl ReplicationEnv<'_> {
@@ -116,32 +116,32 @@ impl ReplicationEnv<'_> {
     /// replica's context entry for `actor`.
     pub fn replicate(
         &mut self,
-        owner: NodeId,
+        replica: NodeId,
         request: RequestId,
         actor: Actor,
         key: &Bytes,
         record: &Record,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
     ) {
         let digest = self.node.slots.of_key(key).digest;
         let (key, record) = (key.clone(), record.clone());
-        self.node.send(owner, PeerMessage::Replicate { request, digest, epoch, actor, key, record });
+        self.node.send(replica, PeerMessage::Replicate { request, digest, epoch, actor, key, record });
     }
 
     /// The error for a request that was not executed because too few replicas can take part.
     #[must_use]
     pub fn unavailable(&self, quorum: &Quorum) -> Problem {
-        if quorum.unreachable_set(|owner| self.node.can_reach(owner)).is_none() {
+        if quorum.unreachable_set(|replica| self.node.can_reach(replica)).is_none() {
             let message = "too few of the key's reachable replicas can serve it, because they are starting, \
                            recovering or out of disk space; try again, and check `starling status`";
             return Problem::new(Code::Unavailable, message);
         }
-        let has_owner = quorum.members().any(|owner| self.node.can_reach(owner));
+        let has_replica = quorum.members().any(|replica| self.node.can_reach(replica));
         let message = format!(
             "{}; try again when the network heals{} through a node on the other side of the partition{}",
             self.describe_reachable(quorum),
-            if has_owner { "," } else { " or" },
-            if has_owner { ", or at a lower consistency level" } else { "" },
+            if has_replica { "," } else { " or" },
+            if has_replica { ", or at a lower consistency level" } else { "" },
         );
         Problem::new(Code::Unavailable, message)
     }
@@ -150,20 +150,20 @@ impl ReplicationEnv<'_> {
     /// replica set that is short of a quorum.
     #[must_use]
     pub fn describe_reachable(&self, quorum: &Quorum) -> String {
-        let set = quorum.unreachable_set(|owner| self.node.can_reach(owner)).unwrap_or(0);
-        let (owners, need) = quorum.set(set);
-        let replicas = if set == 0 { "replicas" } else { "new replicas during a ring change" };
+        let set = quorum.unreachable_set(|replica| self.node.can_reach(replica)).unwrap_or(0);
+        let (replicas, need) = quorum.set(set);
+        let noun = if set == 0 { "replicas" } else { "new replicas during a ring change" };
         let name = |node: &NodeId| self.node.peers.name(*node);
         let (reachable, unreachable): (Vec<NodeId>, Vec<NodeId>) =
-            owners.iter().partition(|node| self.node.can_reach(**node));
+            replicas.iter().partition(|node| self.node.can_reach(**node));
         let list = |nodes: &[NodeId]| match nodes {
             [] => "none".to_owned(),
             nodes => nodes.iter().map(name).collect::<Vec<_>>().join(", "),
         };
         format!(
-            "need {need} of the key's {} {replicas}, and {} can be reached from {} (reachable: {}; \
+            "need {need} of the key's {} {noun}, and {} can be reached from {} (reachable: {}; \
              unreachable: {})",
-            owners.len(),
+            replicas.len(),
             reachable.len(),
             name(&self.node.id),
             list(&reachable),

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::client::{Answer, Code, Explanation, Problem, Reaping, ReplicaView};
+use starling_core::wire::client::{Answer, Code, Explanation, GcStatus, Problem, ReplicaView};
 use starling_core::wire::frame::RESPONSE_BYTES_MAX;
+use starling_core::wire::gc::{GcMessage, GcWait};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
-use starling_core::wire::reap::{Reap, ReapWait};
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
@@ -28,11 +28,11 @@ pub(super) struct Explain {
     request: RequestId,
     origin: Origin,
     key: Bytes,
-    owners: Vec<NodeId>,
+    replicas: Vec<NodeId>,
     replies: Vec<(NodeId, Result<Option<Record>, Problem>)>,
     /// The GC driver, once it has been asked.
-    reap_driver: Option<NodeId>,
-    reap_wait: Option<Result<ReapWait, Problem>>,
+    gc_driver: Option<NodeId>,
+    gc_wait: Option<Result<GcWait, Problem>>,
     deadline: Moment,
 }
 
@@ -46,21 +46,22 @@ impl Explain {
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Explain> {
         let slot = env.node.slots.of_key(&key);
-        let (digest, owners) = (slot.digest, slot.read_set().to_vec());
+        let (digest, replicas) = (slot.digest, slot.read_set().to_vec());
         let mut replies = Vec::new();
-        for owner in &owners {
-            if *owner != env.node.id {
-                env.node.send(*owner, PeerMessage::Fetch { request, digest, key: key.clone(), known: None });
+        for replica in &replicas {
+            if *replica != env.node.id {
+                env.node
+                    .send(*replica, PeerMessage::Fetch { request, digest, key: key.clone(), known: None });
             } else if env.node.slots.is_readable(&key) {
                 env.node.read_for_operation(request, &key);
             } else {
-                replies.push((*owner, Err(rebuilding())));
+                replies.push((*replica, Err(rebuilding())));
             }
         }
         // Finish slightly before the client's deadline, so that the response arrives in time.
         let now = env.node.now.monotonic;
         let deadline = now + (deadline.since(now) * 7 / 8).min(REPLIES_WITHIN);
-        Some(Explain { request, origin, key, owners, replies, reap_driver: None, reap_wait: None, deadline })
+        Some(Explain { request, origin, key, replicas, replies, gc_driver: None, gc_wait: None, deadline })
     }
 
     fn on_reply(
@@ -69,13 +70,13 @@ impl Explain {
         reply: Result<Option<Record>, Problem>,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
-        if self.owners.contains(&from) && !self.replies.iter().any(|(known, _)| *known == from) {
+        if self.replicas.contains(&from) && !self.replies.iter().any(|(known, _)| *known == from) {
             self.replies.push((from, reply));
         }
         // Do not wait for the other replies: an unreachable replica may be the very reason that the tombstone
         // is still there.
-        if self.reap_driver.is_none() && self.has_tombstone(env.node.node_time()) {
-            self.ask_reap_driver(env);
+        if self.gc_driver.is_none() && self.has_tombstone(env.node.node_time()) {
+            self.ask_gc_driver(env);
         }
         self.answer_if_complete(env)
     }
@@ -86,50 +87,50 @@ impl Explain {
         self.replies.iter().any(|(_, reply)| matches!(reply, Ok(Some(record)) if is_gone(record)))
     }
 
-    fn ask_reap_driver(&mut self, env: &mut ReplicationEnv<'_>) {
-        let Some(&driver) = self.owners.first() else { return };
+    fn ask_gc_driver(&mut self, env: &mut ReplicationEnv<'_>) {
+        let Some(&driver) = self.replicas.first() else { return };
         let slot = env.node.slots.of_key(&self.key).slot;
-        self.reap_driver = Some(driver);
+        self.gc_driver = Some(driver);
         if driver == env.node.id {
-            self.reap_wait = Some(Ok(env.reap_rounds.wait(slot, env.node.now.monotonic)));
+            self.gc_wait = Some(Ok(env.gc_rounds.wait(slot, env.node.now.monotonic)));
         } else {
-            env.node.send(driver, PeerMessage::Reap(Reap::Ask { request: self.request, slot }));
+            env.node.send(driver, PeerMessage::Gc(GcMessage::Ask { request: self.request, slot }));
         }
     }
 
     fn answer_if_complete(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        let is_complete = self.replies.len() == self.owners.len()
-            && (self.reap_driver.is_none() || self.reap_wait.is_some());
+        let is_complete =
+            self.replies.len() == self.replicas.len() && (self.gc_driver.is_none() || self.gc_wait.is_some());
         if is_complete { self.answer(env) } else { Progress::Pending }
     }
 
     fn answer(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let timeout = |message: String| Problem::new(Code::Timeout, message);
         let name = |node: NodeId| env.node.peers.name(node);
-        let reaping = self.reap_driver.map(|driver| {
+        let gc_status = self.gc_driver.map(|driver| {
             let silent = || {
                 Err(timeout(format!(
                     "{}, which runs tombstone GC for this slot, did not reply",
                     name(driver)
                 )))
             };
-            Reaping { driver, wait: self.reap_wait.take().unwrap_or_else(silent) }
+            GcStatus { driver, wait: self.gc_wait.take().unwrap_or_else(silent) }
         });
-        let view = |owner: &NodeId| {
+        let view = |replica: &NodeId| {
             let shown = |record: &Record| record.shown_at(env.node.node_time());
-            let reply = self.replies.iter().find(|(known, _)| known == owner);
+            let reply = self.replies.iter().find(|(known, _)| known == replica);
             let reply = reply.map(|(_, reply)| reply.clone().map(|record| record.as_ref().map(shown)));
-            let silent = || Err(timeout(format!("{} did not reply", name(*owner))));
+            let silent = || Err(timeout(format!("{} did not reply", name(*replica))));
             ReplicaView {
-                node: *owner,
-                reachable: env.node.can_reach(*owner),
+                node: *replica,
+                reachable: env.node.can_reach(*replica),
                 record: reply.unwrap_or_else(silent),
             }
         };
-        let mut replicas: Vec<ReplicaView> = self.owners.iter().map(view).collect();
+        let mut replicas: Vec<ReplicaView> = self.replicas.iter().map(view).collect();
         limit_record_bytes(&mut replicas);
         let slot = env.node.slots.of_key(&self.key).slot.get();
-        env.answer(self.origin, Answer::Explained(Explanation { slot, replicas, reaping }));
+        env.answer(self.origin, Answer::Explained(Explanation { slot, replicas, reaping: gc_status }));
         Progress::Done
     }
 }
@@ -146,15 +147,15 @@ impl Operation for Explain {
                     PeerRefusal::NotReady => Problem::new(Code::NotReady, "it is not serving"),
                     PeerRefusal::Overloaded => Problem::new(Code::Overloaded, "it is overloaded"),
                     PeerRefusal::DiskFull => Problem::new(Code::DiskFull, "its disk is nearly full"),
-                    PeerRefusal::Refilling => rebuilding(),
-                    PeerRefusal::Lost | PeerRefusal::Reaped => {
+                    PeerRefusal::Rebuilding => rebuilding(),
+                    PeerRefusal::Lost | PeerRefusal::Collected => {
                         Problem::new(Code::RecordLost, "its record is corrupt")
                     }
                 };
                 self.on_reply(from, Err(problem), env)
             }
-            Event::ReapWaitReceived { from, wait } if self.reap_driver == Some(from) => {
-                self.reap_wait = Some(Ok(wait));
+            Event::GcWaitReceived { from, wait } if self.gc_driver == Some(from) => {
+                self.gc_wait = Some(Ok(wait));
                 self.answer_if_complete(env)
             }
             Event::RingChanged { .. } => self.answer(env),

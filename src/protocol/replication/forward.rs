@@ -9,9 +9,9 @@ use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
 use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::peer::PeerMessage;
 
-use super::additions::Memory;
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
+use super::increments::Memory;
 use super::key_request::KeyRequest;
 use super::quorum::Quorum;
 
@@ -27,7 +27,7 @@ const ROUND_TRIPS_MAX: u32 = 5;
 /// one was applied. A write is reported as *not applied* only if every replica that was asked has said so.
 ///
 /// An increment goes to a second replica only after the first has refused it; see
-/// [`additions`](super::additions).
+/// [`increments`](super::increments).
 #[derive(Debug)]
 pub(super) struct Forward {
     request: RequestId,
@@ -51,7 +51,7 @@ pub(super) struct Forward {
 
 #[derive(Debug)]
 struct Asked {
-    owner: NodeId,
+    replica: NodeId,
     requests: u32,
     has_answered: bool,
 }
@@ -83,8 +83,8 @@ impl Forward {
             pause,
             expired: None,
         };
-        if let Some(owner) = forward.next_unasked(env) {
-            forward.send(owner, env);
+        if let Some(replica) = forward.next_unasked(env) {
+            forward.send(replica, env);
             return Some(forward);
         }
         let problem = env.unavailable(&forward.quorum(env));
@@ -116,31 +116,31 @@ impl Forward {
     /// instead, so that they meet on one coordinator wherever they come from.
     fn next_unasked(&self, env: &mut ReplicationEnv<'_>) -> Option<NodeId> {
         let is_first_awaited = self.is_increment() && !self.is_fully_answered();
-        planted!(AdditionsAskedTwice => let is_first_awaited = false);
+        planted!(IncrementsAskedTwice => let is_first_awaited = false);
         if is_first_awaited {
             return None;
         }
-        let was_asked = |owner: NodeId| self.asked.iter().any(|asked| asked.owner == owner);
-        let owners = env.node.slots.of_key(self.operation.key()).read_set();
+        let was_asked = |replica: NodeId| self.asked.iter().any(|asked| asked.replica == replica);
+        let replicas = env.node.slots.of_key(self.operation.key()).read_set();
         let own = env.node.id;
-        let unasked = owners.iter().copied().filter(|owner| *owner != own && !was_asked(*owner));
+        let unasked = replicas.iter().copied().filter(|replica| *replica != own && !was_asked(*replica));
         let in_order = match &self.operation {
             KeyRequest::Write(write) if write.mutation.is_conditional() => {
-                unasked.filter(|owner| env.node.can_reach(*owner)).collect()
+                unasked.filter(|replica| env.node.can_reach(*replica)).collect()
             }
             _ => env.reads.latencies.nearest_first(unasked, &mut env.node),
         };
-        in_order.into_iter().min_by_key(|owner| is_stalled(*owner, env))
+        in_order.into_iter().min_by_key(|replica| is_stalled(*replica, env))
     }
 
     /// Moves on to a replica that has not been asked yet, if the latest one has stalled.
     fn check_progress(&mut self, env: &mut ReplicationEnv<'_>) {
         self.check_at = Moment::NEVER;
-        let Some(&Asked { owner, has_answered: false, .. }) = self.asked.last() else { return };
+        let Some(&Asked { replica, has_answered: false, .. }) = self.asked.last() else { return };
         // `Stall::limit` doubles this.
-        let expected = env.reads.latencies.round_trip_to(owner) * ROUND_TRIPS_MAX / 2;
+        let expected = env.reads.latencies.round_trip_to(replica) * ROUND_TRIPS_MAX / 2;
         let now = env.node.now.monotonic;
-        let stalled_at = env.reads.forwards.check(owner, self.sent_at, expected, now);
+        let stalled_at = env.reads.forwards.check(replica, self.sent_at, expected, now);
         if now < stalled_at {
             self.check_at = stalled_at;
         } else if let Some(next) = self.next_unasked(env).filter(|next| !is_stalled(*next, env)) {
@@ -148,8 +148,8 @@ impl Forward {
         }
     }
 
-    fn send(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) {
-        let asked_before = self.asked.iter().find(|asked| asked.owner == owner);
+    fn send(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) {
+        let asked_before = self.asked.iter().find(|asked| asked.replica == replica);
         let requests = asked_before.map_or(0, |asked| asked.requests);
         let mut ask = self.operation.clone();
         // Refused requests do not make this one a retry, which a replica might be unable to deduplicate.
@@ -166,13 +166,13 @@ impl Forward {
         // in time.
         let left = self.deadline.since(now) * 7 / 8;
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-        env.node.send(owner, PeerMessage::Forward { request: self.request, deadline_ms, ask: ask.into() });
-        self.asked.retain(|asked| asked.owner != owner);
-        self.asked.push(Asked { owner, requests: requests + 1, has_answered: false });
+        env.node.send(replica, PeerMessage::Forward { request: self.request, deadline_ms, ask: ask.into() });
+        self.asked.retain(|asked| asked.replica != replica);
+        self.asked.push(Asked { replica, requests: requests + 1, has_answered: false });
         self.sends = self.sends.saturating_add(1);
-        let round_trip = env.reads.latencies.round_trip_to(owner);
+        let round_trip = env.reads.latencies.round_trip_to(replica);
         self.next_send_at = now + self.pause.max(round_trip * ROUND_TRIPS_MAX);
-        env.reads.forwards.on_sent(owner, self.request, now);
+        env.reads.forwards.on_sent(replica, self.request, now);
         // Progress can be judged only if the distance is known, and the time to send the request does not matter.
         let is_large = matches!(&self.operation, KeyRequest::Write(write)
             if write.mutation.value().is_some_and(|value| value.len() > LARGE_BYTES));
@@ -188,7 +188,7 @@ impl Forward {
     }
 
     fn on_answer(&mut self, from: NodeId, answer: Answer, env: &mut ReplicationEnv<'_>) -> Progress {
-        let Some(asked) = self.asked.iter_mut().find(|asked| asked.owner == from) else {
+        let Some(asked) = self.asked.iter_mut().find(|asked| asked.replica == from) else {
             return Progress::Pending;
         };
         asked.has_answered = true;
@@ -229,14 +229,15 @@ impl Forward {
             let may_ask = |asked: &&Asked| !self.is_increment() || !asked.has_answered;
             let asked = self.asked.iter().filter(may_ask);
             let unasked = self.next_unasked(env);
-            let first_asked = || asked.map(|asked| asked.owner).find(|owner| env.node.can_reach(*owner));
+            let first_asked =
+                || asked.map(|asked| asked.replica).find(|replica| env.node.can_reach(*replica));
             let next = unasked.or_else(first_asked);
             self.pause *= 2;
-            let Some(owner) = next else {
+            let Some(replica) = next else {
                 let message = env.describe_reachable(&self.quorum(env));
                 return self.give_up(Problem::new(Code::Unavailable, message), env);
             };
-            self.send(owner, env);
+            self.send(replica, env);
         }
         Progress::Pending
     }
@@ -262,7 +263,7 @@ impl Operation for Forward {
                 self.on_answer(from, answer, env)
             }
             Event::MembersChanged => {
-                if self.asked.last().is_some_and(|asked| !env.node.can_reach(asked.owner)) {
+                if self.asked.last().is_some_and(|asked| !env.node.can_reach(asked.replica)) {
                     self.next_send_at = env.recheck_at().min(self.next_send_at);
                 }
                 Progress::Pending

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{Applied, Dot, Record, Refusal, Sibling};
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
 use starling_core::wire::peer::PeerRefusal;
@@ -55,7 +55,7 @@ enum State {
     WritingBack {
         record: Record,
         /// The GC epoch at which the record was read.
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// The replicas that replied to the read.
         replies: Vec<NodeId>,
         /// The newest write in the result. Replicas acknowledge with their context entry for this dot's
@@ -106,15 +106,15 @@ impl Get {
                 return self.start_write_back(record, epoch, from, quorum, env);
             }
         }
-        for owner in stale {
-            if !repair(owner, &self.read.key, &record, epoch, env) {
+        for replica in stale {
+            if !repair(replica, &self.read.key, &record, epoch, env) {
                 // The repair budget is exhausted, so leave the repair to an anti-entropy session with the
                 // stale replica. If the stale replica is this node, schedule the session with another replica
                 // that replied.
-                let peer = if owner == env.node.id {
-                    from.iter().find(|other| **other != owner)
+                let peer = if replica == env.node.id {
+                    from.iter().find(|other| **other != replica)
                 } else {
-                    Some(&owner)
+                    Some(&replica)
                 };
                 peer.into_iter().for_each(|peer| env.node.report_missed_write(*peer, &self.read.key));
             }
@@ -124,8 +124,8 @@ impl Get {
 
     fn is_majority_read(&self, env: &ReplicationEnv<'_>) -> bool {
         // During a ring change the old replicas decide, as in `Quorum::of_reads`.
-        let owners = env.node.slots.of_key(&self.read.key).quorum_sets().next().map_or(0, <[NodeId]>::len);
-        self.read.atomic || self.read.r.of(owners) >= Level::Majority.of(owners)
+        let replicas = env.node.slots.of_key(&self.read.key).quorum_sets().next().map_or(0, <[NodeId]>::len);
+        self.read.atomic || self.read.r.of(replicas) >= Level::Majority.of(replicas)
     }
 
     /// Handles a register state that Paxos might not have chosen yet. If a proposal is in progress, waits a
@@ -133,7 +133,7 @@ impl Get {
     fn settle(
         &mut self,
         record: Record,
-        (from, epoch): (Vec<NodeId>, ReapEpoch),
+        (from, epoch): (Vec<NodeId>, GcEpoch),
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
         let (request, key) = (self.request, &self.read.key);
@@ -172,12 +172,12 @@ impl Get {
     fn start_write_back(
         &mut self,
         record: Record,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         replies: Vec<NodeId>,
         quorum: Quorum,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
-        if quorum.unanswered().any(|owner| owner == env.node.id) {
+        if quorum.unanswered().any(|replica| replica == env.node.id) {
             let record = RecordAtEpoch { record: record.clone(), epoch };
             env.node.merge(DiskPurpose::Operation(self.request), &self.read.key, record);
         }
@@ -202,19 +202,19 @@ impl Get {
     /// Sends the merged record to every other reachable replica that has not acknowledged it.
     fn write_back(&self, env: &mut ReplicationEnv<'_>) {
         let State::WritingBack { record, epoch, newest, quorum, .. } = &self.state else { return };
-        for owner in quorum.unanswered() {
-            if owner != env.node.id && env.node.can_reach(owner) {
-                env.replicate(owner, self.request, newest.actor, &self.read.key, record, *epoch);
+        for replica in quorum.unanswered() {
+            if replica != env.node.id && env.node.can_reach(replica) {
+                env.replicate(replica, self.request, newest.actor, &self.read.key, record, *epoch);
             }
         }
     }
 
     /// Handles a replica's acknowledgement of the write-back.
-    fn on_stored(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_stored(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::WritingBack { record, replies, quorum, .. } = &mut self.state else {
             return Progress::Pending;
         };
-        quorum.accept(owner);
+        quorum.accept(replica);
         if quorum.status() != QuorumStatus::Reached {
             return Progress::Pending;
         }
@@ -223,9 +223,9 @@ impl Get {
     }
 
     /// Handles a replica's refusal of the write-back.
-    fn on_store_refused(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_store_refused(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::WritingBack { quorum, .. } = &mut self.state else { return Progress::Pending };
-        quorum.decline(owner);
+        quorum.decline(replica);
         if quorum.status() != QuorumStatus::Impossible {
             return Progress::Pending;
         }
@@ -242,10 +242,10 @@ impl Get {
         if let Some(Err(problem)) = record.map(|record| time::check_expiry(record, &env.node)) {
             return self.fail(problem, env);
         }
-        let is_of_one_owner = replies.len() == 1 && !self.is_majority_read(env);
+        let is_of_one_replica = replies.len() == 1 && !self.is_majority_read(env);
         let answer = shown(record, &self.read.key, replies, env);
         env.answer(self.origin, Answer::Read(answer));
-        if is_of_one_owner {
+        if is_of_one_replica {
             self.check =
                 StalenessCheck::sample(self.request, &self.read.key, record, self.started, env).map(Box::new);
         }
@@ -276,7 +276,7 @@ impl Get {
     /// Replies from before and after the change must not count towards the same quorum.
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.read.key);
-        if !slot.is_owner(env.node.id) {
+        if !slot.is_replica(env.node.id) {
             let message = "the key's replicas changed during the read; try again";
             return self.fail(Problem::new(Code::RingChanged, message), env);
         }
@@ -322,7 +322,7 @@ impl Get {
                 if now >= *resend_at {
                     *pause *= 2;
                     *resend_at = now + *pause;
-                    if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
+                    if !quorum.is_possible(|replica| env.node.can_reach(replica)) {
                         let problem = env.unavailable(quorum);
                         return self.fail(problem, env);
                     }
@@ -347,8 +347,8 @@ impl Operation for Get {
             (State::WritingBack { .. }, Event::Logged) => self.on_stored(env.node.id, env),
             // A replica has completed a GC round since the read, so the record may contain a value whose
             // tombstone has been removed. Read again.
-            (State::WritingBack { .. }, Event::Applied(Applied::Refused(Refusal::Reaped)))
-            | (State::WritingBack { .. }, Event::Refused { reason: PeerRefusal::Reaped, .. }) => {
+            (State::WritingBack { .. }, Event::Applied(Applied::Refused(Refusal::Collected)))
+            | (State::WritingBack { .. }, Event::Refused { reason: PeerRefusal::Collected, .. }) => {
                 self.read_again(env)
             }
             (
@@ -369,7 +369,7 @@ impl Operation for Get {
                 Event::Refused { from, reason: PeerRefusal::Lost | PeerRefusal::DiskFull },
             ) => self.on_store_refused(from, env),
             (State::WritingBack { quorum, resend_at, .. }, Event::MembersChanged) => {
-                if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
+                if !quorum.is_possible(|replica| env.node.can_reach(replica)) {
                     *resend_at = env.recheck_at().min(*resend_at);
                 }
                 Progress::Pending
@@ -406,7 +406,7 @@ impl Operation for Get {
 /// A majority quorum in which the replicas that replied with an up-to-date record are already counted.
 fn up_to_date(key: &[u8], from: &[NodeId], stale: &[NodeId], env: &ReplicationEnv<'_>) -> Quorum {
     let mut quorum = Quorum::of_writes(&env.node.slots.of_key(key), Level::Majority);
-    from.iter().filter(|owner| !stale.contains(owner)).for_each(|owner| quorum.accept(*owner));
+    from.iter().filter(|replica| !stale.contains(replica)).for_each(|replica| quorum.accept(*replica));
     quorum
 }
 
@@ -425,32 +425,32 @@ fn is_chosen(
 /// Read Repair: sends the merged record to a stale replica. No client waits for it, so it is skipped if the
 /// repair budget is exhausted. Returns whether the record was sent.
 fn repair(
-    owner: NodeId,
+    replica: NodeId,
     key: &Bytes,
     record: &Record,
-    epoch: ReapEpoch,
+    epoch: GcEpoch,
     env: &mut ReplicationEnv<'_>,
 ) -> bool {
     let bytes = key.len() as u64 + record.encoded_len();
     if !env.repair_budget.charge_read_repair(env.node.now.monotonic, bytes) {
         return false;
     }
-    bring_up_to_date(owner, key, &RecordAtEpoch { record: record.clone(), epoch }, env);
+    bring_up_to_date(replica, key, &RecordAtEpoch { record: record.clone(), epoch }, env);
     true
 }
 
 /// Sends the merged record to a stale replica without waiting for an acknowledgement.
 pub(super) fn bring_up_to_date(
-    owner: NodeId,
+    replica: NodeId,
     key: &Bytes,
     record: &RecordAtEpoch,
     env: &mut ReplicationEnv<'_>,
 ) {
-    if owner == env.node.id {
+    if replica == env.node.id {
         env.node.merge(DiskPurpose::Repair, key, record.clone());
     } else {
         // Request id 0 means that no acknowledgement is wanted.
-        env.replicate(owner, RequestId::default(), env.node.actor, key, &record.record, record.epoch);
+        env.replicate(replica, RequestId::default(), env.node.actor, key, &record.record, record.epoch);
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{ClusterSecret, Keyring, Record, Refusal};
-use starling_core::config::{ExchangeConfig, HintConfig, Limits, ReplicationConfig};
+use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, ReplicationConfig};
 use starling_core::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, RequestId, SessionId};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{RingMember, Weight, Zone};
@@ -24,13 +24,13 @@ use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::client::Request;
 use starling_core::wire::digest_read::Equal;
+use starling_core::wire::gc::{GcCause, GcMessage, GcWait};
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::{Reap, ReapCause, ReapWait};
 use starling_core::wire::ring::RingMessage;
 
 pub(super) use self::messages::*;
 use super::coordinator::{Coordinator, Event};
-use super::env::{DrivenReapRounds, Origin, ReplicationEnv};
+use super::env::{DrivenGcRounds, Origin, ReplicationEnv};
 use super::replica;
 use super::state::{ReadState, WriteState};
 use crate::disk_tracker::{DiskTracker, EqualReply, Reply};
@@ -43,7 +43,7 @@ use crate::membership::{NodeTime, TimeSource};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
-use crate::slots::reap::ReapTable;
+use crate::slots::gc::GcTable;
 use crate::slots::table::{SlotEvent, SlotTable};
 use crate::storage::op::{DiskRequest, MetaKey, Ticket};
 
@@ -148,7 +148,7 @@ pub(super) struct Harness {
     pub(super) hint_holders: HintHolders,
     pub(super) hints: HintStore,
     pub(super) hint_config: HintConfig,
-    pub(super) reap_epochs: ReapTable,
+    pub(super) gc_epochs: GcTable,
     pub(super) gained: SlotSet,
     pub(super) repair_budget: RepairBudget,
     pub(super) reports: PeerReports,
@@ -156,7 +156,7 @@ pub(super) struct Harness {
     /// The records on the disk.
     pub(super) records: BTreeMap<Bytes, Record>,
     /// Keys whose records the disk cannot read.
-    pub(super) damaged_keys: Vec<Bytes>,
+    pub(super) corrupt_keys: Vec<Bytes>,
     /// Whether the disk has verified its slots, and can therefore list them.
     pub(super) can_list_slots: bool,
     /// If set, the disk refuses every change with this reason.
@@ -176,9 +176,9 @@ pub(super) struct Harness {
 /// Reports that every GC round is waiting for tombstones to be old enough.
 struct YoungTombstones;
 
-impl DrivenReapRounds for YoungTombstones {
-    fn wait(&self, _: Slot, _: Moment) -> ReapWait {
-        ReapWait { cause: ReapCause::Young, again_in_ms: 1_000 }
+impl DrivenGcRounds for YoungTombstones {
+    fn wait(&self, _: Slot, _: Moment) -> GcWait {
+        GcWait { cause: GcCause::Young, again_in_ms: 1_000 }
     }
 }
 
@@ -194,7 +194,7 @@ macro_rules! local_node {
             slots: LocalSlots {
                 view: &$harness.view,
                 statuses: &$harness.slot_table,
-                reap_epochs: &$harness.reap_epochs,
+                gc_epochs: &$harness.gc_epochs,
                 gained: &$harness.gained,
             },
             peers: &$harness.peers,
@@ -210,8 +210,8 @@ fn joint_ring(members: &[NodeId], next: &[NodeId]) -> VersionedRing {
     let all_of = |nodes: &[NodeId]| {
         RingMembers::new(nodes.iter().map(|node| RingMember::new(*node)).collect()).unwrap()
     };
-    let founded = VersionedRing::founded(all_of(members));
-    founded.prepare(all_of(next)).unwrap().enter_joint().unwrap()
+    let bootstrapped = VersionedRing::bootstrapped(all_of(members));
+    bootstrapped.prepare(all_of(next)).unwrap().enter_joint().unwrap()
 }
 
 impl Harness {
@@ -240,7 +240,7 @@ impl Harness {
         LocalSlots {
             view: &self.view,
             statuses: &self.slot_table,
-            reap_epochs: &self.reap_epochs,
+            gc_epochs: &self.gc_epochs,
             gained: &self.gained,
         }
     }
@@ -263,13 +263,13 @@ impl Harness {
             hint_holders: HintHolders::default(),
             hints: HintStore::default(),
             hint_config: HintConfig::default(),
-            reap_epochs: ReapTable::default(),
+            gc_epochs: GcTable::default(),
             gained: SlotSet::new(),
-            repair_budget: RepairBudget::new(&ExchangeConfig::default()),
+            repair_budget: RepairBudget::new(&AntiEntropyConfig::default()),
             reports: PeerReports::default(),
             coordinator: Coordinator::new(&mut Rng::from_number(1)),
             records: BTreeMap::new(),
-            damaged_keys: Vec::new(),
+            corrupt_keys: Vec::new(),
             can_list_slots: true,
             disk_refusal: None,
             meta: BTreeMap::new(),
@@ -291,12 +291,12 @@ impl Harness {
             config: &self.config,
             limits: &self.limits,
             directory: Default::default(),
-            keyring: Keyring { founding: &self.secret, configured: &[] },
+            keyring: Keyring { bootstrap: &self.secret, configured: &[] },
             writes: &mut self.writes,
             reads: &mut self.reads,
             hint_holders: &mut self.hint_holders,
             repair_budget: &mut self.repair_budget,
-            reap_rounds: &YoungTombstones,
+            gc_rounds: &YoungTombstones,
         };
         act(&mut self.coordinator, &mut env);
         self.queue_disk_requests(out)
@@ -384,8 +384,8 @@ impl Harness {
                     env.holders.on_no_hints(from, request, &slots, &mut env.node);
                 });
             }
-            PeerMessage::Reap(Reap::Told { request, wait }) => {
-                (request, Event::ReapWaitReceived { from, wait })
+            PeerMessage::Gc(GcMessage::Told { request, wait }) => {
+                (request, Event::GcWaitReceived { from, wait })
             }
             PeerMessage::Hinted { request, .. } => (request, Event::Hinted(from)),
             PeerMessage::Stored { request, entry, .. } => (request, Event::Stored { from, entry }),
@@ -457,7 +457,7 @@ impl Harness {
     /// writes to it.
     pub(super) fn make_unreadable(&mut self, is_closed: bool) {
         let slot = Slot::of_key(&key());
-        self.slot_table.apply(slot, SlotEvent::DamageFound);
+        self.slot_table.apply(slot, SlotEvent::CorruptionFound);
         if !is_closed {
             for event in [SlotEvent::GenerationDurable, SlotEvent::DropLogged, SlotEvent::DropDurable] {
                 self.slot_table.apply(slot, event);

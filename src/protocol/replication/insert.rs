@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use starling_core::causality::{Applied, Dot, VersionVector};
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Problem, Write};
@@ -110,17 +110,17 @@ impl BulkInsert {
     /// Probes all replicas at once, so that a slow one does not cost a second round trip.
     fn probe(&mut self, env: &mut ReplicationEnv<'_>) {
         for (place, entry) in self.entries.iter().enumerate() {
-            entry.quorum.members().for_each(|owner| self.asked.entry(owner).or_default().push(place));
+            entry.quorum.members().for_each(|replica| self.asked.entry(replica).or_default().push(place));
         }
-        for (&owner, places) in &self.asked {
+        for (&replica, places) in &self.asked {
             let entries = places.iter().map(|place| &self.entries[*place]);
             let keys =
                 entries.map(|entry| (env.node.slots.view.slot(entry.slot).digest, entry.write.key.clone()));
             let (request, keys) = (self.request, keys.collect());
-            if owner == env.node.id {
-                replica::on_probe(owner, request, keys, env);
+            if replica == env.node.id {
+                replica::on_probe(replica, request, keys, env);
             } else {
-                env.node.send(owner, PeerMessage::Insert(InsertMessage::Probe { request, keys }));
+                env.node.send(replica, PeerMessage::Insert(InsertMessage::Probe { request, keys }));
             }
         }
     }
@@ -129,7 +129,7 @@ impl BulkInsert {
     fn apply(&mut self, env: &mut ReplicationEnv<'_>) {
         self.entries.retain_mut(|entry| {
             if !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
-                let (context, epoch) = (VersionVector::new(), ReapEpoch::default());
+                let (context, epoch) = (VersionVector::new(), GcEpoch::default());
                 entry.dot = put::issue(self.request, &entry.write, context, None, epoch, env).ok();
             }
             if entry.dot.is_some() {
@@ -150,10 +150,10 @@ impl BulkInsert {
             Applied::Changed { record, .. } if record.siblings().len() == 1 => {
                 let slots = &env.node.slots;
                 let (digest, epoch) = (slots.view.slot(entry.slot).digest, slots.read_epoch(entry.slot));
-                for owner in entry.quorum.members().filter(|owner| *owner != env.node.id) {
+                for replica in entry.quorum.members().filter(|replica| *replica != env.node.id) {
                     let (key, record) = (entry.write.key.clone(), record.clone());
-                    records.entry(owner).or_default().push(InsertedRecord { digest, epoch, key, record });
-                    self.asked.entry(owner).or_default().push(*applied);
+                    records.entry(replica).or_default().push(InsertedRecord { digest, epoch, key, record });
+                    self.asked.entry(replica).or_default().push(*applied);
                 }
             }
             Applied::Refused(_) => {
@@ -205,9 +205,9 @@ impl BulkInsert {
             // All dots were issued within one input, so they have the same actor.
             let actor =
                 self.entries.iter().find_map(|entry| entry.dot).map_or(env.node.actor, |dot| dot.actor);
-            for (owner, records) in std::mem::take(records) {
+            for (replica, records) in std::mem::take(records) {
                 let message = InsertMessage::Replicate { request: self.request, actor, records };
-                env.node.send(owner, PeerMessage::Insert(message));
+                env.node.send(replica, PeerMessage::Insert(message));
             }
             self.state = State::Replicating;
         }
@@ -243,13 +243,13 @@ impl Entry {
     fn admit(place: usize, write: Write, env: &ReplicationEnv<'_>) -> Option<Entry> {
         let slot = Slot::of_key(&write.key);
         let view = env.node.slots.view.slot(slot);
-        let is_admitted = view.is_owner(env.node.id)
+        let is_admitted = view.is_replica(env.node.id)
             && !env.node.slots.gained.contains(slot)
             && !env.is_clock_off()
-            && view.read_set().iter().all(|owner| env.node.can_reach(*owner))
+            && view.read_set().iter().all(|replica| env.node.can_reach(*replica))
             && put::check_size(&write, env).is_ok();
         let quorum = Quorum::of_reads(&view, Level::Majority);
-        planted!(InsertAsksOneOwner => let quorum = Quorum::of_reads(&view, Level::One));
+        planted!(InsertAsksOneReplica => let quorum = Quorum::of_reads(&view, Level::One));
         is_admitted.then_some(Entry { place, slot, write, quorum, dot: None, is_dropped: false })
     }
 }
@@ -269,8 +269,8 @@ impl Operation for BulkInsert {
                 let own = env.node.id;
                 self.asked
                     .keys()
-                    .filter(|owner| **owner != own)
-                    .for_each(|owner| env.node.report_unresponsive(*owner));
+                    .filter(|replica| **replica != own)
+                    .for_each(|replica| env.node.report_unresponsive(*replica));
                 return self.answer(env);
             }
             // Respond now. A key whose quorum is already complete still counts as committed, because all its

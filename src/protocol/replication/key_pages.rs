@@ -28,9 +28,9 @@ pub fn read(
         // No member entries are attached; gossip will bring the two nodes into agreement.
         return Err(PeerRefusal::OtherRing(Vec::new()));
     }
-    let owns = |slot: Slot| slots.view.slot(slot).is_owner(env.node.id);
-    if slots.statuses.unreadable().iter().any(owns) {
-        return Err(PeerRefusal::Refilling);
+    let replicates = |slot: Slot| slots.view.slot(slot).is_replica(env.node.id);
+    if slots.statuses.unreadable().iter().any(replicates) {
+        return Err(PeerRefusal::Rebuilding);
     }
     if env.node.is_disk_behind() {
         return Err(PeerRefusal::Overloaded);
@@ -53,7 +53,7 @@ pub fn on_read(
 ) -> Result<SyncWaiter, PeerRefusal> {
     let mut page = page.ok_or(PeerRefusal::NotReady)?;
     // Skip hints, and leftovers from slots that this node no longer owns.
-    page.keys.retain(|(key, _)| env.node.slots.of_key(key).is_owner(env.node.id));
+    page.keys.retain(|(key, _)| env.node.slots.of_key(key).is_replica(env.node.id));
     Ok(SyncWaiter::KeyPage { to: from, request, page })
 }
 

@@ -13,7 +13,7 @@ use starling_core::id::{NodeId, RequestId};
 use starling_core::latency::{Latency, is_as_near};
 use starling_core::time::Moment;
 
-use super::quorum::{Owners, Quorum};
+use super::quorum::{Quorum, ReplicaIds};
 use crate::local_node::LocalNode;
 
 /// Longer samples are shortened to this. They come from an outage rather than from distance, and must not
@@ -93,9 +93,9 @@ impl PeerLatencies {
         &mut self,
         replicas: impl Iterator<Item = NodeId>,
         node: &mut LocalNode<'_>,
-    ) -> Owners {
+    ) -> ReplicaIds {
         let now = node.now.monotonic;
-        let mut nearest = Owners::new();
+        let mut nearest = ReplicaIds::new();
         let mut others: SmallVec<[(Duration, bool, usize, NodeId); 4]> = SmallVec::new();
         for (position, replica) in replicas.enumerate() {
             if replica == node.id {
@@ -125,7 +125,7 @@ impl PeerLatencies {
         awaited: &[NodeId],
         candidates: impl Iterator<Item = NodeId>,
         node: &mut LocalNode<'_>,
-    ) -> Owners {
+    ) -> ReplicaIds {
         let mut chosen = self.nearest_first(candidates, node);
         // Dropping the farthest dispensable replica works for any number of replica sets, of any size.
         for at in (0..chosen.len()).rev() {

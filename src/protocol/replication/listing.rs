@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::KeyState;
 use starling_core::id::{NodeId, RequestId};
-use starling_core::ring::owner_sets::RingQuorum;
+use starling_core::ring::replica_sets::RingQuorum;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem};
 use starling_core::wire::keys::{KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
@@ -44,7 +44,7 @@ impl Listing {
         env: &mut ReplicationEnv<'_>,
     ) -> Option<Listing> {
         let ask = ListKeys { keys_max: ask.keys_max.clamp(1, KEYS_MAX), ..ask };
-        let quorum = RingQuorum::new(env.node.slots.view.owner_sets());
+        let quorum = RingQuorum::new(env.node.slots.view.replica_sets());
         let pause = env.config.resend_after;
         let resend_at = env.node.now.monotonic + pause;
         let listing = Listing { request, origin, ask, deadline, quorum, pages: Vec::new(), resend_at, pause };
@@ -52,32 +52,32 @@ impl Listing {
             env.answer(origin, Answer::Refused(listing.unavailable(env)));
             return None;
         }
-        listing.ask_owners(env);
+        listing.ask_replicas(env);
         Some(listing)
     }
 
     /// Sends the request to every replica that has not replied yet, including this node.
-    fn ask_owners(&self, env: &mut ReplicationEnv<'_>) {
-        let owners = env.node.slots.view.owner_sets().owner_count();
+    fn ask_replicas(&self, env: &mut ReplicationEnv<'_>) {
+        let replicas = env.node.slots.view.replica_sets().replica_count();
         // Each node holds about this share of the keys. Ask for a few more to allow for uneven distribution.
         let share =
-            (self.ask.keys_max as usize * env.node.slots.view.fewest_owners()).div_ceil(owners.max(1));
+            (self.ask.keys_max as usize * env.node.slots.view.fewest_replicas()).div_ceil(replicas.max(1));
         let keys_max = self.ask.keys_max.min((share + share / 4 + 16) as u32);
         let digest = env.node.slots.view.digest();
-        for owner in self.quorum.unanswered() {
+        for replica in self.quorum.unanswered() {
             let (request, range) = (self.request, self.ask.range.clone());
-            if owner == env.node.id {
+            if replica == env.node.id {
                 // If this node cannot reply now, the other replicas must form the quorum.
-                let _ = key_pages::read(owner, request, digest, range, keys_max, env);
-            } else if env.node.can_reach(owner) {
+                let _ = key_pages::read(replica, request, digest, range, keys_max, env);
+            } else if env.node.can_reach(replica) {
                 let message = KeysMessage::Ask { request, digest, range, keys_max };
-                env.node.send(owner, PeerMessage::Keys(message));
+                env.node.send(replica, PeerMessage::Keys(message));
             }
         }
     }
 
     fn is_possible(&self, env: &ReplicationEnv<'_>) -> bool {
-        self.quorum.is_possible(|owner| env.node.can_reach(owner))
+        self.quorum.is_possible(|replica| env.node.can_reach(replica))
     }
 
     fn on_page(&mut self, from: NodeId, page: KeyPage, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -85,7 +85,7 @@ impl Listing {
             self.pages.push(page);
         }
         let is_reached = self.quorum.is_reached();
-        planted!(ListingOfOneOwner => let is_reached = true);
+        planted!(ListingOfOneReplica => let is_reached = true);
         if !is_reached {
             return Progress::Pending;
         }
@@ -110,7 +110,7 @@ impl Listing {
         } else if self.is_possible(env) {
             self.pause *= 2;
             self.resend_at = now + self.pause;
-            self.ask_owners(env);
+            self.ask_replicas(env);
             return Progress::Pending;
         } else {
             self.unavailable(env)
@@ -120,8 +120,8 @@ impl Listing {
     }
 
     fn unavailable(&self, env: &ReplicationEnv<'_>) -> Problem {
-        let missing = self.quorum.unanswered().filter(|owner| !env.node.can_reach(*owner));
-        let missing: Vec<String> = missing.map(|owner| env.node.peers.name(owner)).collect();
+        let missing = self.quorum.unanswered().filter(|replica| !env.node.can_reach(*replica));
+        let missing: Vec<String> = missing.map(|replica| env.node.peers.name(replica)).collect();
         let message = format!(
             "a listing needs a majority of every slot's replicas, and {} cannot be reached from {}; try \
              again when the network heals, or through a node that can reach more of them",
@@ -139,9 +139,9 @@ impl Operation for Listing {
             // Pages from before and after the change must not count towards the same quorum.
             Event::RingChanged { fresh } => {
                 self.request = fresh;
-                self.quorum = RingQuorum::new(env.node.slots.view.owner_sets());
+                self.quorum = RingQuorum::new(env.node.slots.view.replica_sets());
                 self.pages.clear();
-                self.ask_owners(env);
+                self.ask_replicas(env);
                 Progress::Renumbered
             }
             Event::MembersChanged => {

@@ -1,6 +1,6 @@
 //! Leaderless replication: quorum reads and writes, from both the coordinator's and the replica's side.
 //!
-//! Each key is stored on N replicas, called *owners* in identifiers. Any of them can coordinate a request,
+//! Each key is stored on N replicas. Any of them can coordinate a request,
 //! and other nodes forward requests to one. A write commits once W replicas have it on disk, and a read
 //! merges the records of R replicas. If R + W > N, as with the default of majorities, the two sets overlap
 //! and every read sees every committed write. Sloppy writes are the exception; see
@@ -18,7 +18,6 @@
 //! [`replica`] serves requests from other coordinators. In a [`direct_read`], the client acts as the
 //! coordinator.
 
-pub mod additions;
 mod admission;
 mod conditional_put;
 pub mod coordinator;
@@ -32,6 +31,7 @@ pub mod forward_progress;
 mod get;
 #[cfg(test)]
 mod harness;
+pub mod increments;
 pub mod insert;
 pub mod key_pages;
 mod key_request;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_core::causality::{Applied, Change, Dot, Put as PutChange, Record, Refusal, VersionVector};
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Write};
@@ -25,9 +25,9 @@ use crate::local_node::{LocalNode, RecordAtEpoch};
 use crate::output::{Notice, Output};
 use crate::slots::table::SlotStatus;
 
-pub(super) mod addition;
 mod answer;
 mod check;
+pub(super) mod increment;
 
 /// A write, coordinated by one of the key's replicas.
 ///
@@ -60,7 +60,7 @@ pub(super) struct Put {
     is_repetition: bool,
     /// An increment is added to its actor's partial sum in the counter. This field is set once another
     /// replica reports that the partial sum has been deleted.
-    withdrawal: Option<Box<addition::Withdrawal>>,
+    withdrawal: Option<Box<increment::Withdrawal>>,
     /// The CAS operation that takes over when the key is a register.
     replacement: Option<ConditionalPut>,
 }
@@ -78,7 +78,7 @@ enum State {
     Replicating {
         record: Record,
         /// The GC epoch at which the record was read from the local store.
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// The write's dot: either a new one, or that of an earlier attempt, possibly issued by another node.
         /// Replicas acknowledge with their context entry for the dot's actor.
         dot: Dot,
@@ -100,11 +100,11 @@ impl Put {
     ) -> Option<Put> {
         let started = check(&write, env).and_then(|context| {
             if write.mutation.is_increment() {
-                return addition::start(request, origin, &write, env);
+                return increment::start(request, origin, &write, env);
             }
             let needs_read = write.attempt > 1 || write.mutation.is_blind_delete();
             if !needs_read {
-                let issued = issue(request, &write, context, None, ReapEpoch::default(), env)?;
+                let issued = issue(request, &write, context, None, GcEpoch::default(), env)?;
                 return Ok(State::Applying { issued });
             }
             match QuorumRead::start(request, &write.key, Level::Majority, env) {
@@ -161,7 +161,7 @@ impl Put {
         &mut self,
         context: VersionVector,
         base: Option<Record>,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
         match issue(self.request, &self.write, context, Some(base.unwrap_or_default()), epoch, env) {
@@ -188,7 +188,7 @@ impl Put {
                 self.state = State::Reading { read: Box::new(read), context };
                 Progress::Pending
             }
-            Err(_) => self.apply(context, None, ReapEpoch::default(), env),
+            Err(_) => self.apply(context, None, GcEpoch::default(), env),
         }
     }
 
@@ -196,7 +196,7 @@ impl Put {
     /// attempt, or refused.
     fn on_applied(&mut self, applied: Applied, issued: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
         match applied {
-            Applied::Refused(Refusal::Behind | Refusal::Reaped) if !self.write.mutation.is_increment() => {
+            Applied::Refused(Refusal::Behind | Refusal::Collected) if !self.write.mutation.is_increment() => {
                 self.catch_up(env)
             }
             Applied::Refused(Refusal::Register)
@@ -245,9 +245,9 @@ impl Put {
     /// Sends the record to every other reachable replica that has not acknowledged it.
     fn replicate(&self, env: &mut ReplicationEnv<'_>) {
         let State::Replicating { record, epoch, dot, quorum, .. } = &self.state else { return };
-        for owner in quorum.unanswered() {
-            if owner != env.node.id && env.node.can_reach(owner) {
-                env.replicate(owner, self.request, dot.actor, &self.write.key, record, *epoch);
+        for replica in quorum.unanswered() {
+            if replica != env.node.id && env.node.can_reach(replica) {
+                env.replicate(replica, self.request, dot.actor, &self.write.key, record, *epoch);
             }
         }
     }
@@ -261,7 +261,7 @@ impl Put {
     ) {
         let State::Replicating { record, epoch, quorum, .. } = &self.state else { return };
         let unreachable: Vec<NodeId> =
-            quorum.unanswered().filter(|owner| !env.node.can_reach(*owner)).collect();
+            quorum.unanswered().filter(|replica| !env.node.can_reach(*replica)).collect();
         let write = HintedWrite {
             request: self.request,
             key: &self.write.key,
@@ -276,7 +276,7 @@ impl Put {
 
     /// Handles a fallback node's acknowledgement of a hint.
     fn on_hinted(&mut self, from: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
-        let Some(owner) = self.fallbacks.on_hinted(from) else { return Progress::Pending };
+        let Some(replica) = self.fallbacks.on_hinted(from) else { return Progress::Pending };
         // Ignore a node that is no longer in the hint-holder list. Either it has delivered the hint already,
         // or it holds a hint that tombstone GC does not know about.
         if !env.hint_holders.on_hinted(Slot::of_key(&self.write.key), from, env.node.now.monotonic) {
@@ -285,15 +285,15 @@ impl Put {
         if let State::Replicating { quorum, .. } = &mut self.state
             && counts_hints(&self.write)
         {
-            quorum.accept_hint_for(owner);
+            quorum.accept_hint_for(replica);
         }
         self.answer_if_committed(env)
     }
 
     /// Handles a replica's acknowledgement.
-    fn on_stored(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_stored(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Replicating { quorum, .. } = &mut self.state else { return Progress::Pending };
-        quorum.accept(owner);
+        quorum.accept(replica);
         self.answer_if_committed(env)
     }
 
@@ -316,7 +316,7 @@ impl Put {
     /// not count towards the same quorum.
     fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) -> Progress {
         let slot = env.node.slots.of_key(&self.write.key);
-        if !slot.is_owner(env.node.id) {
+        if !slot.is_replica(env.node.id) {
             let message = "the key's replicas changed while the write was in flight";
             return self.give_up(Problem::new(Code::RingChanged, message), env);
         }
@@ -385,8 +385,8 @@ impl Put {
                 let own = env.node.id;
                 quorum
                     .unanswered()
-                    .filter(|owner| *owner != own)
-                    .for_each(|owner| env.node.report_unresponsive(owner));
+                    .filter(|replica| *replica != own)
+                    .for_each(|replica| env.node.report_unresponsive(replica));
                 if !self.is_answered {
                     self.replicate(env);
                 }
@@ -410,7 +410,7 @@ impl Put {
                 if self.write.attempt == 1 && self.write.mutation.context().is_some() =>
             {
                 let context = std::mem::take(context);
-                self.apply(context, None, ReapEpoch::default(), env)
+                self.apply(context, None, GcEpoch::default(), env)
             }
             QuorumStatus::Impossible => {
                 let problem = read.problem(env);
@@ -465,7 +465,7 @@ impl Operation for Put {
             }
             // The replica has completed a GC round since the record was read, so reread it from the local
             // store.
-            (State::Replicating { epoch, .. }, Event::Refused { reason: PeerRefusal::Reaped, .. }) => {
+            (State::Replicating { epoch, .. }, Event::Refused { reason: PeerRefusal::Collected, .. }) => {
                 // Rereading only helps if this node has agreed to that GC round too. If it has not agreed
                 // yet, do nothing: the replica will refuse the next resend, and this check will run again.
                 if *epoch < env.node.slots.read_epoch(Slot::of_key(&self.write.key)) {
@@ -476,7 +476,7 @@ impl Operation for Put {
             (State::Replicating { .. }, Event::Fetched { from, reply })
                 if from != env.node.id || self.withdrawal.is_some() =>
             {
-                self.on_owner_disagrees(from, reply, env)
+                self.on_replica_disagrees(from, reply, env)
             }
             (State::Replicating { record, epoch, .. }, Event::Fetched { reply, .. }) => {
                 // Ignore a late reply to an earlier read, which does not include this write.
@@ -496,7 +496,7 @@ impl Operation for Put {
             }
             (State::Replicating { .. }, Event::Hinted(from)) => self.on_hinted(from, env),
             (State::Replicating { .. }, Event::Refused { from, .. })
-                if !env.node.slots.of_key(&self.write.key).is_owner(from) =>
+                if !env.node.slots.of_key(&self.write.key).is_replica(from) =>
             {
                 self.update_fallbacks(env, |fallbacks, write, holders, node| {
                     fallbacks.on_refused(from, write, holders, node);
@@ -509,7 +509,7 @@ impl Operation for Put {
                 }
                 if quorum.status() == QuorumStatus::Impossible && !self.is_answered {
                     let names: Vec<String> =
-                        quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
+                        quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
                     let message = format!(
                         "{} cannot store the key: the disk is nearly full, or the stored record is corrupt",
                         names.join(", ")
@@ -559,7 +559,7 @@ pub(super) fn issue(
     write: &Write,
     context: VersionVector,
     base: Option<Record>,
-    epoch: ReapEpoch,
+    epoch: GcEpoch,
     env: &mut ReplicationEnv<'_>,
 ) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;

@@ -6,7 +6,7 @@ use starling_core::ring::view::SlotView;
 use starling_core::wire::client::Level;
 
 /// A list of replicas that needs no allocation at the usual replication factors.
-pub(super) type Owners = SmallVec<[NodeId; 4]>;
+pub(super) type ReplicaIds = SmallVec<[NodeId; 4]>;
 
 /// Whether enough replicas have agreed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,16 +24,16 @@ pub enum QuorumStatus {
 /// effect, and an operation needs a quorum in each.
 #[derive(Clone, Debug)]
 pub struct Quorum {
-    sets: SmallVec<[OwnerSet; 1]>,
-    accepted: Owners,
-    declined: Owners,
+    sets: SmallVec<[ReplicaSet; 1]>,
+    accepted: ReplicaIds,
+    declined: ReplicaIds,
     /// The replicas for which a fallback node holds a hint.
-    hinted: Owners,
+    hinted: ReplicaIds,
 }
 
 #[derive(Clone, Debug)]
-struct OwnerSet {
-    members: Owners,
+struct ReplicaSet {
+    members: ReplicaIds,
     required: usize,
 }
 
@@ -43,7 +43,7 @@ impl Quorum {
     pub fn of_writes(slot: &SlotView<'_>, level: Level) -> Quorum {
         planted!(JointQuorumOfUnion => return Quorum::over([slot.read_set()], level));
         planted!(JointQuorumOfOldSize => let level = super::planted::level_of_old_set(slot, level));
-        planted!(JointWritesAskOldOwners => return Quorum::over(slot.quorum_sets().take(1), level));
+        planted!(JointWritesAskOldReplicas => return Quorum::over(slot.quorum_sets().take(1), level));
         Quorum::over(slot.quorum_sets(), level)
     }
 
@@ -51,9 +51,10 @@ impl Quorum {
     /// only the old replica set, because the new replicas might not have the data yet.
     #[must_use]
     pub fn of_reads(slot: &SlotView<'_>, level: Level) -> Quorum {
-        let is_below_majority = |owners: &[NodeId]| level.of(owners.len()) < Level::Majority.of(owners.len());
+        let is_below_majority =
+            |replicas: &[NodeId]| level.of(replicas.len()) < Level::Majority.of(replicas.len());
         let sets = if slot.quorum_sets().next().is_some_and(is_below_majority) { 1 } else { usize::MAX };
-        planted!(JointReadsAskOldOwners => let sets = 1);
+        planted!(JointReadsAskOldReplicas => let sets = 1);
         Quorum::over(slot.quorum_sets().take(sets), level)
     }
 
@@ -61,13 +62,13 @@ impl Quorum {
     pub fn over<'a>(sets: impl IntoIterator<Item = &'a [NodeId]>, level: Level) -> Quorum {
         let sets = sets
             .into_iter()
-            .map(|members| OwnerSet {
-                members: Owners::from_slice(members),
+            .map(|members| ReplicaSet {
+                members: ReplicaIds::from_slice(members),
                 required: level.of(members.len()),
             })
-            .collect::<SmallVec<[OwnerSet; 1]>>();
-        planted!(JointQuorumOfNewOwners => let sets = sets.last().cloned().into_iter().collect());
-        Quorum { sets, accepted: Owners::new(), declined: Owners::new(), hinted: Owners::new() }
+            .collect::<SmallVec<[ReplicaSet; 1]>>();
+        planted!(JointQuorumOfNewReplicas => let sets = sets.last().cloned().into_iter().collect());
+        Quorum { sets, accepted: ReplicaIds::new(), declined: ReplicaIds::new(), hinted: ReplicaIds::new() }
     }
 
     /// Counts a replica's agreement. Duplicates and nodes outside all sets are ignored.
@@ -181,7 +182,7 @@ impl Quorum {
     }
 }
 
-impl OwnerSet {
+impl ReplicaSet {
     /// The number of members for which `is_counted` is true.
     fn count(&self, is_counted: impl Fn(NodeId) -> bool) -> usize {
         self.members.iter().filter(|node| is_counted(**node)).count()

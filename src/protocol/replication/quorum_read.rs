@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use starling_core::causality::{Record, RecordHash};
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Problem};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
-use super::quorum::{Owners, Quorum, QuorumStatus};
+use super::quorum::{Quorum, QuorumStatus, ReplicaIds};
 use crate::disk_tracker::{EqualReply, Reply};
 
 /// If the local record is not durable after this long, the disk may be hung, and all replicas are asked. They
@@ -27,12 +27,12 @@ pub(super) struct QuorumRead {
     key: Bytes,
     quorum: Quorum,
     /// The replicas asked so far.
-    asked: Owners,
+    asked: ReplicaIds,
     /// The replicas that have refused. They are asked again later, but the read does not wait for them.
     refused: Vec<NodeId>,
     /// The replicas that are chosen but not asked yet. A digest read (which sends the local record's hash)
     /// asks them once the local read completes.
-    deferred: Owners,
+    deferred: ReplicaIds,
     /// In a digest read, the local record and the hash that was sent to the other replicas.
     known: Option<(RecordHash, Record)>,
     replies: SmallVec<[(NodeId, Reply); 2]>,
@@ -57,7 +57,7 @@ pub(super) struct MergedReplies {
     /// The replicas whose record differs from the merged one.
     pub(super) stale: Vec<NodeId>,
     /// The lowest GC epoch at which any of the records was read.
-    pub(super) epoch: ReapEpoch,
+    pub(super) epoch: GcEpoch,
 }
 
 impl QuorumRead {
@@ -106,8 +106,8 @@ impl QuorumRead {
         if !env.node.slots.is_readable(key) {
             quorum.decline(env.node.id);
         }
-        if !quorum.is_possible(|owner| env.node.can_reach(owner)) {
-            return Err(if quorum.unreachable_set(|owner| env.node.can_reach(owner)).is_none() {
+        if !quorum.is_possible(|replica| env.node.can_reach(replica)) {
+            return Err(if quorum.unreachable_set(|replica| env.node.can_reach(replica)).is_none() {
                 copies_lost(&quorum, env)
             } else {
                 env.unavailable(&quorum)
@@ -210,17 +210,21 @@ impl QuorumRead {
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let committed = self.replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
         let is_outdated = |reply: &Reply| reply.raised < committed;
-        let outdated: Owners =
-            self.replies.iter().filter(|(_, reply)| is_outdated(reply)).map(|(owner, _)| *owner).collect();
+        let outdated: ReplicaIds = self
+            .replies
+            .iter()
+            .filter(|(_, reply)| is_outdated(reply))
+            .map(|(replica, _)| *replica)
+            .collect();
         self.replies.retain(|(_, reply)| !is_outdated(reply));
-        for owner in outdated {
-            self.quorum.withdraw(owner);
-            if self.outdated.contains(&owner) {
-                self.quorum.decline(owner);
+        for replica in outdated {
+            self.quorum.withdraw(replica);
+            if self.outdated.contains(&replica) {
+                self.quorum.decline(replica);
                 self.ask_replacements(env);
             } else {
-                self.outdated.push(owner);
-                self.ask(owner, None, env);
+                self.outdated.push(replica);
+                self.ask(replica, None, env);
             }
         }
     }
@@ -234,7 +238,7 @@ impl QuorumRead {
         env: &mut ReplicationEnv<'_>,
     ) -> QuorumStatus {
         self.refused.push(from);
-        if matches!(reason, PeerRefusal::Lost | PeerRefusal::Refilling) {
+        if matches!(reason, PeerRefusal::Lost | PeerRefusal::Rebuilding) {
             self.quorum.decline(from);
         }
         self.ask_replacements(env);
@@ -257,14 +261,14 @@ impl QuorumRead {
         if now >= self.resend_at {
             self.pause *= 2;
             self.resend_at = now + self.pause;
-            if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
+            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
                 return QuorumStatus::Impossible;
             }
-            for owner in self.quorum.unanswered() {
+            for replica in self.quorum.unanswered() {
                 // The local disk never loses requests, so it needs no resend.
-                if owner != env.node.id && self.was_asked(owner) && env.node.can_reach(owner) {
-                    env.node.report_unresponsive(owner);
-                    self.ask(owner, None, env);
+                if replica != env.node.id && self.was_asked(replica) && env.node.can_reach(replica) {
+                    env.node.report_unresponsive(replica);
+                    self.ask(replica, None, env);
                 }
             }
             self.ask_all(env);
@@ -275,7 +279,7 @@ impl QuorumRead {
     /// Handles a change in reachability. If too few replicas are left, brings the next check forward, so that
     /// the read fails within `resend_after` unless they come back.
     pub(super) fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
-        if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
+        if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
             self.resend_at = env.recheck_at().min(self.resend_at);
         }
     }
@@ -291,10 +295,10 @@ impl QuorumRead {
     /// Merges the replies.
     pub(super) fn finish(&mut self) -> MergedReplies {
         let replies = std::mem::take(&mut self.replies);
-        let from = replies.iter().map(|(owner, _)| *owner).collect();
+        let from = replies.iter().map(|(replica, _)| *replica).collect();
         let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
         let mut replies: SmallVec<[(NodeId, Option<Record>); 3]> =
-            replies.into_iter().map(|(owner, reply)| (owner, reply.record)).collect();
+            replies.into_iter().map(|(replica, reply)| (replica, reply.record)).collect();
         // Merge the others into the first record, so that equal replies need no copy.
         let Some(first) = replies.iter().position(|(_, record)| record.is_some()) else {
             return MergedReplies { record: None, from, stale: Vec::new(), epoch };
@@ -306,46 +310,46 @@ impl QuorumRead {
                 is_first_stale |= record != merged && merged.merge(record);
             }
         }
-        let others = replies.iter().filter(|(_, record)| *record != merged).map(|(owner, _)| *owner);
+        let others = replies.iter().filter(|(_, record)| *record != merged).map(|(replica, _)| *replica);
         let stale = is_first_stale.then_some(first).into_iter().chain(others).collect();
         MergedReplies { record: merged, from, stale, epoch }
     }
 
-    fn was_asked(&self, owner: NodeId) -> bool {
-        self.asked.contains(&owner)
+    fn was_asked(&self, replica: NodeId) -> bool {
+        self.asked.contains(&replica)
     }
 
     /// Asks the nearest replicas that make up for those that have refused or become unreachable.
     fn ask_replacements(&mut self, env: &mut ReplicationEnv<'_>) {
         let mut awaited = self.asked.clone();
-        awaited.retain(|owner| !self.refused.contains(owner) && env.node.can_reach(*owner));
-        let unasked = self.quorum.unanswered().filter(|owner| !self.was_asked(*owner));
+        awaited.retain(|replica| !self.refused.contains(replica) && env.node.can_reach(*replica));
+        let unasked = self.quorum.unanswered().filter(|replica| !self.was_asked(*replica));
         self.deferred = env.reads.latencies.complete_quorum(&self.quorum, &awaited, unasked, &mut env.node);
         self.ask_deferred(None, env);
     }
 
     /// Asks every reachable replica that has not been asked yet.
     fn ask_all(&mut self, env: &mut ReplicationEnv<'_>) {
-        let is_next = |owner: &NodeId| !self.was_asked(*owner) && env.node.can_reach(*owner);
+        let is_next = |replica: &NodeId| !self.was_asked(*replica) && env.node.can_reach(*replica);
         self.deferred = self.quorum.unanswered().filter(is_next).collect();
         self.ask_deferred(None, env);
     }
 
     fn ask_deferred(&mut self, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
-        for owner in std::mem::take(&mut self.deferred) {
-            self.asked.push(owner);
-            self.ask(owner, known, env);
+        for replica in std::mem::take(&mut self.deferred) {
+            self.asked.push(replica);
+            self.ask(replica, known, env);
         }
     }
 
-    fn ask(&self, owner: NodeId, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
-        if owner == env.node.id {
+    fn ask(&self, replica: NodeId, known: Option<RecordHash>, env: &mut ReplicationEnv<'_>) {
+        if replica == env.node.id {
             env.node.read_for_operation(self.request, &self.key);
         } else {
-            env.reads.latencies.on_read_sent(owner, self.request, env.node.now.monotonic);
+            env.reads.latencies.on_read_sent(replica, self.request, env.node.now.monotonic);
             let digest = env.node.slots.of_key(&self.key).digest;
             env.node.send(
-                owner,
+                replica,
                 PeerMessage::Fetch { request: self.request, digest, key: self.key.clone(), known },
             );
         }
@@ -354,7 +358,7 @@ impl QuorumRead {
 
 /// The error for a read where enough replicas are reachable, but some have lost their copy.
 fn copies_lost(quorum: &Quorum, env: &ReplicationEnv<'_>) -> Problem {
-    let names: Vec<String> = quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
+    let names: Vec<String> = quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
     let message = format!(
         "need replies from {} of the key's replicas, but the copy on {} is corrupt or being rebuilt, and \
          does not count",

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, Refusal};
 use starling_core::consensus::Ballot;
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Code, Level, Problem};
@@ -83,7 +83,7 @@ enum Phase {
     /// Phase 1: collecting promises, along with each replica's record.
     Preparing { replies: Vec<(NodeId, Reply)> },
     /// Phase 2: asking the replicas to accept the next state.
-    Accepting { state: Record, epoch: ReapEpoch, decision: Option<Decision> },
+    Accepting { state: Record, epoch: GcEpoch, decision: Option<Decision> },
 }
 
 /// The proposer's progress after an event.
@@ -116,7 +116,7 @@ impl RegisterProposer {
     pub(super) fn confirm(
         request: RequestId,
         key: &Bytes,
-        (state, epoch): (Record, ReapEpoch),
+        (state, epoch): (Record, GcEpoch),
         env: &mut ReplicationEnv<'_>,
     ) -> RegisterProposer {
         let ballot = state.accepted();
@@ -189,7 +189,7 @@ impl RegisterProposer {
         self.started = env.node.node_time();
         // If the clocks have jumped back since GC removed the register, only this limit keeps its fencing tokens
         // increasing.
-        let collected = env.node.slots.reap_epochs.newest(Slot::of_key(&self.key)).forgotten;
+        let collected = env.node.slots.gc_epochs.newest(Slot::of_key(&self.key)).forgotten;
         // Ballots never fall, so one from a clock that is ahead would delay the register's GC for that long.
         let client_time = self.write.as_ref().map(|write| write.operation.started).unwrap_or_default();
         let time = if env.node.time().is_known() { self.started } else { client_time };
@@ -209,7 +209,7 @@ impl RegisterProposer {
         self.pause = env.resend_after(&self.quorum);
         self.resend_at = env.node.now.monotonic + self.pause;
         let (record, epoch) = self.message(env);
-        if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_owner(env.node.id) {
+        if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_replica(env.node.id) {
             let record = RecordAtEpoch { record, epoch };
             env.node.merge(DiskPurpose::Operation(self.request), &self.key, record);
         }
@@ -217,11 +217,11 @@ impl RegisterProposer {
     }
 
     /// The record for the replicas to merge in this phase, and the GC epoch at which it was read.
-    fn message(&self, env: &ReplicationEnv<'_>) -> (Record, ReapEpoch) {
+    fn message(&self, env: &ReplicationEnv<'_>) -> (Record, GcEpoch) {
         let slot = Slot::of_key(&self.key);
         match &self.phase {
             Phase::Preparing { .. } => {
-                let committed = env.node.slots.reap_epochs.newest(slot).committed;
+                let committed = env.node.slots.gc_epochs.newest(slot).committed;
                 (Record::promise(self.ballot, committed), env.node.slots.read_epoch(slot))
             }
             Phase::Accepting { state, epoch, .. } => (state.clone(), *epoch),
@@ -231,9 +231,9 @@ impl RegisterProposer {
     /// Sends this phase's record to every other reachable replica that has not replied.
     fn send(&self, env: &mut ReplicationEnv<'_>) {
         let (record, epoch) = self.message(env);
-        for owner in self.quorum.unanswered() {
-            if owner != env.node.id && env.node.can_reach(owner) {
-                env.replicate(owner, self.request, self.ballot.actor, &self.key, &record, epoch);
+        for replica in self.quorum.unanswered() {
+            if replica != env.node.id && env.node.can_reach(replica) {
+                env.replicate(replica, self.request, self.ballot.actor, &self.key, &record, epoch);
             }
         }
     }
@@ -266,7 +266,7 @@ impl RegisterProposer {
         }
         match &mut self.phase {
             Phase::Preparing { replies } if record.promised() == Some(self.ballot) => {
-                if !replies.iter().any(|(owner, _)| *owner == from) {
+                if !replies.iter().any(|(replica, _)| *replica == from) {
                     replies.push((from, reply));
                     self.quorum.accept(from);
                 }
@@ -288,10 +288,12 @@ impl RegisterProposer {
     fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
         let Phase::Preparing { replies } = &mut self.phase else { return };
         let committed = replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
-        let outdated: Vec<NodeId> =
-            replies.extract_if(.., |(_, reply)| reply.raised < committed).map(|(owner, _)| owner).collect();
+        let outdated: Vec<NodeId> = replies
+            .extract_if(.., |(_, reply)| reply.raised < committed)
+            .map(|(replica, _)| replica)
+            .collect();
         if !outdated.is_empty() {
-            outdated.into_iter().for_each(|owner| self.quorum.withdraw(owner));
+            outdated.into_iter().for_each(|replica| self.quorum.withdraw(replica));
             self.restart_soon(env);
         }
     }
@@ -361,9 +363,9 @@ impl RegisterProposer {
     /// Handles a replica's refusal to merge the record.
     fn on_refusal(&mut self, from: NodeId, reason: &PeerRefusal, env: &mut ReplicationEnv<'_>) -> Step {
         match reason {
-            PeerRefusal::Lost | PeerRefusal::Refilling | PeerRefusal::DiskFull => self.decline(from, env),
+            PeerRefusal::Lost | PeerRefusal::Rebuilding | PeerRefusal::DiskFull => self.decline(from, env),
             // The replica has completed a GC round since the state was read.
-            PeerRefusal::Reaped => {
+            PeerRefusal::Collected => {
                 self.restart_soon(env);
                 Step::Pending
             }
@@ -371,13 +373,13 @@ impl RegisterProposer {
         }
     }
 
-    fn decline(&mut self, owner: NodeId, env: &ReplicationEnv<'_>) -> Step {
-        self.quorum.decline(owner);
+    fn decline(&mut self, replica: NodeId, env: &ReplicationEnv<'_>) -> Step {
+        self.quorum.decline(replica);
         if self.quorum.status() != QuorumStatus::Impossible {
             return Step::Pending;
         }
         let names: Vec<String> =
-            self.quorum.declined().iter().map(|owner| env.node.peers.name(*owner)).collect();
+            self.quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
         let message = format!(
             "need {} of the key's replicas to agree, but {} cannot take part: a copy is corrupt or being \
              rebuilt, or a disk is full",
@@ -393,7 +395,7 @@ impl RegisterProposer {
             Applied::Changed { record, .. }
             | Applied::Unchanged { record }
             | Applied::Adopted { record, .. } => record,
-            Applied::Refused(Refusal::Reaped) => {
+            Applied::Refused(Refusal::Collected) => {
                 self.restart_soon(env);
                 return Step::Pending;
             }
@@ -422,7 +424,7 @@ impl RegisterProposer {
 
     /// Handles a change in reachability.
     fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
-        if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
+        if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
             self.resend_at = env.recheck_at().min(self.resend_at);
         }
     }
@@ -435,14 +437,14 @@ impl RegisterProposer {
         } else if now >= self.resend_at {
             self.pause *= 2;
             self.resend_at = now + self.pause;
-            if !self.quorum.is_possible(|owner| env.node.can_reach(owner)) {
+            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
                 return Step::Failed(env.unavailable(&self.quorum));
             }
             let own = env.node.id;
             self.quorum
                 .unanswered()
-                .filter(|owner| *owner != own)
-                .for_each(|owner| env.node.report_unresponsive(owner));
+                .filter(|replica| *replica != own)
+                .for_each(|replica| env.node.report_unresponsive(replica));
             self.send(env);
         }
         Step::Pending

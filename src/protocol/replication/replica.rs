@@ -35,8 +35,8 @@ pub fn on_replicate(
     if let Err(reason) = admit_record(digest, key, &record.record, env) {
         return env.node.send(from, PeerMessage::Refused { request, reason });
     }
-    let (slot, subtotal) = (Slot::of_key(key), record.record.subtotal_of(actor));
-    env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, subtotal }, key, record);
+    let (slot, partial_sum) = (Slot::of_key(key), record.record.subtotal_of(actor));
+    env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, partial_sum }, key, record);
 }
 
 /// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's
@@ -49,7 +49,7 @@ pub(super) fn admit_record(
 ) -> Result<(), PeerRefusal> {
     check_request(digest, key, &env.node)?;
     if env.node.slots.status_of(key) == SlotStatus::Closed {
-        return Err(PeerRefusal::Refilling);
+        return Err(PeerRefusal::Rebuilding);
     }
     if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
         env.writes.dots.observe(newest, env.node.now.wall);
@@ -62,7 +62,7 @@ pub(super) fn admit_record(
 pub fn on_replicated(
     from: NodeId,
     request: RequestId,
-    (actor, slot, subtotal): (Actor, Slot, Option<Dot>),
+    (actor, slot, partial_sum): (Actor, Slot, Option<Dot>),
     lsn: Lsn,
     applied: Applied,
     env: &mut ReplicationEnv<'_>,
@@ -75,7 +75,7 @@ pub fn on_replicated(
             let reason = match refusal {
                 Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
                 Refusal::Overloaded => PeerRefusal::Overloaded,
-                Refusal::Reaped => PeerRefusal::Reaped,
+                Refusal::Collected => PeerRefusal::Collected,
                 _ => PeerRefusal::Lost,
             };
             return env.node.send(from, PeerMessage::Refused { request, reason });
@@ -90,12 +90,12 @@ pub fn on_replicated(
         }
         // Acknowledging an increment confirms that its partial sum has not been deleted. A node that has lost data
         // may have lost the deletion.
-        if subtotal.is_some() && env.node.slots.statuses.status(slot) != SlotStatus::Readable {
-            return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
+        if partial_sum.is_some() && env.node.slots.statuses.status(slot) != SlotStatus::Readable {
+            return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Rebuilding });
         }
-        let gone = subtotal.filter(|subtotal| record.is_dead(*subtotal));
-        planted!(AdditionsToTheDead => let gone = None);
-        let entry = gone.map_or_else(|| record.context().get(actor), |subtotal| subtotal.at);
+        let gone = partial_sum.filter(|partial_sum| record.is_dead(*partial_sum));
+        planted!(IncrementsToTheDead => let gone = None);
+        let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
         let stored = SyncWaiter::Stored { to: from, request, entry };
         // If `gone` is set, the counter was deleted or replaced on this replica, and the actor's partial sum
         // with it. Later increments to that partial sum are lost, even though the context now covers them. So
@@ -127,7 +127,7 @@ fn send_register(
     let is_readable = env.node.slots.statuses.status(slot) == SlotStatus::Readable;
     planted!(CorruptReplicaVotes => let is_readable = true);
     if !is_readable {
-        return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Refilling });
+        return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Rebuilding });
     }
     let reply = env.node.slots.reply(slot, Some(record));
     if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply }) {
@@ -180,7 +180,8 @@ pub fn on_fetch(
     known: Option<RecordHash>,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let is_readable = |()| if env.node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Refilling) };
+    let is_readable =
+        |()| if env.node.slots.is_readable(key) { Ok(()) } else { Err(PeerRefusal::Rebuilding) };
     match (check_request(digest, key, &env.node).and_then(is_readable), known) {
         (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
         (Ok(()), Some(known)) => {
@@ -268,16 +269,17 @@ pub(super) fn check_request(
     node: &LocalNode<'_>,
 ) -> Result<(), PeerRefusal> {
     let slot = node.slots.of_key(key);
-    let is_owner = slot.is_owner(node.id);
-    planted!(StrangersAnswer => let is_owner = true);
+    let is_replica = slot.is_replica(node.id);
+    planted!(StrangersAnswer => let is_replica = true);
     let is_same_ring = slot.digest == digest;
     planted!(AnyDigestServed => let is_same_ring = true);
-    if is_same_ring && is_owner {
+    if is_same_ring && is_replica {
         // The replica has to limit its own disk queue, because each queued request keeps a whole record in
         // memory, and coordinators cannot see how long the queue is.
         return if node.is_disk_behind() { Err(PeerRefusal::Overloaded) } else { Ok(()) };
     }
-    let entries: Vec<Entry> = slot.read_set().iter().filter_map(|owner| node.peers.entry(*owner)).collect();
+    let entries: Vec<Entry> =
+        slot.read_set().iter().filter_map(|replica| node.peers.entry(*replica)).collect();
     Err(PeerRefusal::OtherRing(entries))
 }
 

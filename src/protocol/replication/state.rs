@@ -4,9 +4,9 @@ use starling_core::consensus::BallotIssuer;
 use starling_core::id::Actor;
 use starling_core::time::Now;
 
-use super::additions::RecentAdditions;
 use super::dot_issuer::DotIssuer;
 use super::forward_progress::ForwardProgress;
+use super::increments::RecentIncrements;
 use super::insert::replica::PendingAcks;
 use super::latency::PeerLatencies;
 use super::staleness::Staleness;
@@ -19,7 +19,7 @@ pub struct WriteState {
     /// Issues the ballots for registers.
     pub ballots: BallotIssuer,
     /// Recently executed increments, for deduplicating retries.
-    pub increments: RecentAdditions,
+    pub increments: RecentIncrements,
     /// Bulk insert acknowledgements that are waiting for the local disk.
     pub insert_acks: PendingAcks,
 }
@@ -31,7 +31,7 @@ impl WriteState {
         WriteState {
             dots: DotIssuer::new(actor),
             ballots: BallotIssuer::for_registers(actor),
-            increments: RecentAdditions::new(now),
+            increments: RecentIncrements::new(now),
             insert_acks: PendingAcks::default(),
         }
     }

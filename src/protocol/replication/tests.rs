@@ -21,9 +21,9 @@ use crate::output::{Destination, Output};
 
 /// A coordinator in a cluster of five that replicates the key along with [`B`] and [`C`].
 fn coordinator() -> Harness {
-    let owns = |harness: &Harness| sorted(harness.view.slot(Slot::of_key(&key())).read_set().to_vec());
+    let replicates = |harness: &Harness| sorted(harness.view.slot(Slot::of_key(&key())).read_set().to_vec());
     let mut clusters = (4..).map(|id| Harness::with_members(&[OWN, B, C, NodeId(id), NodeId(id + 1)]));
-    clusters.find(|harness| owns(harness) == [OWN, B, C]).unwrap()
+    clusters.find(|harness| replicates(harness) == [OWN, B, C]).unwrap()
 }
 
 fn sorted(mut nodes: Vec<NodeId>) -> Vec<NodeId> {
@@ -34,7 +34,7 @@ fn sorted(mut nodes: Vec<NodeId>) -> Vec<NodeId> {
 /// The two members that are not replicas of the key, in preference order.
 fn fallback_nodes(harness: &Harness) -> [NodeId; 2] {
     let list = harness.view.ring().preference(Slot::of_key(&key()));
-    let others: Vec<NodeId> = list.iter().filter(|p| !p.owner).map(|p| p.node).collect();
+    let others: Vec<NodeId> = list.iter().filter(|p| !p.replica).map(|p| p.node).collect();
     [others[0], others[1]]
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use starling_core::id::NodeId;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::member::RingMember;
-use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_owners};
+use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_replicas};
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
@@ -271,7 +271,7 @@ impl ChangeLeader {
     /// unreachable, or else the reason why the first unfinished new replica is not done.
     fn first_not_done(&self, env: &LeaderEnv<'_>) -> Option<RingWait> {
         let node = env.ring.next_members()?.ids().find(|node| !self.is_done(*node, env))?;
-        missing_owner(env).or_else(|| Some(self.why_not_done(node, env, RingWait::Copying)))
+        missing_replica(env).or_else(|| Some(self.why_not_done(node, env, RingWait::Copying)))
     }
 
     /// Advances to the joint stage once the new replicas have copied the slots that they gain. Copying can
@@ -303,8 +303,8 @@ impl ChangeLeader {
         }
         self.blocked_since = None;
         self.waits_for = self.first_not_done(env);
-        planted!(NewOwnersUnsynchronised => return env.ring.finish());
-        planted!(OneSynchronisedOwner => return super::planted::finish(env, |node| self.is_done(node, env)));
+        planted!(NewReplicasUnsynchronised => return env.ring.finish());
+        planted!(OneSynchronisedReplica => return super::planted::finish(env, |node| self.is_done(node, env)));
         if !has_majorities(env, |node| self.is_done(node, env)) {
             self.complete_since = None;
             return None;
@@ -334,17 +334,17 @@ fn has_majorities(env: &LeaderEnv<'_>, meets: impl Fn(NodeId) -> bool) -> bool {
 
 /// Finds the slots that cannot be copied because too few of their old replicas are reachable, and returns the
 /// unreachable replica that holds up the most of them.
-fn missing_owner(env: &LeaderEnv<'_>) -> Option<RingWait> {
+fn missing_replica(env: &LeaderEnv<'_>) -> Option<RingWait> {
     let given_up = env.view.given_up();
     let is_away = |node: &NodeId| *node != env.own && !(env.is_reachable)(*node);
     let waiting = env.view.filter_by_replicas(env.view.changed_slots(), |slot| {
-        let owners = env.view.ring().owners(slot);
-        owners.iter().filter(|node| !is_away(node)).count() < enough_owners(owners, given_up)
+        let replicas = env.view.ring().replicas_of(slot);
+        replicas.iter().filter(|node| !is_away(node)).count() < enough_replicas(replicas, given_up)
     });
     let missing = env.view.members().filter(|node| is_away(node) && !given_up.contains(node));
     let counts = missing.map(|node| (node, (env.view.ring().slots_of(node) & &waiting).len() as u16));
     let (node, slots) = counts.filter(|(_, slots)| *slots > 0).max_by_key(|(_, slots)| *slots)?;
-    Some(RingWait::MissingOwner { node, slots })
+    Some(RingWait::MissingReplica { node, slots })
 }
 
 #[cfg(test)]
@@ -372,7 +372,7 @@ mod tests {
             let members = |count: u64| {
                 RingMembers::new((1..=count).map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
             };
-            let ring = VersionedRing::founded(members(5)).prepare(members(6)).unwrap();
+            let ring = VersionedRing::bootstrapped(members(5)).prepare(members(6)).unwrap();
             Join {
                 leader: ChangeLeader::default(),
                 ring,
@@ -433,7 +433,10 @@ mod tests {
         let mut join = Join::new(&[4, 5]);
         assert_eq!(join.run(3, |id| id != 6), None);
         let wait = join.leader.waits_for();
-        assert!(matches!(wait, Some(RingWait::MissingOwner { node: NodeId(4 | 5), slots: 1.. })), "{wait:?}");
+        assert!(
+            matches!(wait, Some(RingWait::MissingReplica { node: NodeId(4 | 5), slots: 1.. })),
+            "{wait:?}"
+        );
     }
 
     #[test]

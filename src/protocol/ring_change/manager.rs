@@ -60,8 +60,8 @@ impl RingManager {
     /// Starts the ring agreement, once the initial members are known.
     pub fn begin(&mut self, membership: &Membership, actor: Actor) {
         let Some(cluster) = membership.cluster().filter(|_| self.agreement.is_none()) else { return };
-        let Ok(founders) = cluster.founders.ring_members() else { return };
-        let (first, saved) = (VersionedRing::founded(founders), std::mem::take(&mut self.saved));
+        let Ok(initial_members) = cluster.initial_members.ring_members() else { return };
+        let (first, saved) = (VersionedRing::bootstrapped(initial_members), std::mem::take(&mut self.saved));
         self.agreement = Some(Agreement::new(self.own, first, saved, actor, Rng::from_number(actor.0)));
     }
 
@@ -82,7 +82,7 @@ impl RingManager {
     pub fn build_view(&self, membership: &Membership, before: Option<&RingView>) -> Option<RingView> {
         let cluster = membership.cluster()?;
         let Some(ring) = self.changed() else {
-            return RingView::build(cluster.id, cluster.replicas, &membership.founders());
+            return RingView::build(cluster.id, cluster.replicas, &membership.initial_members());
         };
         let amnesia = |node| membership.durable_amnesia_of(node);
         if let Some(view) = before.filter(|view| view.is_current(ring.version(), amnesia)) {
@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn ring_member_with_a_stale_entry_counts_as_joined() {
-        let ring = VersionedRing::founded(RingMembers::new(vec![RingMember::new(NodeId(1))]).unwrap());
+        let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NodeId(1))]).unwrap());
         assert!(!has_never_joined(&ring, &entry(1), Some(Health::Down)));
         assert!(has_never_joined(&ring, &entry(2), Some(Health::Down)));
         assert!(!has_never_joined(&ring, &entry(2), Some(Health::Suspect)));

@@ -21,13 +21,14 @@ pub(super) fn revote(to: NodeId, version: RingVersion, request: Request<Versione
 
 /// Finishes the change as soon as one new replica of each slot has synchronised.
 pub(super) fn finish(env: &LeaderEnv<'_>, is_done: impl Fn(NodeId) -> bool) -> Option<VersionedRing> {
-    let has_one = |slot| env.view.next_owners(slot).iter().any(|node| is_done(*node));
+    let has_one = |slot| env.view.next_replicas(slot).iter().any(|node| is_done(*node));
     env.ring.finish().filter(|_| env.view.changed_slots().iter().all(has_one))
 }
 
 /// Whether the current change lowers the number of replicas.
 pub(super) fn is_shrinking(view: &RingView) -> bool {
-    view.representative_slots().any(|slot| view.next_owners(slot).len() < view.ring().owners(slot).len())
+    view.representative_slots()
+        .any(|slot| view.next_replicas(slot).len() < view.ring().replicas_of(slot).len())
 }
 
 /// Asks for a version without asking for the ones before it.

@@ -44,7 +44,7 @@ pub(super) fn blocking_replica(
     if let Some(node) = stored_on {
         slots.intersect(&view.ring().slots_of(node));
     }
-    let mut sets = slots.iter().map(|slot| (view.ring().owners(slot), view.next_owners(slot)));
+    let mut sets = slots.iter().map(|slot| (view.ring().replicas_of(slot), view.next_replicas(slot)));
     // In a large cluster, a node has fewer slots than there are members to look up.
     if slots.len() < view.ring().members().len() {
         return sets.find_map(|sets| blocking(sets, &is_reachable));
@@ -61,9 +61,9 @@ pub(super) fn blocking_replica(
 pub(super) fn changed_sets(view: &RingView) -> impl Iterator<Item = (&[NodeId], &[NodeId])> {
     let changed = view.changed_slots();
     let slots = view.representative_slots().filter(move |slot| changed.contains(*slot));
-    slots.map(|slot| (view.ring().owners(slot), view.next_owners(slot)))
+    slots.map(|slot| (view.ring().replicas_of(slot), view.next_replicas(slot)))
 }
 
-pub(super) fn has_majority(owners: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
-    owners.iter().filter(|owner| is_counted(**owner)).count() > owners.len() / 2
+pub(super) fn has_majority(replicas: &[NodeId], is_counted: impl Fn(NodeId) -> bool) -> bool {
+    replicas.iter().filter(|replica| is_counted(**replica)).count() > replicas.len() / 2
 }

@@ -77,7 +77,7 @@ impl Synchronisation {
         let before = self.gained.clone();
         // Some slots may be left over from an earlier change that ended while this node was unreachable. They must
         // still be copied, even if another change has begun (`owner_misses_two_changes`).
-        self.gained.intersect(&view.owned_slots(own));
+        self.gained.intersect(&view.replicated_slots(own));
         let changed = view.changed_slots() & &view.next_slots(own);
         let gained = changed.clone() - &view.ring().slots_of(own);
         (self.needed, self.to_gain) = (SlotSet::new(), SlotSet::new());
@@ -221,7 +221,8 @@ mod tests {
         };
         let view = |ring: &VersionedRing| RingView::of_version(ClusterId(1), Replicas::THREE, ring, |_| 0);
         let own = NodeId(4);
-        let joint = VersionedRing::founded(members(3)).prepare(members(4)).unwrap().enter_joint().unwrap();
+        let joint =
+            VersionedRing::bootstrapped(members(3)).prepare(members(4)).unwrap().enter_joint().unwrap();
         let mut synchronisation = Synchronisation::default();
         let (first, _) = synchronisation.on_ring_change(own, &view(&joint));
         let stable = joint.finish().unwrap();

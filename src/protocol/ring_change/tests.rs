@@ -52,7 +52,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64) -> Cluster {
-        let first = VersionedRing::founded(members(1..=3));
+        let first = VersionedRing::bootstrapped(members(1..=3));
         let host =
             |_| Host { running: None, disk: BTreeMap::new(), writes: Vec::new(), newest: RingVersion::FIRST };
         let mut cluster = Cluster {

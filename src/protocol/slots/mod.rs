@@ -1,5 +1,5 @@
 //! Per-slot state of this node: whether a slot can serve reads and writes ([`table`]), and its tombstone GC
-//! epochs ([`reap`]).
+//! epochs ([`gc`]).
 
-pub mod reap;
+pub mod gc;
 pub mod table;

@@ -7,16 +7,16 @@
 //!
 //! A slot moves through these [stages](RecoveryStage) in response to events (`·` means no change):
 //!
-//! | event | `Intact` | `Damaged` | `Announced` | `CorruptDropped` | `Rebuilding` |
+//! | event | `Intact` | `Corrupt` | `Announced` | `CorruptDropped` | `Rebuilding` |
 //! | --- | --- | --- | --- | --- | --- |
-//! | `DamageFound`: the disk reports corruption | `Damaged` | · | · | `Damaged` | `Damaged` |
+//! | `CorruptionFound`: the disk reports corruption | `Corrupt` | · | · | `Corrupt` | `Corrupt` |
 //! | `GenerationDurable`: a new generation covers the loss | · | `Announced` | · | · | · |
 //! | `DropLogged`: corrupt records were dropped | · | · | `CorruptDropped` | · | · |
 //! | `DropDurable` | · | · | · | `Rebuilding` | · |
 //! | `Rebuilt`: rebuilt, and the slot is not closed | · | · | · | · | `Intact` |
-//! | `NotOwned`: this node is not a replica | · | · | · | · | `Intact` |
+//! | `NotReplicated`: this node is not a replica | · | · | · | · | `Intact` |
 //!
-//! A restart resets `Announced` and `CorruptDropped` to `Damaged`, since the generation may not have become durable.
+//! A restart resets `Announced` and `CorruptDropped` to `Corrupt`, since the generation may not have become durable.
 //! The other stages survive a restart.
 //!
 //! Two conditions *close* a slot, so that it refuses reads and writes, regardless of its stage:
@@ -32,7 +32,7 @@
 //! | --- | --- | --- | --- |
 //! | `Readable` | `Intact` | served | merged and acknowledged |
 //! | `Rebuilding` | `Rebuilding` | refused: a missing record does not mean that the key is absent | merged and acknowledged: new writes are safe here |
-//! | `Closed` | `Damaged`, `Announced`, `CorruptDropped`, or either condition | refused | refused: an acknowledgement could not be trusted |
+//! | `Closed` | `Corrupt`, `Announced`, `CorruptDropped`, or either condition | refused | refused: an acknowledgement could not be trusted |
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,7 @@ pub enum RecoveryStage {
     #[default]
     Intact,
     /// Records were lost, and the node has not yet durably raised its amnesia generation.
-    Damaged,
+    Corrupt,
     /// The new generation is durable and is being gossiped to the other replicas. The disk has been asked to
     /// drop the corrupt records.
     Announced,
@@ -77,7 +77,7 @@ pub enum RecoveryStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotEvent {
     /// The disk found corrupt or missing records in the slot.
-    DamageFound,
+    CorruptionFound,
     /// An amnesia generation raised after the corruption was found is now durable.
     GenerationDurable,
     /// The disk has dropped the corrupt records from memory and added that change to the next log group.
@@ -87,7 +87,7 @@ pub enum SlotEvent {
     /// The slot has been rebuilt from the other replicas.
     Rebuilt,
     /// This node is not a replica of the slot, so there is nothing to rebuild.
-    NotOwned,
+    NotReplicated,
     /// An old process of this node can no longer reach a quorum of the slot's replicas, and this node has
     /// adopted their GC epochs.
     Fenced,
@@ -114,7 +114,7 @@ impl SlotState {
             _ if self.is_unfenced || self.is_unconfirmed => SlotStatus::Closed,
             RecoveryStage::Intact => SlotStatus::Readable,
             RecoveryStage::Rebuilding => SlotStatus::Rebuilding,
-            RecoveryStage::Damaged | RecoveryStage::Announced | RecoveryStage::CorruptDropped => {
+            RecoveryStage::Corrupt | RecoveryStage::Announced | RecoveryStage::CorruptDropped => {
                 SlotStatus::Closed
             }
         }
@@ -123,24 +123,24 @@ impl SlotState {
     /// The state after an event, according to the tables in the [module documentation](self).
     #[must_use]
     pub fn after(mut self, event: SlotEvent) -> SlotState {
-        use RecoveryStage::{Announced, CorruptDropped, Damaged, Intact, Rebuilding};
+        use RecoveryStage::{Announced, Corrupt, CorruptDropped, Intact, Rebuilding};
         self.stage = match (event, self.stage) {
-            (SlotEvent::DamageFound, Intact | CorruptDropped | Rebuilding) => Damaged,
-            (SlotEvent::GenerationDurable, Damaged) => Announced,
+            (SlotEvent::CorruptionFound, Intact | CorruptDropped | Rebuilding) => Corrupt,
+            (SlotEvent::GenerationDurable, Corrupt) => Announced,
             (SlotEvent::DropLogged, Announced) => CorruptDropped,
             (SlotEvent::DropDurable, CorruptDropped) => Rebuilding,
             (SlotEvent::Rebuilt, Rebuilding) if self.status() == SlotStatus::Rebuilding => Intact,
-            (SlotEvent::NotOwned, Rebuilding) => Intact,
+            (SlotEvent::NotReplicated, Rebuilding) => Intact,
             (_, unchanged) => unchanged,
         };
         self.is_unfenced &= event != SlotEvent::Fenced && self.stage != Intact;
-        self.is_unconfirmed &= !matches!(event, SlotEvent::Confirmed | SlotEvent::NotOwned);
+        self.is_unconfirmed &= !matches!(event, SlotEvent::Confirmed | SlotEvent::NotReplicated);
         self
     }
 
     /// The part of the state that survives a crash: whether the slot has lost records, whether it may contain
     /// corrupt ones, and whether it is unfenced. Unless the corrupt records were dropped durably, the slot
-    /// restarts as `Damaged`, because the generation may not have become durable.
+    /// restarts as `Corrupt`, because the generation may not have become durable.
     fn durable(self) -> (bool, bool, bool) {
         let is_whole = self.stage == RecoveryStage::Intact;
         (!is_whole, !is_whole && self.stage != RecoveryStage::Rebuilding, self.is_unfenced)
@@ -151,7 +151,7 @@ impl SlotState {
 /// node, which has nothing to lose: every slot is readable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotTable {
-    damaged: SlotSet,
+    corrupt: SlotSet,
     announced: SlotSet,
     corrupt_dropped: SlotSet,
     rebuilding: SlotSet,
@@ -179,7 +179,7 @@ pub enum SlotTableError {
     Version(Option<u8>),
     /// It is corrupt.
     #[error("the slot table is corrupt: {0}")]
-    Damaged(DecodeError),
+    Corrupt(DecodeError),
 }
 
 impl SlotTable {
@@ -196,10 +196,10 @@ impl SlotTable {
         match bytes.split_first() {
             Some((&VERSION, rest)) => {
                 let StoredTable { incomplete, awaiting_drop, unfenced } =
-                    codec::decode(rest).map_err(SlotTableError::Damaged)?;
+                    codec::decode(rest).map_err(SlotTableError::Corrupt)?;
                 let mut rebuilding = incomplete;
                 rebuilding.subtract(&awaiting_drop);
-                Ok(SlotTable { damaged: awaiting_drop, rebuilding, unfenced, ..SlotTable::default() })
+                Ok(SlotTable { corrupt: awaiting_drop, rebuilding, unfenced, ..SlotTable::default() })
             }
             other => Err(SlotTableError::Version(other.map(|(version, _)| *version))),
         }
@@ -229,7 +229,7 @@ impl SlotTable {
     #[must_use]
     pub fn state(&self, slot: Slot) -> SlotState {
         let stages = [
-            (&self.damaged, RecoveryStage::Damaged),
+            (&self.corrupt, RecoveryStage::Corrupt),
             (&self.announced, RecoveryStage::Announced),
             (&self.corrupt_dropped, RecoveryStage::CorruptDropped),
             (&self.rebuilding, RecoveryStage::Rebuilding),
@@ -288,10 +288,10 @@ impl SlotTable {
         if after == before {
             return false;
         }
-        let is_new_damage = after.stage == RecoveryStage::Damaged && after.stage != before.stage;
+        let is_new_corruption = after.stage == RecoveryStage::Corrupt && after.stage != before.stage;
         // Save on every new corruption, so that the log records the corruption before the amnesia generation
         // that is raised for it.
-        self.is_unsaved |= is_new_damage || after.durable() != before.durable();
+        self.is_unsaved |= is_new_corruption || after.durable() != before.durable();
         for (set, is_member) in self.sets_of(after) {
             update(set, is_member);
         }
@@ -301,7 +301,7 @@ impl SlotTable {
     /// Each set of the table, and whether a slot in this state belongs to it.
     fn sets_of(&mut self, state: SlotState) -> [(&mut SlotSet, bool); 6] {
         [
-            (&mut self.damaged, state.stage == RecoveryStage::Damaged),
+            (&mut self.corrupt, state.stage == RecoveryStage::Corrupt),
             (&mut self.announced, state.stage == RecoveryStage::Announced),
             (&mut self.corrupt_dropped, state.stage == RecoveryStage::CorruptDropped),
             (&mut self.rebuilding, state.stage == RecoveryStage::Rebuilding),
@@ -315,16 +315,16 @@ impl SlotTable {
         self.unconfirmed = SlotSet::all();
     }
 
-    /// Applies [`SlotEvent::NotOwned`] to all slots except `owned`.
-    pub fn release_unowned(&mut self, owned: &SlotSet) {
-        self.apply_all(SlotSet::all() - owned, SlotEvent::NotOwned);
+    /// Applies [`SlotEvent::NotReplicated`] to all slots except `owned`.
+    pub fn release_unreplicated(&mut self, owned: &SlotSet) {
+        self.apply_all(SlotSet::all() - owned, SlotEvent::NotReplicated);
     }
 
     /// The slots that have lost records: all whose stage is not `Intact`.
     #[must_use]
     pub fn incomplete(&self) -> SlotSet {
         let mut incomplete = self.rebuilding.clone();
-        for slots in [&self.damaged, &self.announced, &self.corrupt_dropped] {
+        for slots in [&self.corrupt, &self.announced, &self.corrupt_dropped] {
             incomplete.unite(slots);
         }
         incomplete
@@ -332,8 +332,8 @@ impl SlotTable {
 
     /// The corrupt slots for which the amnesia generation has not been durably raised yet.
     #[must_use]
-    pub fn damaged(&self) -> &SlotSet {
-        &self.damaged
+    pub fn corrupt(&self) -> &SlotSet {
+        &self.corrupt
     }
 
     /// The slots that an old process of this node might still be serving.

@@ -214,7 +214,7 @@ pub enum Untrusted {
     #[error("the log is corrupt in segment {generation} at byte {offset}, after entry {after}; valid \
              entries follow, so this is not a torn write",
         after = after.0)]
-    Damaged {
+    Corrupt {
         generation: u64,
         /// The byte offset in the segment.
         offset: u64,
@@ -355,7 +355,7 @@ impl Scanner {
                     if later.into_iter().any(|later| !matches!(parse(bytes, later, name), Parsed::Bad { .. }))
                     {
                         let after = self.scan.end;
-                        return Err(Untrusted::Damaged { generation, offset: at as u64, after });
+                        return Err(Untrusted::Corrupt { generation, offset: at as u64, after });
                     }
                     return Ok(at > 0);
                 }

@@ -34,13 +34,15 @@ pub enum MetaKey {
     /// The node's cluster: its id, replication factor and secret.
     Cluster,
     /// The node's promises during bootstrap.
-    Founding,
+    #[serde(rename = "Founding")]
+    Bootstrap,
     /// The stored entry of one member.
     Member(NodeId),
     /// The address of a seed.
     Seed(SocketAddr),
-    /// A slot's tombstone GC epochs; see [`ReapState`](starling_core::wire::reap::ReapState).
-    Reaping(Slot),
+    /// A slot's tombstone GC epochs; see [`GcState`](starling_core::wire::gc::GcState).
+    #[serde(rename = "Reaping")]
+    GcState(Slot),
     /// The slots that this node is recovering after data loss; see
     /// [`SlotTable`](crate::slots::table::SlotTable).
     SlotTable,
@@ -117,7 +119,7 @@ pub enum DiskRequest {
     /// Atomically replaces metadata entries. `None` removes an entry.
     Meta { entries: Vec<(MetaKey, Option<Bytes>)> },
     /// Drops a slot's corrupt records and recomputes its checksum from the remaining records. Sent for a slot
-    /// reported as [corrupt](DiskReply::DamageFound), once the node has stopped counting towards the slot's
+    /// reported as [corrupt](DiskReply::CorruptionFound), once the node has stopped counting towards the slot's
     /// read quorums. Idempotent.
     DropCorrupt { slot: Slot },
     /// Removes a key if its record still has the given hash.
@@ -166,11 +168,11 @@ impl DiskRequest {
 /// without allocating.
 pub type PerKey<T> = SmallVec<[T; 1]>;
 
-/// The kind of corruption ("damage") found in a slot.
+/// The kind of corruption found in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DamageKind {
+pub enum CorruptionKind {
     /// A record fails its checksum or cannot be decoded.
-    Damaged,
+    Corrupt,
     /// The records do not add up to the slot's expected checksum (record count and hash sum).
     Mismatch,
 }
@@ -297,7 +299,7 @@ pub enum DiskReply {
     },
     /// Unsolicited: these slots are corrupt. Found by a read, the startup verification or the scrub. May be
     /// repeated for a slot until its corrupt records are dropped.
-    DamageFound { slots: Vec<Slot>, why: DamageKind },
+    CorruptionFound { slots: Vec<Slot>, why: CorruptionKind },
     /// The log is synced up to `through`.
     Durable { through: Lsn },
 }

@@ -153,7 +153,7 @@ impl MemoryStore {
     }
 
     /// Flips a bit in a key's stored value, as a failing disk would. Returns whether the key exists.
-    pub fn damage(&mut self, slot: Slot, key: &[u8]) -> bool {
+    pub fn corrupt(&mut self, slot: Slot, key: &[u8]) -> bool {
         let Some(value) = self.live.get_mut(&(slot, Bytes::copy_from_slice(key))) else { return false };
         let mut bytes = value.as_bytes().to_vec();
         if let Some(byte) = bytes.last_mut() {

@@ -7,7 +7,7 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 
 use super::engine::Engine;
-use super::op::{DamageKind, DiskReply, DiskRequest, Stored, Ticket};
+use super::op::{CorruptionKind, DiskReply, DiskRequest, Stored, Ticket};
 use super::store::{Store, StoreError};
 
 /// The slots whose contents are not trusted. A slot is *suspect* from the moment corruption is found in it
@@ -19,15 +19,15 @@ use super::store::{Store, StoreError};
 pub struct SuspectSlots {
     slots: BTreeSet<Slot>,
     /// Slots found since the last [`report_new`](SuspectSlots::report_new).
-    unreported: Vec<(Slot, DamageKind)>,
+    unreported: Vec<(Slot, CorruptionKind)>,
     /// The number of corrupt records found since startup.
-    damaged: u64,
+    corrupt: u64,
 }
 
 impl SuspectSlots {
     /// Marks a slot as suspect. Returns whether it was newly marked; a slot is reported only once until it is
     /// cleared.
-    pub fn mark(&mut self, slot: Slot, why: DamageKind) -> bool {
+    pub fn mark(&mut self, slot: Slot, why: CorruptionKind) -> bool {
         let is_new = self.slots.insert(slot);
         if is_new {
             self.unreported.push((slot, why));
@@ -60,20 +60,20 @@ impl SuspectSlots {
 
     /// Verifies a slot, unless already verified since startup. Returns whether it became suspect.
     pub fn verify_slot<S: Store>(&mut self, slot: Slot, engine: &mut Engine<S>) -> Result<bool, StoreError> {
-        let damage = engine.verify(slot)?.filter(|why| self.mark(slot, *why));
-        self.damaged += u64::from(damage == Some(DamageKind::Damaged));
-        Ok(damage.is_some())
+        let corruption = engine.verify(slot)?.filter(|why| self.mark(slot, *why));
+        self.corrupt += u64::from(corruption == Some(CorruptionKind::Corrupt));
+        Ok(corruption.is_some())
     }
 
     /// Adds to the count of corrupt records.
-    pub fn count_damaged(&mut self, records: u64) {
-        self.damaged += records;
+    pub fn count_corrupt(&mut self, records: u64) {
+        self.corrupt += records;
     }
 
     /// The number of corrupt records found since startup.
     #[must_use]
-    pub fn damaged(&self) -> u64 {
-        self.damaged
+    pub fn corrupt(&self) -> u64 {
+        self.corrupt
     }
 
     /// Clears a slot once its corrupt records have been dropped and its checksum recomputed.
@@ -132,9 +132,9 @@ impl SuspectSlots {
             _ => false,
         };
         if let Some(slot) = asked.filter(|_| is_lost)
-            && self.mark(slot, DamageKind::Damaged)
+            && self.mark(slot, CorruptionKind::Corrupt)
         {
-            self.damaged += 1;
+            self.corrupt += 1;
         }
         match reply {
             DiskReply::Sums { first, last, sums, .. } => {
@@ -151,8 +151,8 @@ impl SuspectSlots {
                     if self.slots.contains(&slot) {
                         *stored = Stored::Lost;
                     } else if *stored == Stored::Lost {
-                        self.mark(slot, DamageKind::Damaged);
-                        self.damaged += 1;
+                        self.mark(slot, CorruptionKind::Corrupt);
+                        self.corrupt += 1;
                     }
                 }
             }
@@ -165,11 +165,11 @@ impl SuspectSlots {
         if self.unreported.is_empty() {
             return;
         }
-        for why in [DamageKind::Damaged, DamageKind::Mismatch] {
+        for why in [CorruptionKind::Corrupt, CorruptionKind::Mismatch] {
             let slots: Vec<Slot> =
                 self.unreported.iter().filter(|(_, reason)| *reason == why).map(|(slot, _)| *slot).collect();
             if !slots.is_empty() {
-                replies.push(DiskReply::DamageFound { slots, why });
+                replies.push(DiskReply::CorruptionFound { slots, why });
             }
         }
         self.unreported.clear();
@@ -191,11 +191,11 @@ mod tests {
         let mut suspects = SuspectSlots::default();
         let mut replies = Vec::new();
         for _ in 0..2 {
-            assert!(suspects.mark(slot(5), DamageKind::Mismatch));
-            assert!(!suspects.mark(slot(5), DamageKind::Damaged));
+            assert!(suspects.mark(slot(5), CorruptionKind::Mismatch));
+            assert!(!suspects.mark(slot(5), CorruptionKind::Corrupt));
             suspects.report_new(&mut replies);
             suspects.report_new(&mut replies);
-            let expected = DiskReply::DamageFound { slots: vec![slot(5)], why: DamageKind::Mismatch };
+            let expected = DiskReply::CorruptionFound { slots: vec![slot(5)], why: CorruptionKind::Mismatch };
             assert_eq!(std::mem::take(&mut replies), [expected]);
             suspects.corrupt_dropped(slot(5));
             assert!(suspects.slots().is_empty());
@@ -217,7 +217,7 @@ mod tests {
         // A read that finds a corrupt record marks its slot as suspect.
         let mut reply = DiskReply::Read { ticket: TICKET, lsn: Lsn(1), stored: Stored::Lost };
         suspects.check_reply(Some(of_key), &mut reply);
-        assert_eq!(suspects.damaged(), 1);
+        assert_eq!(suspects.corrupt(), 1);
         let lost = DiskReply::Read { ticket: TICKET, lsn: Lsn(0), stored: Stored::Lost };
         assert_eq!(suspects.answer(TICKET, &read), Some(lost));
         let unequal =
@@ -259,7 +259,7 @@ mod tests {
         let mut many = DiskReply::ReadMany { ticket: TICKET, found: vec![(other.clone(), Stored::Lost)] };
         suspects.check_reply(None, &mut many);
         assert!(suspects.slots().contains(&Slot::of_key(&other)));
-        assert_eq!(suspects.damaged(), 2);
+        assert_eq!(suspects.corrupt(), 2);
         assert_ne!(after, before);
     }
 }

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use starling_core::causality::{Record, Sibling};
 use starling_core::consensus::Ballot;
 use starling_core::time::WallTime;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::client::{Answer, Mutation, Outcome, Request};
-use starling_core::wire::exchange::Exchange;
+use starling_core::wire::gc::GcMessage;
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::Reap;
 use starling_core::wire::tap::Purpose;
 
 /// A description has at most this many values, and this many bytes of each.
@@ -138,12 +138,20 @@ pub(super) fn peer_request(
             let label = format!("forward {}", asked.label);
             Some((key, id.0, Description { purpose: Purpose::Forward, label, ..asked }))
         }
-        PeerMessage::Exchange(Exchange::Records { items, .. }) => items.iter().find_map(|item| {
-            Some((followed(&item.key)?, 0, new(Purpose::Repair, "anti-entropy").with_record(&item.record)))
-        }),
-        PeerMessage::Exchange(Exchange::PulledRecords { items, .. }) => items.iter().find_map(|item| {
-            Some((followed(&item.key)?, 0, new(Purpose::Repair, "copy").with_record(&item.record)))
-        }),
+        PeerMessage::AntiEntropy(AntiEntropyMessage::Records { items, .. }) => {
+            items.iter().find_map(|item| {
+                Some((
+                    followed(&item.key)?,
+                    0,
+                    new(Purpose::Repair, "anti-entropy").with_record(&item.record),
+                ))
+            })
+        }
+        PeerMessage::AntiEntropy(AntiEntropyMessage::PulledRecords { items, .. }) => {
+            items.iter().find_map(|item| {
+                Some((followed(&item.key)?, 0, new(Purpose::Repair, "copy").with_record(&item.record)))
+            })
+        }
         PeerMessage::Insert(InsertMessage::Probe { request, keys }) => Some((
             keys.iter().find_map(|(_, key)| followed(key))?,
             request.0,
@@ -158,10 +166,10 @@ pub(super) fn peer_request(
                 ))
             })
         }
-        PeerMessage::Reap(Reap::Propose { keys, .. }) => {
+        PeerMessage::Gc(GcMessage::Propose { keys, .. }) => {
             Some((keys.iter().find_map(|(key, _)| followed(key))?, 0, new(Purpose::Repair, "propose GC")))
         }
-        PeerMessage::Reap(Reap::Commit { removed, compacted, .. }) => {
+        PeerMessage::Gc(GcMessage::Commit { removed, compacted, .. }) => {
             let key = removed.iter().chain(compacted).find_map(|(key, _)| followed(key))?;
             Some((key, 0, new(Purpose::Repair, "commit GC")))
         }

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use starling_core::causality::ClusterSecret;
 use starling_core::config::NodeConfig;
 
-use super::secrets::FOUNDING;
+use super::secrets::BOOTSTRAP;
 use super::{ServerConfig, Settings};
 
 fn by_name(settings: &[(&str, &dyn Display)]) -> BTreeMap<String, String> {
@@ -18,7 +18,7 @@ impl ServerConfig {
     #[must_use]
     pub fn live_settings(&self) -> BTreeMap<String, String> {
         let ServerConfig {
-            node: NodeConfig { limits, replication, exchange, hints, secrets, .. },
+            node: NodeConfig { limits, replication, antientropy, hints, secrets, .. },
             disk,
             log,
             ..
@@ -26,7 +26,7 @@ impl ServerConfig {
         let secrets = if secrets.is_empty() { &[None] } else { &secrets[..] };
         let secrets = secrets
             .iter()
-            .map(|secret| secret.as_ref().map_or(FOUNDING.to_owned(), ClusterSecret::fingerprint));
+            .map(|secret| secret.as_ref().map_or(BOOTSTRAP.to_owned(), ClusterSecret::fingerprint));
         let mut settings = by_name(&[
             ("secrets", &Vec::from_iter(secrets).join(" ")),
             ("http.public_metrics", &self.http.public_metrics),
@@ -51,8 +51,8 @@ impl ServerConfig {
             ("replication.resend_after_ms", &replication.resend_after.as_millis()),
             ("replication.hedge_min_ms", &replication.hedge_min.as_millis()),
             ("replication.staleness_sample_per_mille", &replication.staleness_sample_per_mille),
-            ("exchange.keys_per_second", &exchange.keys_per_second),
-            ("exchange.bytes_per_second", &exchange.bytes_per_second),
+            ("exchange.keys_per_second", &antientropy.keys_per_second),
+            ("exchange.bytes_per_second", &antientropy.bytes_per_second),
             ("hints.bytes_max", &hints.bytes_max),
             ("hints.bytes_per_target_max", &hints.bytes_per_target_max),
             ("hints.replay_every_ms", &hints.replay_every.as_millis()),
@@ -67,7 +67,7 @@ impl ServerConfig {
     /// The settings that are only read at startup and are usually the same on all nodes.
     #[must_use]
     pub fn start_settings(&self) -> BTreeMap<String, String> {
-        let ServerConfig { node: NodeConfig { membership, exchange, .. }, disk, log, .. } = self;
+        let ServerConfig { node: NodeConfig { membership, antientropy, .. }, disk, log, .. } = self;
         by_name(&[
             ("http.http3", &self.http.http3),
             ("redis.prefix", &format!("{:?}", self.redis.prefix)),
@@ -83,7 +83,7 @@ impl ServerConfig {
             ("membership.silence_max_ms", &membership.silence_max.as_millis()),
             ("membership.suspicion_ms", &membership.suspicion.as_millis()),
             ("membership.book_max", &membership.book_max),
-            ("exchange.cycle_ms", &exchange.cycle.as_millis()),
+            ("exchange.cycle_ms", &antientropy.cycle.as_millis()),
         ])
     }
 }

@@ -1,5 +1,5 @@
 //! The file of secrets with which nodes sign the causal contexts that they give to clients. Each line is
-//! either 64 hexadecimal digits or the word `founding`, which refers to the secret generated at bootstrap.
+//! either 64 hexadecimal digits or the word `bootstrap`, which refers to the secret generated at bootstrap.
 //! The first secret signs new contexts, and all of them are accepted when verifying.
 
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use starling_core::causality::ClusterSecret;
 
 /// The word that refers to the secret generated at bootstrap.
-pub(super) const FOUNDING: &str = "founding";
+pub(super) const BOOTSTRAP: &str = "founding";
 
 /// The number of secrets is limited because a node tries every one before it rejects a context.
 const SECRETS_MAX: usize = 8;
@@ -23,10 +23,10 @@ fn parse(text: &str) -> Result<Vec<Option<ClusterSecret>>, String> {
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     let secret = |(number, line): (usize, &str)| match key_of(line) {
         Some(key) => Ok(Some(ClusterSecret::new(key))),
-        None if line.eq_ignore_ascii_case(FOUNDING) => Ok(None),
-        None => {
-            Err(format!("line {number} must be a secret from `starling cert secret`, or the word {FOUNDING}"))
-        }
+        None if line.eq_ignore_ascii_case(BOOTSTRAP) => Ok(None),
+        None => Err(format!(
+            "line {number} must be a secret from `starling cert secret`, or the word {BOOTSTRAP}"
+        )),
     };
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let secrets: Vec<_> = lines.map(secret).collect::<Result<_, _>>()?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
-use starling_core::config::{ExchangeConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
+use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
 use starling_store::DiskOptions;
 
 use super::{ConfigError, HttpConfig, LogFormat, RedisConfig, listen_address};
@@ -116,8 +116,8 @@ settings_table! {
 }
 
 settings_table! {
-    /// The table `[exchange]`; see [`ExchangeConfig`].
-    ExchangeSettings {
+    /// The table `[antientropy]`; see [`AntiEntropyConfig`].
+    AntiEntropySettings {
         /// Interval between anti-entropy sessions with a replica that was in sync.
         cycle_ms: u64,
         /// Maximum number of records sent per second.
@@ -285,14 +285,14 @@ impl ReplicationSettings {
     }
 }
 
-impl ExchangeSettings {
-    pub(super) fn resolve(self) -> Result<ExchangeConfig, ConfigError> {
-        let default = ExchangeConfig::default();
+impl AntiEntropySettings {
+    pub(super) fn resolve(self) -> Result<AntiEntropyConfig, ConfigError> {
+        let default = AntiEntropyConfig::default();
         if [self.cycle_ms, self.keys_per_second, self.bytes_per_second].contains(&Some(0)) {
             let reason = "cycle_ms, keys_per_second and bytes_per_second must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "exchange", reason });
         }
-        Ok(ExchangeConfig {
+        Ok(AntiEntropyConfig {
             cycle: self.cycle_ms.map_or(default.cycle, Duration::from_millis),
             keys_per_second: self.keys_per_second.unwrap_or(default.keys_per_second),
             bytes_per_second: self.bytes_per_second.unwrap_or(default.bytes_per_second),

@@ -88,7 +88,7 @@ impl RequestMetrics {
             | Request::Topology
             | Request::Status
             | Request::Admin(_)
-            | Request::Programs
+            | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_) => return,

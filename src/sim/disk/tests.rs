@@ -53,9 +53,9 @@ fn put_keys(disk: &mut Disk, numbers: std::ops::Range<u64>, rng: &mut Rng) -> Ve
     keys
 }
 
-fn doubted(replies: Vec<DiskReply>) -> Vec<(Slot, DamageKind)> {
+fn corruption(replies: Vec<DiskReply>) -> Vec<(Slot, CorruptionKind)> {
     let reported = replies.into_iter().filter_map(|reply| match reply {
-        DiskReply::DamageFound { slots, why } => Some(slots.into_iter().map(move |slot| (slot, why))),
+        DiskReply::CorruptionFound { slots, why } => Some(slots.into_iter().map(move |slot| (slot, why))),
         _ => None,
     });
     reported.flatten().collect()
@@ -79,7 +79,7 @@ fn intact_disk_reports_no_corruption_while_its_store_lags() {
                 ask(&mut disk, DiskRequest::Read { slot, key })
             });
             let replies: Vec<DiskReply> = reads.collect();
-            assert!(doubted(replies).is_empty() && disk.scrub().unwrap().is_empty());
+            assert!(corruption(replies).is_empty() && disk.scrub().unwrap().is_empty());
             disk.crash(&mut rng);
         }
     }
@@ -94,19 +94,19 @@ fn corruption_is_found_by_reads_or_scrub_and_can_be_repaired() {
         disk.open().unwrap();
         put_keys(&mut disk, 0..200, &mut rng);
         assert!(disk.scrub().unwrap().is_empty());
-        let is_damage = rng.chance(500);
-        if !is_damage {
+        let is_corruption = rng.chance(500);
+        if !is_corruption {
             disk.crash(&mut rng);
             disk.open().unwrap();
         }
         // A crash may have left nothing in the store.
         let Some((slot, key)) = rng.pick(&disk.keys_in_store()).cloned() else { continue };
-        if is_damage {
-            disk.damage(slot, &key);
+        if is_corruption {
+            disk.corrupt(slot, &key);
         } else {
             disk.lose(slot, &key);
         }
-        assert!(disk.is_rotten() || is_damage);
+        assert!(disk.is_rotten() || is_corruption);
         let read = || DiskRequest::Read { slot, key: key.clone() };
         let mut reported = Vec::new();
         if rng.chance(500) {
@@ -115,17 +115,17 @@ fn corruption_is_found_by_reads_or_scrub_and_can_be_repaired() {
                 |reply: &DiskReply| matches!(reply, DiskReply::Read { stored: Stored::Absent, .. });
             assert!(!replies.iter().any(is_absent), "a lost record must not be reported as absent");
             // A log entry that has not been flushed yet may hide the loss.
-            reported.extend(doubted(replies));
+            reported.extend(corruption(replies));
         }
-        reported.extend(doubted(disk.scrub().unwrap()));
-        reported.extend(doubted(disk.scrub().unwrap()));
+        reported.extend(corruption(disk.scrub().unwrap()));
+        reported.extend(corruption(disk.scrub().unwrap()));
         assert!(reported.len() <= 1, "{reported:?}");
         // The corruption survives a crash, unless the log still holds the record.
         if rng.chance(300) {
             disk.crash(&mut rng);
             disk.open().unwrap();
             put_keys(&mut disk, 300..330, &mut rng);
-            reported = doubted(disk.scrub().unwrap());
+            reported = corruption(disk.scrub().unwrap());
         }
         let Some((doubt, why)) = reported.pop() else { continue };
         assert_eq!(doubt, slot);
@@ -157,7 +157,7 @@ fn mid_log_corruption_fails_recovery_unless_the_bug_is_planted() {
         disk.open().unwrap();
         put_keys(&mut disk, 0..60, &mut rng);
         disk.crash(&mut rng);
-        if !disk.damage_log(&mut rng) {
+        if !disk.corrupt_log(&mut rng) {
             continue;
         }
         let guard = planted::plant(Some(Planted::LogCutInTheMiddle));

@@ -14,7 +14,7 @@ use starling_protocol::node::ResourceUsage;
 /// The limits on a node's queues and records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caps {
-    owners: usize,
+    replicas: usize,
     siblings: usize,
     context_entries: usize,
     record_bytes: usize,
@@ -35,28 +35,28 @@ const SIBLING_BYTES: usize = 25;
 
 /// The additional disk requests that a client request may cause for each other replica: two entries in the
 /// hint-holder list.
-const REGISTERED_PER_OWNER: usize = 2;
+const REGISTERED_PER_REPLICA: usize = 2;
 
 /// The maximum number of concurrent disk requests and messages for membership.
 const MEMBERSHIP_MAX: usize = 64;
 
 /// The maximum number of disk requests for anti-entropy: the records being received, and about one query per
 /// other replica.
-const EXCHANGES_MAX: usize = 512 + 64;
+const SESSIONS_MAX: usize = 512 + 64;
 
 impl Caps {
-    /// The limits for a node with this configuration and `owners` replicas per key. If the ring changes,
+    /// The limits for a node with this configuration and `replicas` replicas per key. If the ring changes,
     /// hints are unlimited, because a node's records become hints when their slots move to other nodes.
     #[must_use]
-    pub fn of(config: &NodeConfig, owners: usize, changes_ring: bool) -> Caps {
+    pub fn of(config: &NodeConfig, replicas: usize, changes_ring: bool) -> Caps {
         let requests = config.replication.requests_max;
-        let per_request = DISK_WAITERS_PER_REQUEST + REGISTERED_PER_OWNER * owners.saturating_sub(1);
+        let per_request = DISK_WAITERS_PER_REQUEST + REGISTERED_PER_REPLICA * replicas.saturating_sub(1);
         // Allow for two batches of hints, because a batch may be read for replay while the previous one is
         // still in flight.
         let disk_waiters =
-            per_request * requests + MEMBERSHIP_MAX + EXCHANGES_MAX + 2 * config.hints.replay_batch;
+            per_request * requests + MEMBERSHIP_MAX + SESSIONS_MAX + 2 * config.hints.replay_batch;
         Caps {
-            owners,
+            replicas,
             siblings: config.limits.siblings_max,
             context_entries: config.limits.context_entries_max,
             record_bytes: usize::try_from(config.limits.record_bytes_max).unwrap_or(usize::MAX),
@@ -66,7 +66,7 @@ impl Caps {
             members: config.membership.book_max + usize::from(u16::MAX),
             hint_bytes: if changes_ring { u64::MAX } else { config.hints.bytes_max },
             // Each request and each disk request may send a message to every replica.
-            outputs: (requests + disk_waiters) * (owners + 1) + MEMBERSHIP_MAX,
+            outputs: (requests + disk_waiters) * (replicas + 1) + MEMBERSHIP_MAX,
         }
     }
 
@@ -94,21 +94,21 @@ impl Caps {
             ("siblings", record.alternatives(), self.siblings),
             ("context entries", record.context().len(), self.context_entries),
         ];
-        let is_beyond = |(_, amount, cap): &(&str, usize, usize)| *amount > *cap * self.owners;
+        let is_beyond = |(_, amount, cap): &(&str, usize, usize)| *amount > *cap * self.replicas;
         if let Some((what, amount, cap)) = amounts.into_iter().find(is_beyond) {
             return Some(format!(
                 "its record has {amount} {what}; each of its {} coordinators allows at most {cap}",
-                self.owners
+                self.replicas
             ));
         }
         // A single value that replaces all others is never refused, whatever its size.
         let size = |sibling: &Sibling| SIBLING_BYTES + sibling.value.as_ref().map_or(0, |value| value.len());
         let sizes = || record.siblings().iter().map(size);
         let (all, cap) = (sizes().sum::<usize>(), sizes().max()?.max(self.record_bytes));
-        (all > cap.saturating_mul(self.owners)).then(|| {
+        (all > cap.saturating_mul(self.replicas)).then(|| {
             format!(
                 "its record has {all} bytes of siblings; each of its {} coordinators allows at most {cap}",
-                self.owners
+                self.replicas
             )
         })
     }

@@ -9,10 +9,10 @@ use super::honest_contexts::{KeyWrites, RecordSummary};
 pub fn check_removal<'a>(
     hint: &RecordSummary,
     writes_of_key: &KeyWrites,
-    owners: impl IntoIterator<Item = (String, Option<&'a RecordSummary>)>,
+    replicas: impl IntoIterator<Item = (String, Option<&'a RecordSummary>)>,
 ) -> Option<String> {
-    let lacking = owners.into_iter().find(|(_, held)| writes_of_key.lacks(*held, hint));
-    lacking.map(|(owner, _)| format!("it removed a hint that replica {owner} does not have on disk"))
+    let lacking = replicas.into_iter().find(|(_, held)| writes_of_key.lacks(*held, hint));
+    lacking.map(|(replica, _)| format!("it removed a hint that replica {replica} does not have on disk"))
 }
 
 #[cfg(test)]
@@ -38,13 +38,13 @@ mod tests {
             removal([Some(&hint), Some(&more), Some(&less)]).is_some_and(|evidence| evidence.contains("n2"))
         );
         assert!(removal([None, Some(&hint), Some(&hint)]).is_some());
-        let mut reaped = writes_of_key.clone();
-        reaped.compacted(&less);
+        let mut collected = writes_of_key.clone();
+        collected.compacted(&less);
         assert!(
-            removal_after(&reaped, [None, Some(&hint), Some(&hint)]).is_some(),
+            removal_after(&collected, [None, Some(&hint), Some(&hint)]).is_some(),
             "another write was collected"
         );
-        assert!(reaped.reaped(Some(&summary(&[(1, 1)]))).is_some(), "it was not a tombstone");
-        assert_eq!(removal_after(&reaped, [None, Some(&hint), Some(&less)]), None);
+        assert!(collected.collected(Some(&summary(&[(1, 1)]))).is_some(), "it was not a tombstone");
+        assert_eq!(removal_after(&collected, [None, Some(&hint), Some(&less)]), None);
     }
 }

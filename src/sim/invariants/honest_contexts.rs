@@ -181,7 +181,7 @@ impl KeyWrites {
     /// `summary` is `None` if the replica has crashed and the observer has not seen the record since. Returns
     /// a description of any violation.
     #[must_use]
-    pub fn reaped(&mut self, summary: Option<&RecordSummary>) -> Option<String> {
+    pub fn collected(&mut self, summary: Option<&RecordSummary>) -> Option<String> {
         let Some(summary) = summary else {
             self.forgotten.extend(self.writes.keys());
             return None;
@@ -309,10 +309,10 @@ impl KeyWrites {
         }
         // An increment is either included in a partial sum or deleted with that sum; the `counters` checker
         // verifies which. The partial sum has the dot of an earlier increment.
-        let is_addition = |dot: &Dot| self.writes.get(dot).is_some_and(|write| write.adds);
+        let is_increment = |dot: &Dot| self.writes.get(dot).is_some_and(|write| write.adds);
         let mut same_actor = self.writes.range(Dot { actor: dot.actor, at: Timestamp::default() }..dot);
-        if is_addition(&dot)
-            && (after.dots.iter().any(is_addition)
+        if is_increment(&dot)
+            && (after.dots.iter().any(is_increment)
                 || same_actor.any(|(earlier, write)| write.adds && self.is_superseded(*earlier, after)))
         {
             return true;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_core::causality::{Dot, OperationId, Record, Sibling, VersionVector};
-use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::wire::client::ReadAnswer;
 
 /// The first reply of each replica to one read.
@@ -12,7 +12,7 @@ use starling_core::wire::client::ReadAnswer;
 pub struct Replies {
     /// How many replicas must reply.
     pub needed: usize,
-    records: BTreeMap<NodeId, (ReapEpoch, Option<Record>)>,
+    records: BTreeMap<NodeId, (GcEpoch, Option<Record>)>,
 }
 
 impl Replies {
@@ -24,7 +24,7 @@ impl Replies {
 
     /// Adds a reply. A second reply from the same node is ignored unless it has a higher GC epoch, which
     /// means that the first one predated a GC round that another replica had completed.
-    pub fn add(&mut self, from: NodeId, record: Option<&Record>, raised: ReapEpoch) {
+    pub fn add(&mut self, from: NodeId, record: Option<&Record>, raised: GcEpoch) {
         let reply = self.records.entry(from).or_insert_with(|| (raised, record.cloned()));
         if reply.0 < raised {
             *reply = (raised, record.cloned());
@@ -169,7 +169,7 @@ mod tests {
         let mut replies = Replies::new(records.len());
         let mut merged: Option<Record> = None;
         for (node, record) in (1_u64..).zip(records) {
-            replies.add(NodeId(node), record.as_ref(), ReapEpoch::default());
+            replies.add(NodeId(node), record.as_ref(), GcEpoch::default());
             if let Some(record) = record {
                 merged = Some(merged.map_or(record.clone(), |merged| merged.merged(record)));
             }
@@ -244,10 +244,10 @@ mod tests {
         let (mut replies, answer, context) = answered(&[Some(both.clone()), Some(both)]);
         assert_eq!(replies.check(&answer, context.as_ref()), None);
         replies = Replies::new(2);
-        replies.add(NodeId(1), Some(&record(&[(1, 1)])), ReapEpoch::default());
-        replies.add(NodeId(2), Some(&record(&[(1, 1)])), ReapEpoch::default());
+        replies.add(NodeId(1), Some(&record(&[(1, 1)])), GcEpoch::default());
+        replies.add(NodeId(2), Some(&record(&[(1, 1)])), GcEpoch::default());
         assert!(replies.check(&answer, context.as_ref()).is_some());
-        replies.add(NodeId(2), None, ReapEpoch::default());
+        replies.add(NodeId(2), None, GcEpoch::default());
         assert!(replies.check(&answer, context.as_ref()).is_some(), "only the first reply counts");
     }
 }

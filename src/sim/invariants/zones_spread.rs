@@ -12,13 +12,13 @@ use starling_check::invariants::{Invariant, Violation};
 /// Checks the zones of each key's replicas, in a cluster with `zones` zones.
 #[must_use]
 pub fn check<'a>(zones: usize, keys: impl IntoIterator<Item = (&'a Bytes, Vec<usize>)>) -> Option<Violation> {
-    keys.into_iter().find_map(|(key, of_owners)| {
-        let (owners, wanted) = (of_owners.len(), zones.min(of_owners.len()));
-        let distinct = of_owners.into_iter().collect::<BTreeSet<_>>().len();
+    keys.into_iter().find_map(|(key, of_replicas)| {
+        let (replicas, wanted) = (of_replicas.len(), zones.min(of_replicas.len()));
+        let distinct = of_replicas.into_iter().collect::<BTreeSet<_>>().len();
         let evidence = || {
             let key = String::from_utf8_lossy(key);
             format!(
-                "the {owners} replicas of {key} are in {distinct} of {zones} zones, but could be in {wanted}"
+                "the {replicas} replicas of {key} are in {distinct} of {zones} zones, but could be in {wanted}"
             )
         };
         (distinct < wanted).then(|| Violation::general(Invariant::ZonesSpread, evidence()))
@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn reports_replicas_that_needlessly_share_a_zone() {
         let key = Bytes::from_static(b"k1");
-        let check_one = |zones, of_owners: &[usize]| check(zones, [(&key, of_owners.to_vec())]);
+        let check_one = |zones, of_replicas: &[usize]| check(zones, [(&key, of_replicas.to_vec())]);
         assert_eq!(check_one(3, &[0, 1, 2]), None);
         assert_eq!(check_one(2, &[0, 1, 1]), None);
         assert_eq!(check_one(4, &[3, 1, 2]), None);

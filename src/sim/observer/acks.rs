@@ -28,7 +28,7 @@ impl Observer {
     pub(super) fn insert_requested(&mut self, host: usize, request: (SessionId, u64), insert: &Insert) {
         let observed = &mut self.hosts[host];
         insert.entries.iter().for_each(|_| observed.expected_writes.asked(insert.operation));
-        observed.inserts.insert(request, insert.w.of(self.owners));
+        observed.inserts.insert(request, insert.w.of(self.replica_count));
     }
 
     /// Checks that enough disks have each committed entry of a bulk insert, whose response names no nodes.
@@ -45,7 +45,7 @@ impl Observer {
             let Some(&key) = self.writes.get(&dot) else { continue };
             let may_have = |host: &&ObservedHost| {
                 host.has_lost_a_disk
-                    || host.damaged_keys.contains(&key)
+                    || host.corrupt_keys.contains(&key)
                     || honest_answers::has(host.on_disk(key), dot, &self.key_writes[key])
             };
             let found = self.hosts.iter().filter(may_have).count();
@@ -60,21 +60,21 @@ impl Observer {
         }
     }
 
-    /// Checks the hosts that a response names as having the write. `owners` are the hosts of the key's
+    /// Checks the hosts that a response names as having the write. `replicas` are the hosts of the key's
     /// replicas.
     pub(in super::super) fn named(
         &mut self,
         now: Moment,
         dot: Dot,
         named: impl Iterator<Item = (usize, Named)>,
-        owners: &[usize],
+        replicas: &[usize],
     ) {
         let Some(&key) = self.writes.get(&dot) else { return };
         let writes_of_key = &self.key_writes[key];
         // Skip machines that have lost their disk or this record. They get the record back from the other
         // replicas.
         let has_all_records =
-            |host: usize| !self.hosts[host].has_lost_a_disk && !self.hosts[host].damaged_keys.contains(&key);
+            |host: usize| !self.hosts[host].has_lost_a_disk && !self.hosts[host].corrupt_keys.contains(&key);
         for (host, named) in named.filter(|(host, _)| has_all_records(*host)) {
             self.acks_checked += 1;
             let held = self.hosts[host].on_disk(key);
@@ -85,9 +85,9 @@ impl Observer {
                 if replica.is_some_and(|replica| replica.delivered.covers(dot)) {
                     return true;
                 }
-                let mut sound_owners = owners.iter().filter(|owner| has_all_records(**owner));
-                sound_owners
-                    .all(|owner| honest_answers::has(self.hosts[*owner].on_disk(key), dot, writes_of_key))
+                let mut sound_replicas = replicas.iter().filter(|replica| has_all_records(**replica));
+                sound_replicas
+                    .all(|replica| honest_answers::has(self.hosts[*replica].on_disk(key), dot, writes_of_key))
             };
             let evidence =
                 honest_answers::check((&host::name(host), named), held, dot, writes_of_key, is_delivered);

@@ -28,20 +28,20 @@ impl Observer {
     }
 
     /// Notes that a stored record is corrupt or missing.
-    pub(in super::super) fn record_damaged(&mut self, host: usize, key: &Bytes) {
+    pub(in super::super) fn record_corrupted(&mut self, host: usize, key: &Bytes) {
         let key = self.number(key);
-        self.hosts[host].damaged_keys.insert(key);
+        self.hosts[host].corrupt_keys.insert(key);
     }
 
     /// Whether a machine's record of the key has ever been corrupt or missing.
-    pub(in super::super) fn is_damaged(&self, host: usize, key: &Bytes) -> bool {
-        self.keys.get(key).is_some_and(|key| self.hosts[host].damaged_keys.contains(key))
+    pub(in super::super) fn is_corrupt(&self, host: usize, key: &Bytes) -> bool {
+        self.keys.get(key).is_some_and(|key| self.hosts[host].corrupt_keys.contains(key))
     }
 
     /// A node drops the corrupt records of a slot. They are gone unless the log still has them.
     pub(super) fn slot_discarded(&mut self, host: usize, ticket: Ticket, slot: Slot) {
         let lost =
-            self.hosts[host].damaged_keys.iter().filter(|key| Slot::of_key(&self.key_names[**key]) == slot);
+            self.hosts[host].corrupt_keys.iter().filter(|key| Slot::of_key(&self.key_names[**key]) == slot);
         let lost: Vec<usize> = lost.copied().collect();
         let requested = lost.into_iter().map(|key| (ticket, key, DiskOperation::DropCorrupt));
         self.hosts[host].pending.extend(requested);
@@ -88,7 +88,7 @@ impl Observer {
             if matches!(
                 requested,
                 DiskOperation::Remove
-                    | DiskOperation::Reap
+                    | DiskOperation::Gc
                     | DiskOperation::Compact
                     | DiskOperation::DropCorrupt
             ) && let Some(replica) = observed.replicas.get_mut(&key)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::id::{NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::id::{GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, ReadAnswer, Request};
 use starling_core::wire::digest_read::Equal;
@@ -112,11 +112,11 @@ impl Reads {
         session: SessionId,
         id: u64,
         request: &Request,
-        owners: usize,
+        replicas: usize,
         now: Moment,
     ) {
         if let Request::Read(read) = request {
-            self.begin(Some((Origin::Client(session, id), &read.key, read.r.of(owners), now)));
+            self.begin(Some((Origin::Client(session, id), &read.key, read.r.of(replicas), now)));
         }
     }
 
@@ -125,11 +125,11 @@ impl Reads {
         node: NodeId,
         request: RequestId,
         ask: &Request,
-        owners: usize,
+        replicas: usize,
         now: Moment,
     ) {
         if let Request::Read(read) = ask {
-            self.begin(Some((Origin::Node(node, request), &read.key, read.r.of(owners), now)));
+            self.begin(Some((Origin::Node(node, request), &read.key, read.r.of(replicas), now)));
         }
     }
 
@@ -173,7 +173,7 @@ impl Reads {
         self.replied = Some(ticket);
         if let Some(active) = self.active.iter_mut().find(|active| active.ticket == Some(ticket)) {
             active.is_unclear |= record.is_some_and(|record| record.format() > 1);
-            active.replies.add(own, record, ReapEpoch::default());
+            active.replies.add(own, record, GcEpoch::default());
             active.own_record = record.cloned();
         }
     }
@@ -194,7 +194,7 @@ impl Reads {
         from: NodeId,
         request: RequestId,
         record: Option<&Record>,
-        raised: ReapEpoch,
+        raised: GcEpoch,
     ) -> Option<Bytes> {
         let active = self.active.iter_mut().find(|active| active.request == Some(request))?;
         // Records with expiries, counters or ballots (formats above 1) are not checked: the result of the

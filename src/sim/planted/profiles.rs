@@ -15,7 +15,7 @@ use starling_core::config::{HintConfig, Limits};
 pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS};
 pub(super) use self::features::*;
 pub(super) use self::ring_changes::{
-    DEPARTURES, FIVE_REPLICAS, REPLICA_CHANGES, RING_CHANGES, RING_COPIES, RING_REAPS, RING_SCHEDULES,
+    DEPARTURES, FIVE_REPLICAS, REPLICA_CHANGES, RING_CHANGES, RING_COPIES, RING_GC, RING_SCHEDULES,
 };
 use super::super::faults::{FaultKind, Swarm};
 use super::super::network::NetworkConditions;
@@ -368,7 +368,7 @@ pub(super) const ATOMIC: Profile = Profile {
 };
 
 /// Tombstones are garbage-collected almost at once, while nodes crash and restart.
-pub(super) const REAPS: Profile = Profile {
+pub(super) const GC_ROUNDS: Profile = Profile {
     description: "crashes and partitions; many deletes, with tombstone GC after a second; 8 keys",
     nodes: Some(4),
     keys: Some(8),
@@ -377,7 +377,7 @@ pub(super) const REAPS: Profile = Profile {
     clients: |clients| {
         calm(clients);
         clients.attempts_max = 1;
-        clients.reap_rest = Duration::from_secs(1);
+        clients.gc_rest = Duration::from_secs(1);
         clients.weights = [30, 20, 20, 0, 30, 0, 0];
     },
     ..SWARM
@@ -399,7 +399,7 @@ pub(super) const ECHOES: Profile = Profile {
         calm(clients);
         clients.think_max = Duration::from_millis(2_000);
         clients.attempts_max = 1;
-        clients.reap_rest = Duration::from_secs(1);
+        clients.gc_rest = Duration::from_secs(1);
         clients.weights = [20, 10, 25, 0, 35, 0, 0];
     },
     ..SWARM
@@ -407,7 +407,7 @@ pub(super) const ECHOES: Profile = Profile {
 
 /// Replicas are unreachable for long enough that other nodes hold hints for them. Once they are back,
 /// tombstones are garbage-collected almost at once.
-pub(super) const REAPED_HINTS: Profile = Profile {
+pub(super) const COLLECTED_HINTS: Profile = Profile {
     description: "links and groups cut off for seconds among 6 nodes; many deletes, with tombstone GC after \
                   a second; hints never rejected as stale; 6 keys",
     nodes: Some(6),
@@ -419,14 +419,14 @@ pub(super) const REAPED_HINTS: Profile = Profile {
         calm(clients);
         clients.think_max = Duration::from_millis(1_000);
         clients.attempts_max = 1;
-        clients.reap_rest = Duration::from_secs(1);
+        clients.gc_rest = Duration::from_secs(1);
         clients.weights = [20, 10, 25, 0, 35, 0, 0];
     },
     ..SWARM
 };
 
 /// Stores lag far behind their logs, and tombstones are garbage-collected almost at once.
-pub(super) const LAGGING_REAPS: Profile = Profile {
+pub(super) const LAGGING_GC: Profile = Profile {
     description: "stores that lag behind their logs; many deletes, with tombstone GC after a second; 4 keys",
     nodes: Some(3),
     keys: Some(4),
@@ -469,7 +469,7 @@ pub(super) const SHORT_CONTEXTS: Profile = Profile {
     faults: |swarm| *swarm = single_faults(&[FaultKind::Crash], 700, 300),
     clients: |clients| {
         calm(clients);
-        clients.reap_rest = Duration::from_secs(1);
+        clients.gc_rest = Duration::from_secs(1);
         clients.limits.context_entries_max = 32;
     },
     ..SWARM
@@ -487,7 +487,7 @@ pub(super) const SMALL_RECORDS: Profile = Profile {
 };
 
 /// Logs are corrupted in the middle, while stores lag far behind them.
-pub(super) const DAMAGED_LOGS: Profile = Profile {
+pub(super) const CORRUPT_LOGS: Profile = Profile {
     description: "crashes, some of which corrupt the log; stores that lag behind their logs; 6 keys",
     nodes: Some(3),
     keys: Some(6),
@@ -563,14 +563,14 @@ pub(super) const HINTS: Profile = Profile {
 };
 
 /// Many deletes while replicas are down. The run waits for tombstone GC at the end.
-pub(super) const REAPS_IN_THE_END: Profile = Profile {
+pub(super) const GC_IN_THE_END: Profile = Profile {
     description: "partitions and crashes of several seconds among 6 nodes; many deletes, with tombstone GC \
                   after a second; 40 keys",
     keys: Some(40),
     clients: |clients| {
         (HINTS.clients)(clients);
-        clients.awaits_reaps = true;
-        clients.reap_rest = Duration::from_secs(1);
+        clients.awaits_gc_rounds = true;
+        clients.gc_rest = Duration::from_secs(1);
         clients.weights = [20, 10, 20, 0, 50, 0, 0];
     },
     ..HINTS
@@ -621,6 +621,6 @@ fn calm(clients: &mut Clients) {
         (None, false, false, false);
     (clients.lister, clients.expirer, clients.adder, clients.swappers) = (false, false, false, false);
     clients.atomic_clients = false;
-    clients.awaits_reaps = false;
+    clients.awaits_gc_rounds = false;
     clients.weights = [40, 30, 10, 5, 5, 0, 0];
 }

@@ -10,7 +10,7 @@ use super::super::workload::Task;
 use super::{Content, MAJORITY, Roles, Step, Trigger};
 
 /// The replicas garbage-collect a tombstone, one of them crashes meanwhile, and the key is recreated.
-pub(super) fn reap_and_recreate(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+pub(super) fn collect_and_recreate(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![
         Step::Request(0, Task::PutBlind(MAJORITY), vec![a]),
@@ -19,7 +19,7 @@ pub(super) fn reap_and_recreate(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
         Step::Await(Trigger::Answered(1)),
         Step::Request(1, Task::Delete(MAJORITY), vec![b, c]),
         Step::Await(Trigger::Answered(1)),
-        Step::Await(Trigger::Reaped(if rng.chance(500) { a } else { b })),
+        Step::Await(Trigger::Collected(if rng.chance(500) { a } else { b })),
     ];
     if rng.chance(700) {
         steps.extend([
@@ -63,7 +63,7 @@ pub(super) fn late_hint(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 }
 
 /// A replica loses its disk. As soon as it has rebuilt, one of the replicas that it copied from crashes.
-pub(super) fn rebuilt_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+pub(super) fn rebuilt_replica(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let mut steps = vec![
         Step::Request(0, Task::PutBlind(Level::All), vec![a]),
@@ -82,7 +82,7 @@ pub(super) fn rebuilt_owner(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
 /// rebuilds from replicas that are missing the write. A third replica then receives the write, and a client
 /// reads from the three replicas that do not have it.
 pub(super) fn acknowledged_and_lost(roles: &Roles, _: &mut Rng) -> Vec<Step> {
-    let &[a, b, c, d, e] = &roles.owners[..] else { return Vec::new() };
+    let &[a, b, c, d, e] = &roles.replicas[..] else { return Vec::new() };
     vec![
         Step::Lose(Content::Write, vec![c, d, e]),
         Step::Request(0, Task::PutBlind(MAJORITY), vec![a]),

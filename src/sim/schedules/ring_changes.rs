@@ -35,7 +35,7 @@ pub(super) fn write_after_the_copying(roles: &Roles, rng: &mut Rng) -> Vec<Step>
 
 /// A replica leaves, and two old replicas do not learn that the change has finished. One client writes to the
 /// new replicas, and another reads from the old ones.
-pub(super) fn former_owners_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
+pub(super) fn former_replicas_stay_behind(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = roles.three();
     let others: Vec<usize> = roles.others.iter().copied().chain([c]).collect();
     vec![
@@ -126,9 +126,9 @@ pub(super) fn voter_comes_back_from_a_copy(roles: &Roles, rng: &mut Rng) -> Vec<
 /// before or during the change, and anti-entropy does not repair it. After the change, those replicas are
 /// partitioned from the rest and serve a read.
 pub(super) fn write_while_the_count_changes(roles: &Roles, rng: &mut Rng) -> Vec<Step> {
-    let hosts = [roles.owners.as_slice(), &roles.others].concat();
+    let hosts = [roles.replicas.as_slice(), &roles.others].concat();
     let (first_two, rest) = hosts.split_at(2);
-    let (count, reached, missed) = match roles.owners.len() {
+    let (count, reached, missed) = match roles.replicas.len() {
         3 => (rng.between(5, 7) as u8, first_two, rest),
         _ => (3, rest, first_two),
     };

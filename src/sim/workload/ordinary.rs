@@ -133,7 +133,7 @@ impl Ordinary {
             self.sim
                 .history()
                 .final_reads
-                .insert(key.clone(), FinalReads { read: index, owners: Vec::new() });
+                .insert(key.clone(), FinalReads { read: index, replicas: Vec::new() });
         }
         self.end(Ending::Answered(seen));
         true
@@ -193,13 +193,13 @@ impl Ordinary {
         let read = self.begin(key, Action::Compare);
         while self.must_succeed_by.is_some_and(|deadline| self.sim.now() < deadline) {
             if let Ok(explanation) = self.sim.client.explain(key).await {
-                let replicas = explanation.replicas.into_iter();
-                let owners: Vec<_> = replicas.map(|replica| (replica.node, replica.record.ok())).collect();
+                let views = explanation.replicas.into_iter();
+                let replicas: Vec<_> = views.map(|replica| (replica.node, replica.record.ok())).collect();
                 let mut history = self.sim.history();
-                let is_equal = history.owners_since(self.sim.now()).any(|count| count == owners.len())
-                    && owners.iter().all(|(_, record)| record.is_some() && *record == owners[0].1);
+                let is_equal = history.replicas_since(self.sim.now()).any(|count| count == replicas.len())
+                    && replicas.iter().all(|(_, record)| record.is_some() && *record == replicas[0].1);
                 let reads = history.final_reads.entry(key.clone());
-                reads.or_insert(FinalReads { read, owners: Vec::new() }).owners = owners;
+                reads.or_insert(FinalReads { read, replicas: Vec::new() }).replicas = replicas;
                 drop(history);
                 if is_equal {
                     self.end(Ending::Equal);

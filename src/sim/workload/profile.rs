@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_core::config::{HintConfig, Limits, NodeConfig, ReapConfig};
+use starling_core::config::{GcConfig, HintConfig, Limits, NodeConfig};
 use starling_core::rng::Rng;
 
 use super::crowded_slots;
@@ -37,7 +37,7 @@ pub(crate) struct Profile {
     pub(crate) requests_max: usize,
     /// How long a key must be idle before its tombstone can be garbage-collected. Some seeds use the shortest
     /// time for which retries are still safe.
-    pub(crate) reap_rest: Duration,
+    pub(crate) gc_rest: Duration,
     /// The limit on hint bytes per node. Very low for some seeds.
     pub(crate) hint_bytes_max: u64,
     /// The deadline, including all retries, for an operation in the core: the majority of nodes that heals
@@ -69,13 +69,13 @@ pub(crate) struct Profile {
     /// Whether the clients that use all features on shared keys run.
     pub(crate) sharers: bool,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
-    pub(crate) awaits_reaps: bool,
+    pub(crate) awaits_gc_rounds: bool,
     /// Whether faults are aimed at the keys in use.
     pub(crate) is_aimed: bool,
 }
 
 /// The fraction of seeds that wait for tombstone GC.
-const REAPS_AWAITED_PER_MILLE: u32 = 100;
+const GC_AWAITED_PER_MILLE: u32 = 100;
 
 /// The fraction of seeds that run the clients of any given feature.
 const FEATURE_PER_MILLE: u32 = 150;
@@ -115,7 +115,7 @@ impl Profile {
             ],
             limits: Limits::default(),
             requests_max: NODE_REQUESTS_MAX,
-            reap_rest: Duration::from_secs([10, 10, 62][rng.index(3)]),
+            gc_rest: Duration::from_secs([10, 10, 62][rng.index(3)]),
             hint_bytes_max: HintConfig::default().bytes_max,
             core_deadline: CORE_DEADLINE,
             page_keys: None,
@@ -130,7 +130,7 @@ impl Profile {
             inserter: false,
             direct_reader: false,
             sharers: false,
-            awaits_reaps: false,
+            awaits_gc_rounds: false,
             is_aimed: false,
         };
         if rng.chance(150) {
@@ -152,7 +152,7 @@ impl Profile {
     /// Adds the choices that use independent random streams, and so do not affect the other draws.
     pub(crate) fn with_own_draws(self, seed: u64) -> Profile {
         let mut rng = Rng::from_number(seed ^ STREAM);
-        let awaits_reaps = rng.chance(REAPS_AWAITED_PER_MILLE);
+        let awaits_gc_rounds = rng.chance(GC_AWAITED_PER_MILLE);
         let [lister, expirer, adder, swappers, watcher, inserter, direct_reader, sharers] =
             [(); 8].map(|()| rng.chance(FEATURE_PER_MILLE));
         Profile {
@@ -167,7 +167,7 @@ impl Profile {
             inserter,
             direct_reader,
             sharers,
-            awaits_reaps,
+            awaits_gc_rounds,
             ..self
         }
     }
@@ -178,7 +178,7 @@ impl Profile {
         self.weights[4..6].fill(8);
         Profile {
             keys: self.keys.min(12),
-            reap_rest: Duration::from_secs(2),
+            gc_rest: Duration::from_secs(2),
             is_aimed: true,
             lister: true,
             expirer: true,
@@ -201,7 +201,7 @@ impl Profile {
         Profile {
             limits: Limits::default(),
             requests_max: NODE_REQUESTS_MAX,
-            reap_rest: ReapConfig::default().rest,
+            gc_rest: GcConfig::default().rest,
             hint_bytes_max: HintConfig::default().bytes_max,
             ..self
         }
@@ -211,7 +211,7 @@ impl Profile {
     pub(crate) fn bound(&self, config: &mut NodeConfig) {
         config.limits = self.limits;
         config.replication.requests_max = self.requests_max;
-        config.reap = ReapConfig { sweep: Duration::from_secs(120), rest: self.reap_rest };
+        config.gc = GcConfig { sweep: Duration::from_secs(120), rest: self.gc_rest };
         config.hints.bytes_max = self.hint_bytes_max;
         config.hints.bytes_per_target_max = self.hint_bytes_max / 2;
     }

@@ -12,10 +12,10 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::version::RingStage;
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::client::Request;
-use starling_core::wire::exchange::Exchange;
+use starling_core::wire::gc::GcMessage;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::Reap;
 use starling_core::wire::ring::RingMessage;
 use starling_protocol::output::Notice;
 
@@ -82,16 +82,16 @@ enum Traffic {
 impl Traffic {
     fn of(message: &PeerMessage) -> Option<Traffic> {
         Some(match message {
-            PeerMessage::Replicate { .. } | PeerMessage::Exchange(Exchange::Records { .. }) => {
+            PeerMessage::Replicate { .. } | PeerMessage::AntiEntropy(AntiEntropyMessage::Records { .. }) => {
                 Traffic::Records
             }
-            PeerMessage::Exchange(Exchange::PulledRecords { .. }) => Traffic::Copies,
+            PeerMessage::AntiEntropy(AntiEntropyMessage::PulledRecords { .. }) => Traffic::Copies,
             PeerMessage::Ring(RingMessage::Progress { .. }) => Traffic::Progress,
             PeerMessage::Ring(
                 RingMessage::Versions { .. } | RingMessage::Deltas { .. } | RingMessage::Snapshot { .. },
             ) => Traffic::Versions,
             PeerMessage::Ring(RingMessage::Offer { .. }) => Traffic::Offers,
-            PeerMessage::Reap(Reap::Commit { .. }) => Traffic::Commits,
+            PeerMessage::Gc(GcMessage::Commit { .. }) => Traffic::Commits,
             PeerMessage::Forward { ask: Request::Write(_), .. } => Traffic::Attempts,
             _ => return None,
         })
@@ -203,7 +203,7 @@ impl Aim {
 
     /// Keeps a GC round open on a replica that is about to agree to it.
     pub(super) fn on_message(&mut self, cluster: &mut Cluster, to: usize, message: &PeerMessage) {
-        if matches!(message, PeerMessage::Reap(Reap::Propose { .. }))
+        if matches!(message, PeerMessage::Gc(GcMessage::Propose { .. }))
             && is_active(cluster)
             && !self.holds.iter().any(|hold| hold.traffic == Traffic::Commits && hold.to == Some(to))
             && self.rng.chance(600)

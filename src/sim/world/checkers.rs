@@ -5,8 +5,8 @@ use starling_core::causality::{Change, Dot, OperationId};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::client::{Answer, Request, Written};
-use starling_core::wire::exchange::Exchange;
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -76,7 +76,7 @@ impl Checkers {
             if let Input::Client { request: Request::Write(write), .. } = input {
                 self.forward_counts.requested(write);
             }
-            self.observer.set_owners(view.fewest_owners());
+            self.observer.set_replica_count(view.fewest_replicas());
         }
         self.violations.extend(node.ring().and_then(|ring| self.rings.check(index, ring)));
         self.observer.input(index, now, input, &mut self.dots);
@@ -142,7 +142,7 @@ impl Checkers {
         let Checkers { dots, violations, forward_counts, observer, .. } = self;
         match message {
             PeerMessage::Replicate { key, record, .. } => violations.extend(dots.passed(key, record)),
-            PeerMessage::Exchange(Exchange::Records { items, .. }) => {
+            PeerMessage::AntiEntropy(AntiEntropyMessage::Records { items, .. }) => {
                 violations.extend(items.iter().filter_map(|item| dots.passed(&item.key, &item.record)));
             }
             PeerMessage::Insert(InsertMessage::Replicate { records, .. }) => {
@@ -184,7 +184,7 @@ impl Checkers {
         };
         // Skip nodes that have since given up the slot, because they may have handed the write over and
         // removed it.
-        let acks = hosts.indexes_of(acks.iter().filter(|node| newest.slot(slot).is_owner(**node)));
+        let acks = hosts.indexes_of(acks.iter().filter(|node| newest.slot(slot).is_replica(**node)));
         let acks = acks.into_iter().map(|host| (host, Named::Ack));
         let hinted = hosts.indexes_of(hinted).into_iter().map(|host| (host, Named::Hinted));
         self.observer.named(now, *dot, acks.chain(hinted), &hosts.indexes_of(newest.slot(slot).read_set()));
@@ -213,7 +213,7 @@ impl Checkers {
             }
             _ => None,
         };
-        let is_replica = removal.as_ref().is_some_and(|(_, view, id)| view.is_owner(*id));
+        let is_replica = removal.as_ref().is_some_and(|(_, view, id)| view.is_replica(*id));
         self.observer.disk_requested(index, now, ticket, request, is_replica);
         if let Some((slot, view, _)) = removal.filter(|_| !is_replica)
             && let Some(newest) = hosts.newest_view()
@@ -221,7 +221,7 @@ impl Checkers {
             // The record is a hint. Check only the nodes that are still replicas. If the hint holder has an
             // old ring, it may have been acknowledged by a former replica that has since handed its records
             // over.
-            let is_current = |id: &&NodeId| newest.slot(slot).is_owner(**id);
+            let is_current = |id: &&NodeId| newest.slot(slot).is_replica(**id);
             let replicas = hosts.indexes_of(view.read_set().iter().filter(is_current));
             self.observer.hint_removal_requested(index, ticket, replicas);
         }

@@ -131,7 +131,7 @@ pub(super) fn keys_to_serve(cluster: &mut Cluster, workload: &Workload, core: &[
             hosts.index_of(**id).is_some_and(|at| core.contains(&at) && hosts.is_readable(at, slot))
         };
         let mut sets = view.slot(slot).quorum_sets();
-        sets.all(|owners| owners.iter().filter(is_inside).count() > owners.len() / 2)
+        sets.all(|replicas| replicas.iter().filter(is_inside).count() > replicas.len() / 2)
     };
     let mut keys: Vec<Bytes> = workload.keys().into_iter().filter(has_majority).collect();
     cluster.rng.shuffle(&mut keys);

@@ -8,8 +8,8 @@ use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::Request;
+use starling_core::wire::gc::GcMessage;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::Reap;
 use starling_protocol::input::Input;
 use starling_protocol::slots::table::RecoveryStage;
 
@@ -62,10 +62,10 @@ impl CoverageMeter {
             | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => {
                 self.on_request(cluster, host, request);
             }
-            Input::Peer { message: PeerMessage::Reap(Reap::Propose { slot, .. }), .. } => {
+            Input::Peer { message: PeerMessage::Gc(GcMessage::Propose { slot, .. }), .. } => {
                 self.rounds.insert((*slot, host), cluster.now());
             }
-            Input::Peer { message: PeerMessage::Reap(Reap::Commit { slot, .. }), .. } => {
+            Input::Peer { message: PeerMessage::Gc(GcMessage::Commit { slot, .. }), .. } => {
                 self.rounds.remove(&(*slot, host));
             }
             _ => {}
@@ -110,7 +110,9 @@ impl CoverageMeter {
         let replicas = view.slot(slot).read_set().iter().filter_map(|node| hosts.index_of(*node));
         let mut running = replicas.filter_map(|host| Some((host, hosts[host].node()?)));
         Some(match state {
-            FragileState::Joint => view.is_joint() && view.next_owners(slot) != view.ring().owners(slot),
+            FragileState::Joint => {
+                view.is_joint() && view.next_replicas(slot) != view.ring().replicas_of(slot)
+            }
             FragileState::Handover => {
                 let former = facts.replicas.iter().filter(|node| !view.is_holder(**node, slot));
                 former
@@ -126,7 +128,7 @@ impl CoverageMeter {
                 since + MARGIN < now && running.clone().any(|(host, _)| lacks(host))
             }),
             FragileState::Corrupt => {
-                running.any(|(host, _)| hosts[host].disk.is_rotten() && observer.is_damaged(host, key))
+                running.any(|(host, _)| hosts[host].disk.is_rotten() && observer.is_corrupt(host, key))
             }
             FragileState::GcRound => running
                 .any(|(host, _)| self.rounds.get(&(slot, host)).is_some_and(|at| now < *at + ROUND_MAX)),

@@ -81,7 +81,7 @@ impl DiskFaults {
     /// Flips a bit in the middle of a stopped host's log. Returns whether the log is now corrupt.
     pub(super) fn corrupt_log(&mut self, cluster: &mut Cluster, index: usize) -> bool {
         let host = &mut cluster.hosts[index];
-        let is_corrupt = host.process.is_none() && host.disk.damage_log(&mut cluster.rng);
+        let is_corrupt = host.process.is_none() && host.disk.corrupt_log(&mut cluster.rng);
         if is_corrupt {
             self.corrupt_logs.insert(index);
             cluster.note(|| format!("the log of {} is corrupted", host::name(index)));
@@ -97,7 +97,7 @@ impl DiskFaults {
             cluster
                 .note(|| format!("the store of {} will lose a record at the next start", host::name(index)));
         } else if let Some((slot, key)) = pick_record(cluster, index) {
-            cluster.hosts[index].disk.damage(slot, &key);
+            cluster.hosts[index].disk.corrupt(slot, &key);
             record_destroyed(cluster, index, slot, &key, "is corrupted");
         }
     }
@@ -147,7 +147,7 @@ pub(super) fn corrupt_record(cluster: &mut Cluster, index: usize, key: &Bytes) -
     // Flush first. If the log still had an unflushed copy of the record, that copy would overwrite the
     // corruption.
     disk.catch_up()?;
-    disk.damage(slot, key);
+    disk.corrupt(slot, key);
     if !disk.is_rotten() {
         return Err(format!("the disk of {} has no record of this key", host::name(index)));
     }
@@ -171,7 +171,7 @@ pub(super) fn corrupt_any_record(cluster: &mut Cluster, index: usize, key: &Byte
 
 /// Reports a corrupt or missing record, and schedules a scrub that will find it.
 fn record_destroyed(cluster: &mut Cluster, index: usize, slot: Slot, key: &Bytes, what: &str) {
-    cluster.checkers.observer.record_damaged(index, key);
+    cluster.checkers.observer.record_corrupted(index, key);
     cluster.note(|| {
         let key = String::from_utf8_lossy(key);
         format!("the record of {key} (slot {slot}) on {} {what}", host::name(index))

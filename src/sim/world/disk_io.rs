@@ -45,7 +45,7 @@ pub(super) fn observe_reply(cluster: &mut Cluster, index: usize, reply: &DiskRep
         DiskReply::Compared { lsn, ticket, .. } => (b'c', lsn.0 << 32 | ticket.0),
         DiskReply::MetaApplied { lsn, .. } => (b'm', lsn.0),
         DiskReply::CorruptDropped { ticket, .. } => (b'M', ticket.0),
-        DiskReply::DamageFound { slots, .. } => (b'D', slots.len() as u64),
+        DiskReply::CorruptionFound { slots, .. } => (b'D', slots.len() as u64),
         DiskReply::Durable { through } => (b'd', through.0),
     };
     cluster.hash_event(kind, index, number);

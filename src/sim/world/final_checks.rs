@@ -55,7 +55,7 @@ pub(super) fn run(world: &mut World) {
 
 /// Whether the run waits for tombstone GC to finish.
 pub(super) fn awaits_gc(world: &World) -> bool {
-    world.clients.workload.profile.awaits_reaps && world.clients.workload.history().retries_are_exact
+    world.clients.workload.profile.awaits_gc_rounds && world.clients.workload.history().retries_are_exact
 }
 
 /// The keys on each node's disk that the node neither replicates nor tracks as hints.

@@ -142,8 +142,9 @@ pub(super) fn await_idle_anti_entropy(world: &mut World) {
     let versions = |world: &World| -> Vec<Option<RingVersion>> {
         world.cluster.hosts.iter().map(|host| Some(host.node()?.ring()?.version())).collect()
     };
-    let sent =
-        |world: &World| world.cluster.hosts.nodes().map(|node| node.exchanges().keys_sent).sum::<u64>();
+    let sent = |world: &World| {
+        world.cluster.hosts.nodes().map(|node| node.antientropy_counts().keys_sent).sum::<u64>()
+    };
     while world.cluster.is_ok() {
         poll(world, CONVERGENCE_MAX, COMPARE_EVERY, check_disks_equal);
         world.run_for(SESSIONS_END_MAX);

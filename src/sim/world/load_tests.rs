@@ -153,7 +153,7 @@ fn worst_request(nodes: u16, host: usize, failure: Failure, bug: Option<Planted>
 /// By default, only the first replica of the hot key fails, which is the worst case.
 fn assert_unnoticed(nodes: u16) {
     let hosts = Load::new(1, nodes).world.cluster.hosts;
-    let first = hosts.indexes_of(hosts.first_view().unwrap().ring().owners_of_key(b"hot"))[0];
+    let first = hosts.indexes_of(hosts.first_view().unwrap().ring().replicas_of_key(b"hot"))[0];
     let failing =
         (0..nodes.into()).filter(|host| *host == first || std::env::var_os("STARLING_EVERY_NODE").is_some());
     let cases = failing.flat_map(|host| FAILURES.map(|failure| (host, failure)));

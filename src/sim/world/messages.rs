@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::id::NodeId;
-use starling_core::wire::exchange::Exchange;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::peer::PeerMessage;
 
 use super::cluster::Cluster;
@@ -90,7 +90,9 @@ impl Connections {
                 | PeerMessage::Fetched { .. }
                 | PeerMessage::Equal(_)
                 | PeerMessage::Insert(_)
-                | PeerMessage::Exchange(Exchange::Records { .. } | Exchange::PulledRecords { .. })
+                | PeerMessage::AntiEntropy(
+                    AntiEntropyMessage::Records { .. } | AntiEntropyMessage::PulledRecords { .. }
+                )
         );
         if !carries_records || !cluster.in_safety_phase {
             return None;

@@ -128,7 +128,7 @@ pub(super) fn handle_notice(
         Notice::Ring(ring) => return Some(Trigger::of_stage(index, ring.stage())),
         Notice::Health { .. }
         | Notice::Trouble(_)
-        | Notice::DamageFound { .. }
+        | Notice::CorruptionFound { .. }
         | Notice::Rebuilding { .. } => {}
     }
     None

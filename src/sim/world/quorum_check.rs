@@ -92,7 +92,7 @@ fn latest_writes(history: &History) -> BTreeMap<&Bytes, (Moment, Committed)> {
 fn quorum_without(cluster: &mut Cluster, key: &Bytes, write: Committed) -> Option<Vec<String>> {
     let (slot, observer) = (Slot::of_key(key), &cluster.checkers.observer);
     let is_collected = match write {
-        Committed::Dot(dot) => observer.is_reaped(key, dot),
+        Committed::Dot(dot) => observer.is_collected(key, dot),
         Committed::Version(_) => observer.has_had_gc_round(slot),
     };
     let mut lacking = Vec::new();
@@ -105,7 +105,7 @@ fn quorum_without(cluster: &mut Cluster, key: &Bytes, write: Committed) -> Optio
             continue;
         };
         // A disk that has a corrupt record refuses to read it.
-        if !view.slot(slot).is_owner(id) || host.disk.is_rotten() {
+        if !view.slot(slot).is_replica(id) || host.disk.is_rotten() {
             continue;
         }
         if !matches!(host.disk.look(slot, key), Some(Stored::Present(record)) if write.is_in(&record)) {

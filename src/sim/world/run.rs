@@ -64,7 +64,7 @@ fn liveness_phase(world: &mut World) {
     world.heal();
     // Nodes that cannot agree on the time neither read values with a TTL nor collect tombstones.
     let profile = &world.clients.workload.profile;
-    if profile.has_ttls() || profile.awaits_reaps || world.cluster.rng.chance(500) {
+    if profile.has_ttls() || profile.awaits_gc_rounds || world.cluster.rng.chance(500) {
         clock_faults::correct(&mut world.cluster);
     }
     liveness::await_service(world, RECOVERY_MAX, "after healing");
@@ -112,11 +112,11 @@ fn liveness_phase(world: &mut World) {
 
 /// Checks the clients' history, and summarises the run.
 pub(super) fn report(world: World, options: &Options) -> Report {
-    let has_awaited_reaps = final_checks::awaits_gc(&world);
+    let has_awaited_gc_rounds = final_checks::awaits_gc(&world);
     let World { cluster, clients, nemesis, coverage, .. } = world;
     let observer = &cluster.checkers.observer;
     let mut history = std::mem::take(&mut *clients.workload.history());
-    history.reaped = Some(observer.reaped());
+    history.collected = Some(observer.collected());
     history.clock_error = cluster.swarm.clock_error_within(cluster.now().since(Moment::default()));
     history.lost_disks = cluster.lost_disks;
 
@@ -149,7 +149,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
         hint_removals: observer.hint_removals(),
         named_nodes: observer.acks_checked(),
         zombies: injected.iter().filter(|fault| fault.kind == FaultKind::Zombie).count() as u64,
-        has_awaited_reaps,
+        has_awaited_gc_rounds,
     };
     Report {
         checked: check_counts::count(&history, &seen),

@@ -95,10 +95,10 @@ impl SimTarget {
         world.cluster.hosts.are_scripted = true;
         // A node whose directory is moved aside should come back quickly, whatever the seed.
         world.cluster.swarm.span_max = Duration::from_secs(1);
-        let founders = usize::from(scenario.nodes);
+        let initial_members = usize::from(scenario.nodes);
         let zones = scenario.initial_zones();
         for (index, host) in world.cluster.hosts.iter_mut().enumerate() {
-            host.config.found = (index < founders).then_some(scenario.nodes);
+            host.config.found = (index < initial_members).then_some(scenario.nodes);
             host.config.zone = zones.of(&host::name(index)).cloned().unwrap_or_default();
         }
         SimTarget {
@@ -220,7 +220,7 @@ impl ScenarioTarget for SimTarget {
         self.world.cluster.now().since(self.began)
     }
 
-    fn owners(&mut self, key: &[u8]) -> Vec<NodeId> {
+    fn replicas_of(&mut self, key: &[u8]) -> Vec<NodeId> {
         let view = self.world.cluster.hosts.first_view();
         view.map(|view| view.slot(Slot::of_key(key)).read_set().to_vec()).unwrap_or_default()
     }
@@ -311,7 +311,7 @@ impl ScenarioTarget for SimTarget {
                         }
                         DiskState::Hung => self.world.cluster.hosts[host].has_hung_disk = true,
                         DiskState::Well => self.disk_is_well(host)?,
-                        DiskState::Damaged => {
+                        DiskState::Corrupt => {
                             if !self.world.disk_faults.corrupt_log(&mut self.world.cluster, host) {
                                 let name = host::name(host);
                                 return Err(format!(
@@ -349,12 +349,12 @@ impl ScenarioTarget for SimTarget {
     }
 
     fn send(&mut self, number: usize, request: TargetRequest) {
-        let owners = self.owners(request.operation.key());
+        let replicas = self.replicas_of(request.operation.key());
         let (via, hosts) = (self.hosts(request.via.as_slice()), &self.world.cluster.hosts);
-        let seeds = via.into_iter().chain(hosts.indexes_of(&owners)).chain(0..hosts.len()).collect();
+        let seeds = via.into_iter().chain(hosts.indexes_of(&replicas)).chain(0..hosts.len()).collect();
         let mut connector = self.world.clients.workload.connector(Plan {
             // Trying the replicas in ring order makes the coordinator predictable.
-            route: Route::InOrder(owners),
+            route: Route::InOrder(replicas),
             via: request.via.clone().and_then(|name| Name::new(name).ok()),
             ..Plan::new(number, seeds, Deadlines::default().patience, request.deadline)
         });
@@ -378,9 +378,9 @@ impl ScenarioTarget for SimTarget {
         self.replies.borrow_mut().pop_front()
     }
 
-    fn contents(&mut self, key: &[u8], owners: &[NodeId]) -> Option<Vec<ReplicaContent>> {
+    fn contents(&mut self, key: &[u8], replicas: &[NodeId]) -> Option<Vec<ReplicaContent>> {
         let (slot, key) = (Slot::of_key(key), Bytes::copy_from_slice(key));
-        let hosts = self.world.cluster.hosts.indexes_of(owners);
+        let hosts = self.world.cluster.hosts.indexes_of(replicas);
         let held = |host: usize| match self.world.cluster.hosts[host].disk.look(slot, &key) {
             Some(Stored::Present(record)) => clients::content_of(Some(&record)),
             Some(_) => ReplicaContent::Nothing,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;
-use starling_core::wire::exchange::Exchange;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
 use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
@@ -18,7 +18,7 @@ use crate::host;
 use crate::hosts::Hosts;
 use crate::network::Network;
 use crate::schedules::{
-    Content, OWNERS_MIN, REPLICA_SCHEDULES, RING_SCHEDULES, RING_SCHEDULES_WITH_COPIES, Roles, SCHEDULES,
+    Content, REPLICA_SCHEDULES, REPLICAS_MIN, RING_SCHEDULES, RING_SCHEDULES_WITH_COPIES, Roles, SCHEDULES,
     SCHEDULES_OF_FIVE, Step, Trigger,
 };
 use crate::trace;
@@ -28,7 +28,7 @@ use crate::workload::Workload;
 const RING_SCHEDULES_PER_MILLE: u32 = 700;
 
 /// The fraction of schedules that need five replicas, if the key has that many.
-const FIVE_OWNERS_PER_MILLE: u32 = 100;
+const FIVE_REPLICAS_PER_MILLE: u32 = 100;
 
 /// How long a schedule waits for a trigger.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,12 +88,12 @@ impl ScheduleRunner {
         }
         let schedules = match (is_about_the_ring, swarm.kinds.contains(&FaultKind::Backup)) {
             (true, _) if swarm.replicas_min.is_some() && rng.chance(700) => {
-                roles.owners = replica_hosts(hosts, &key);
+                roles.replicas = replica_hosts(hosts, &key);
                 &REPLICA_SCHEDULES[..]
             }
             (true, true) => &RING_SCHEDULES_WITH_COPIES[..],
             (true, false) => &RING_SCHEDULES[..],
-            (false, _) if roles.owners.len() == 5 && rng.chance(FIVE_OWNERS_PER_MILLE) => {
+            (false, _) if roles.replicas.len() == 5 && rng.chance(FIVE_REPLICAS_PER_MILLE) => {
                 &SCHEDULES_OF_FIVE[..]
             }
             (false, _) => &SCHEDULES[..],
@@ -153,7 +153,7 @@ impl ScheduleRunner {
     pub(super) fn wait_for(&mut self, cluster: &mut Cluster, trigger: Trigger) {
         self.trigger = Some(trigger);
         let timeout = match trigger {
-            Trigger::Reaped(_) | Trigger::Rebuilt(_) => LONG_TRIGGER_TIMEOUT,
+            Trigger::Collected(_) | Trigger::Rebuilt(_) => LONG_TRIGGER_TIMEOUT,
             Trigger::Prepares(_) | Trigger::Joint(_) | Trigger::Changed(_) => RING_TRIGGER_TIMEOUT,
             _ => TRIGGER_TIMEOUT,
         };
@@ -208,7 +208,7 @@ impl ScheduleRunner {
                 RingMessage::Versions { .. } | RingMessage::Deltas { .. } | RingMessage::Snapshot { .. },
             ) => Content::Ring,
             PeerMessage::Replicate { .. } => Content::Write,
-            PeerMessage::Exchange(Exchange::Records { .. }) => Content::Repair,
+            PeerMessage::AntiEntropy(AntiEntropyMessage::Records { .. }) => Content::Repair,
             _ => return false,
         };
         self.losses.iter().any(|(lost, hosts)| *lost == content && hosts.contains(&to))
@@ -250,7 +250,7 @@ impl ScheduleRunner {
                 self.tickets.remove(&(index, *ticket)).then_some(Trigger::Applied(index))
             }
             DiskReply::Removed { ticket, .. } => {
-                self.tickets.remove(&(index, *ticket)).then_some(Trigger::Reaped(index))
+                self.tickets.remove(&(index, *ticket)).then_some(Trigger::Collected(index))
             }
             DiskReply::MetaApplied { .. } => Some(Trigger::MetaApplied(index)),
             DiskReply::Durable { .. } => Some(Trigger::Durable(index)),
@@ -263,7 +263,7 @@ impl ScheduleRunner {
             | DiskReply::ReadMany { .. }
             | DiskReply::Compared { .. }
             | DiskReply::CorruptDropped { .. }
-            | DiskReply::DamageFound { .. } => None,
+            | DiskReply::CorruptionFound { .. } => None,
         }
     }
 }
@@ -281,14 +281,14 @@ fn fallback_hosts(hosts: &Hosts, key: &Bytes) -> Vec<usize> {
 
 /// A key's replicas and the other hosts, each in random order. `None` if there are too few replicas.
 fn draw_roles(cluster: &mut Cluster, key: &Bytes) -> Option<Roles> {
-    let mut owners = replica_hosts(&cluster.hosts, key);
-    if owners.len() < OWNERS_MIN {
+    let mut replicas = replica_hosts(&cluster.hosts, key);
+    if replicas.len() < REPLICAS_MIN {
         return None;
     }
-    cluster.rng.shuffle(&mut owners);
-    let mut others: Vec<usize> = (0..cluster.hosts.len()).filter(|host| !owners.contains(host)).collect();
+    cluster.rng.shuffle(&mut replicas);
+    let mut others: Vec<usize> = (0..cluster.hosts.len()).filter(|host| !replicas.contains(host)).collect();
     cluster.rng.shuffle(&mut others);
-    Some(Roles { owners, others })
+    Some(Roles { replicas, others })
 }
 
 /// Ends a host's pause, if it is paused.

@@ -19,7 +19,7 @@ use crate::faults::FaultKind;
 use crate::faults::Swarm;
 use crate::host::{self, Host};
 use crate::hosts::Hosts;
-use crate::layout::{FOUNDERS_MAX, Layout};
+use crate::layout::{INITIAL_MEMBERS_MAX, Layout};
 use crate::network::Network;
 use crate::observer::Observer;
 use crate::options::Options;
@@ -36,7 +36,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     let swarm = Swarm::draw(&mut rng.fork(), options.faults.as_ref());
     #[cfg(test)]
     let swarm = planted.tune_faults(swarm);
-    let swarm = Swarm { grows: layout.nodes() > FOUNDERS_MAX, ..swarm };
+    let swarm = Swarm { grows: layout.nodes() > INITIAL_MEMBERS_MAX, ..swarm };
     let layout = if swarm.changes_ring() { layout.with_newcomers(options.seed) } else { layout };
     let nemesis = Nemesis::new(rng.fork());
 
@@ -83,17 +83,18 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     });
     let hosts = Hosts::new(hosts.collect(), layout.zones());
     let history = History {
-        owners: layout.owners(),
-        owners_change: swarm.changes_ring(),
+        replicas: layout.replica_count(),
+        replicas_change: swarm.changes_ring(),
         retries_are_exact: swarm.clocks_agree_within(40_000) && !steps,
         clocks_diverge,
         clocks_are_skewed: !swarm.clocks_agree_within(CLOCK_SKEW_MAX.as_millis() as u64),
         ..History::default()
     };
-    let owners_max = swarm.replicas_min.map_or(layout.owners(), |_| hosts.len().min(Replicas::MAX.into()));
+    let replicas_max =
+        swarm.replicas_min.map_or(layout.replica_count(), |_| hosts.len().min(Replicas::MAX.into()));
     let cluster = Cluster {
         network: Network::new(hosts.len(), swarm.conditions.clone()),
-        checkers: Checkers::new(Observer::new(&hosts, owners_max, swarm.changes_ring())),
+        checkers: Checkers::new(Observer::new(&hosts, replicas_max, swarm.changes_ring())),
         hosts,
         replicas: layout.replicas,
         queue: EventQueue::default(),

@@ -7,7 +7,7 @@ use starling_check::history::{Action, Ending, Operation};
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
-use starling_protocol::storage::op::{DamageKind, DiskReply};
+use starling_protocol::storage::op::{CorruptionKind, DiskReply};
 
 use super::event_queue::FaultEnd;
 use super::*;
@@ -67,12 +67,15 @@ fn violations_at_the_end(world: World) -> Vec<Violation> {
 }
 
 #[test]
-fn corruption_in_an_unowned_slot_is_harmless() {
+fn corruption_in_a_foreign_slot_is_harmless() {
     let mut world = at_work(7, 5);
     let node = &world.cluster.hosts[0].process.as_ref().unwrap().node;
     let view = node.ring_view().unwrap();
-    let slot = Slot::all().find(|slot| !view.slot(*slot).is_owner(node.id())).unwrap();
-    world.input(0, Input::Disk(DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged }));
+    let slot = Slot::all().find(|slot| !view.slot(*slot).is_replica(node.id())).unwrap();
+    world.input(
+        0,
+        Input::Disk(DiskReply::CorruptionFound { slots: vec![slot], why: CorruptionKind::Corrupt }),
+    );
     assert!(!world.cluster.hosts.is_readable(0, slot));
     world.run_for(Duration::from_secs(10));
     let is_whole = world.cluster.hosts[0].node().unwrap().slots().incomplete().is_empty();
@@ -90,7 +93,10 @@ fn replica_that_lost_one_slot_must_still_serve_the_others() {
     let used = world.clients.workload.keys();
     let slots: BTreeSet<Slot> = used.iter().map(|key| Slot::of_key(key)).collect();
     let lost = *slots.first().unwrap();
-    world.input(0, Input::Disk(DiskReply::DamageFound { slots: vec![lost], why: DamageKind::Damaged }));
+    world.input(
+        0,
+        Input::Disk(DiskReply::CorruptionFound { slots: vec![lost], why: CorruptionKind::Corrupt }),
+    );
     let owed = core_phase::keys_to_serve(&mut world.cluster, &world.clients.workload, &core);
     assert!(!owed.is_empty() && owed.iter().all(|key| Slot::of_key(key) != lost), "{owed:?}");
     let expected = used.iter().filter(|key| Slot::of_key(key) != lost).count();
@@ -107,10 +113,10 @@ fn record_is_not_corrupted_while_only_hints_could_restore_it() {
         (0..200).filter_map(|_| disk_faults::pick_record(&mut world.cluster, 1)).collect();
     assert!(!picked.is_empty());
     for (slot, key) in picked {
-        let owners = world.cluster.hosts.newest_view().unwrap().slot(slot).read_set().to_vec();
+        let replicas = world.cluster.hosts.newest_view().unwrap().slot(slot).read_set().to_vec();
         let record = world.cluster.hosts[1].disk.holds_durably(&key);
-        for owner in owners {
-            let host = world.cluster.hosts.index_of(owner).unwrap();
+        for replica in replicas {
+            let host = world.cluster.hosts.index_of(replica).unwrap();
             assert_eq!(world.cluster.hosts[host].disk.holds_durably(&key), record, "{key:?}");
         }
     }
@@ -329,7 +335,7 @@ fn core_serves_only_keys_with_a_majority_of_replicas() {
     let owed = core_phase::keys_to_serve(&mut world.cluster, &world.clients.workload, &core);
     let view = world.cluster.hosts[0].node().unwrap().ring_view().unwrap();
     let has_majority = |key: &bytes::Bytes| {
-        view.slot(Slot::of_key(key)).read_set().iter().filter(|owner| inside.contains(owner)).count() >= 2
+        view.slot(Slot::of_key(key)).read_set().iter().filter(|replica| inside.contains(replica)).count() >= 2
     };
     let used = world.clients.workload.keys();
     let (kept, lost): (Vec<_>, Vec<_>) = used.iter().partition(|key| has_majority(key));

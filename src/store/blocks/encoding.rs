@@ -17,21 +17,21 @@ pub(in super::super) type Entry<'a> = (&'a [u8], &'a [u8]);
 
 /// The bytes are not a valid block, or do not match the key they are stored under.
 #[derive(Debug, PartialEq, Eq)]
-pub(in super::super) struct DamagedBlock;
+pub(in super::super) struct CorruptBlock;
 
 /// Decodes the block stored under `last_key`. It has at least one entry.
 pub(in super::super) fn decode<'a>(
     last_key: &'a [u8],
     block: &'a [u8],
-) -> Result<Vec<Entry<'a>>, DamagedBlock> {
+) -> Result<Vec<Entry<'a>>, CorruptBlock> {
     let Some(mut rest) = block.strip_prefix(&[TAG]) else { return Ok(vec![(last_key, block)]) };
     let mut entries: Vec<Entry<'a>> = Vec::with_capacity(32);
     while !rest.is_empty() {
-        entries.push(take_entry(&mut rest).ok_or(DamagedBlock)?);
+        entries.push(take_entry(&mut rest).ok_or(CorruptBlock)?);
     }
     let is_valid =
         entries.is_sorted_by(|a, b| a.0 < b.0) && entries.last().is_some_and(|(key, _)| *key == last_key);
-    if is_valid { Ok(entries) } else { Err(DamagedBlock) }
+    if is_valid { Ok(entries) } else { Err(CorruptBlock) }
 }
 
 fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<Entry<'a>> {

@@ -17,8 +17,8 @@ struct CrashingMap {
 #[derive(Debug)]
 struct Crashed;
 
-impl From<DamagedBlock> for Crashed {
-    fn from(_: DamagedBlock) -> Crashed {
+impl From<CorruptBlock> for Crashed {
+    fn from(_: CorruptBlock) -> Crashed {
         panic!("a block is corrupt")
     }
 }
@@ -108,7 +108,7 @@ fn block_is_split_in_the_middle_and_a_large_entry_stays_alone() {
 fn mutated_block_is_rejected_or_round_trips() {
     let good = encode(&[(b"a", b"xy"), (b"b", b""), (b"c", b"z")]);
     assert_eq!(*good, *b"\xfe\x01\0\x02\0axy\x01\0\0\0b\x01\0\x01\0cz");
-    assert_eq!(decode(b"d", &good), Err(DamagedBlock));
+    assert_eq!(decode(b"d", &good), Err(CorruptBlock));
     assert!((1..good.len()).all(|length| decode(b"c", &good[..length]).is_err()));
     let mut rng = Rng::from_number(7);
     for _ in 0..50_000 {

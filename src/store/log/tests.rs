@@ -169,7 +169,7 @@ fn log_with_a_flipped_byte_or_missing_segment_is_untrusted() {
     };
     flip(200);
     let error = open(folder.path()).unwrap_err();
-    assert!(matches!(error, OpenError::Untrusted(Untrusted::Damaged { generation: 1, .. })), "{error}");
+    assert!(matches!(error, OpenError::Untrusted(Untrusted::Corrupt { generation: 1, .. })), "{error}");
     fs::write(file(folder.path(), 1), &good).unwrap();
     open(folder.path()).unwrap();
     flip(position - 20);

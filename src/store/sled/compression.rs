@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::blocks::DamagedBlock;
+use crate::blocks::CorruptBlock;
 
 const TAG: u8 = 0xfc;
 
@@ -21,11 +21,11 @@ pub(super) fn compress(block: &[u8]) -> Cow<'_, [u8]> {
     if compressed.len() < block.len() { compressed.into() } else { block.into() }
 }
 
-pub(super) fn decompress(stored: &[u8]) -> Result<Bytes, DamagedBlock> {
+pub(super) fn decompress(stored: &[u8]) -> Result<Bytes, CorruptBlock> {
     let Some(rest) = stored.strip_prefix(&[TAG]) else { return Ok(Bytes::copy_from_slice(stored)) };
-    let (length, compressed) = rest.split_first_chunk().ok_or(DamagedBlock)?;
+    let (length, compressed) = rest.split_first_chunk().ok_or(CorruptBlock)?;
     let block = lz4_flex::block::decompress(compressed, u16::from_le_bytes(*length).into());
-    block.map(Bytes::from).map_err(|_| DamagedBlock)
+    block.map(Bytes::from).map_err(|_| CorruptBlock)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use sled::{Db, Iter};
 
 use super::compression::{compress, decompress};
 use super::{BLOCK_BYTES, BLOCKS_END, cleaning};
-use crate::blocks::{BlockMap, DamagedBlock};
+use crate::blocks::{BlockMap, CorruptBlock};
 
 /// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
 /// of pages of any size can stay cached beyond the cache limit. To make sled evict large pages sooner, we
@@ -70,8 +70,8 @@ impl BlockMap for BlockTree<'_> {
     }
 }
 
-impl From<DamagedBlock> for sled::Error {
-    fn from(_: DamagedBlock) -> sled::Error {
+impl From<CorruptBlock> for sled::Error {
+    fn from(_: CorruptBlock) -> sled::Error {
         sled::Error::Unsupported("a block of records is corrupt".to_owned())
     }
 }

@@ -32,7 +32,7 @@ pub(super) enum SegmentHeader {
         stable: u64,
     },
     /// Anything else.
-    Damaged,
+    Corrupt,
 }
 
 impl SegmentHeader {
@@ -48,7 +48,7 @@ impl SegmentHeader {
         let (position, stable) = (position ^ POSITION_MASK, stable ^ POSITION_MASK);
         if checksum != !crc32fast::hash(&bytes[4..SEGMENT_HEADER]) || !position.is_multiple_of(segment_bytes)
         {
-            return SegmentHeader::Damaged;
+            return SegmentHeader::Corrupt;
         }
         // sled writes -1 while nothing is stable.
         SegmentHeader::Used { position, stable: if stable > POSITION_MASK { 0 } else { stable } }
@@ -127,7 +127,7 @@ pub(super) enum SegmentItem {
     /// A message, and its offset.
     Message(usize, Message),
     /// Unreadable bytes from this offset up to the next message.
-    Damage(usize),
+    Corruption(usize),
     /// Unreadable bytes from this offset up to the end of the segment, with no [`Cap`](MessageKind::Cap)
     /// message to close it. The end of the log looks like this.
     Tail(usize),
@@ -152,7 +152,7 @@ pub(super) fn scan_segment(
             }
             None => match next_message(segment, at + 1, |message| message.segment_number == number) {
                 Some((next, _)) => {
-                    visit(SegmentItem::Damage(at));
+                    visit(SegmentItem::Corruption(at));
                     at = next;
                 }
                 None => {

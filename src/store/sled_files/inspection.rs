@@ -109,7 +109,7 @@ fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings
         let mut messages = Vec::new();
         scan_segment(&segment, log.segment_bytes as usize, position / log.segment_bytes, &mut |item| {
             match item {
-                SegmentItem::Damage(at) => found.holes.push(position + at as u64),
+                SegmentItem::Corruption(at) => found.holes.push(position + at as u64),
                 SegmentItem::Tail(at) => found.tail = Some(position + at as u64),
                 SegmentItem::Message(at, message) => messages.push((position + at as u64, message)),
             }
@@ -130,7 +130,7 @@ fn scan(log: &LogFile, from: u64, covers: Option<Covers<'_>>) -> Result<Findings
                     }
                     continue;
                 }
-                Some(Body::Damaged) => {
+                Some(Body::Corrupt) => {
                     found.holes.push(at);
                     continue;
                 }

@@ -77,7 +77,7 @@ impl LogFile {
                 }
                 header => {
                     others.push(offset);
-                    has_corrupt_header |= header == SegmentHeader::Damaged;
+                    has_corrupt_header |= header == SegmentHeader::Corrupt;
                 }
             }
         }
@@ -122,14 +122,14 @@ impl LogFile {
         if !has_blob {
             return Ok(Body::Whole(inline.to_vec()));
         }
-        let Some(number) = format::u64_at(inline, 0) else { return Ok(Body::Damaged) };
+        let Some(number) = format::u64_at(inline, 0) else { return Ok(Body::Corrupt) };
         let path = self.folder.join("blobs").join(number.to_string());
         match fs::read(&path) {
             // Checksum (4 bytes), kind (1), contents.
             Ok(mut bytes) => {
                 let sum = bytes.first_chunk().map(|sum| u32::from_le_bytes(*sum));
                 let is_valid = bytes.len() > 4 && sum == Some(crc32fast::hash(&bytes[4..]));
-                Ok(if is_valid { Body::Whole(bytes.split_off(5)) } else { Body::Damaged })
+                Ok(if is_valid { Body::Whole(bytes.split_off(5)) } else { Body::Corrupt })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Body::Missing),
             Err(source) => Err(Unreadable { path, source }),
@@ -146,7 +146,7 @@ enum Body {
     Whole(Vec<u8>),
     /// The file does not exist: sled removes files that are no longer referenced.
     Missing,
-    Damaged,
+    Corrupt,
 }
 
 /// Reads until the buffer is full or the file ends.

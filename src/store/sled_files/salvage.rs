@@ -96,6 +96,6 @@ fn read(log: &LogFile, (offset, message): &MessageLocation) -> Result<Option<Vec
     bytes.truncate(read);
     Ok(match log.body(&bytes, message.has_blob)? {
         Body::Whole(body) => Some(body),
-        Body::Missing | Body::Damaged => None,
+        Body::Missing | Body::Corrupt => None,
     })
 }

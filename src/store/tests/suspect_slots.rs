@@ -22,10 +22,10 @@ fn corrupt(disk: &mut Disk, number: u64, is_lost: bool) -> Slot {
     slot
 }
 
-fn reported_doubts(disk: &mut Disk) -> Vec<DiskReply> {
+fn reported_corruption(disk: &mut Disk) -> Vec<DiskReply> {
     let mut replies = Vec::new();
     disk.poll(&mut replies).unwrap();
-    replies.retain(|reply| matches!(reply, DiskReply::DamageFound { .. }));
+    replies.retain(|reply| matches!(reply, DiskReply::CorruptionFound { .. }));
     replies
 }
 
@@ -64,9 +64,9 @@ fn reading_a_corrupt_record_makes_the_slot_suspect_until_it_is_dropped() {
         disk.submit(Ticket(1), DiskRequest::Read { slot, key: key(7) }, &mut replies).unwrap();
     }
     let lost = || DiskReply::Read { ticket: Ticket(1), lsn: Lsn(0), stored: Stored::Lost };
-    let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
-    assert_eq!(replies, [lost(), doubted, lost()], "reported once");
-    assert!(reported_doubts(&mut disk).is_empty());
+    let corruption = DiskReply::CorruptionFound { slots: vec![slot], why: CorruptionKind::Corrupt };
+    assert_eq!(replies, [lost(), corruption, lost()], "reported once");
+    assert!(reported_corruption(&mut disk).is_empty());
     assert!(disk.untrusted_slots().iter().eq([&slot]));
 
     let (lsn, dropped) = drop_corrupt(&mut disk, slot);
@@ -100,9 +100,9 @@ fn hash_read_detects_a_corrupt_value_only_if_it_reads_the_record() {
         // From the store, and then from the cache.
         assert_eq!([read_hash(key(8)), read_hash(key(8))], [(found.clone(), vec![]), (found, vec![])]);
         assert_eq!(read_hash(key(999)), (Some((Default::default(), None)), vec![]));
-        let doubted = DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged };
+        let corruption = DiskReply::CorruptionFound { slots: vec![slot], why: CorruptionKind::Corrupt };
         if with_record {
-            assert_eq!([read_hash(key(7)), read_hash(key(7))], [(None, vec![doubted]), (None, vec![])]);
+            assert_eq!([read_hash(key(7)), read_hash(key(7))], [(None, vec![corruption]), (None, vec![])]);
         } else {
             assert_eq!(read_hash(key(7)), (Some((record(8, &value(7)).hash(&key(7)), None)), vec![]));
         }
@@ -114,8 +114,8 @@ fn scrub_finds_corruption_that_no_read_hits() {
     let folder = tempfile::tempdir().unwrap();
     let mut disk = disk_with_200_keys(folder.path(), 1 << 30);
     let expected = [
-        (corrupt(&mut disk, 7, false), DamageKind::Damaged),
-        (corrupt(&mut disk, 8, true), DamageKind::Mismatch),
+        (corrupt(&mut disk, 7, false), CorruptionKind::Corrupt),
+        (corrupt(&mut disk, 8, true), CorruptionKind::Mismatch),
     ];
     let mut replies = Vec::new();
     let started = Instant::now();
@@ -127,7 +127,7 @@ fn scrub_finds_corruption_that_no_read_hits() {
     let mut found: Vec<_> = replies
         .iter()
         .filter_map(|reply| match reply {
-            DiskReply::DamageFound { slots, why } => Some(slots.iter().map(|slot| (*slot, *why))),
+            DiskReply::CorruptionFound { slots, why } => Some(slots.iter().map(|slot| (*slot, *why))),
             _ => None,
         })
         .flatten()
@@ -136,10 +136,10 @@ fn scrub_finds_corruption_that_no_read_hits() {
     let mut expected = expected.to_vec();
     expected.sort();
     assert_eq!(found, expected, "reported once, however often it is found");
-    assert_eq!(disk.suspect_slots.damaged(), 1);
+    assert_eq!(disk.suspect_slots.corrupt(), 1);
     for (slot, why) in expected {
         let (_, dropped) = drop_corrupt(&mut disk, slot);
-        assert_eq!(dropped, u64::from(why == DamageKind::Damaged));
+        assert_eq!(dropped, u64::from(why == CorruptionKind::Corrupt));
     }
     let passes = disk.scrub.passes;
     wait_until(&mut disk, |disk| disk.scrub.passes >= passes + 2);
@@ -170,7 +170,9 @@ fn existing_corruption_is_reported_after_startup() {
     while disk.scrub.passes == 0 {
         disk.wait(Duration::from_millis(50), &mut replies).unwrap();
     }
-    assert!(replies.contains(&DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Damaged }));
+    assert!(
+        replies.contains(&DiskReply::CorruptionFound { slots: vec![slot], why: CorruptionKind::Corrupt })
+    );
 }
 
 /// The startup verification may not have reached the slot yet, so the first request for it verifies it.
@@ -202,8 +204,8 @@ fn warm_up_fills_the_cache_and_reports_corruption() {
     assert!(disk.engine.cached_bytes() > 199_000);
     assert!(disk.untrusted_slots().iter().eq([&slot]));
     assert_eq!(
-        reported_doubts(&mut disk),
-        [DiskReply::DamageFound { slots: vec![slot], why: DamageKind::Mismatch }]
+        reported_corruption(&mut disk),
+        [DiskReply::CorruptionFound { slots: vec![slot], why: CorruptionKind::Mismatch }]
     );
 }
 

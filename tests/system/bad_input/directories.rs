@@ -41,13 +41,13 @@ fn start_fails_on_a_corrupt_directory_without_changing_it() {
         ),
     ];
     let mut target = TestNode::start();
-    for (what, file, damage, words) in cases {
+    for (what, file, corrupt, words) in cases {
         target.node.child.kill().unwrap();
         target.node.child.wait().unwrap();
         let file = file(&target);
         let good = fs::read(&file).ok();
         let mut bytes = good.clone().unwrap_or_default();
-        damage(&mut bytes);
+        corrupt(&mut bytes);
         fs::write(&file, &bytes).unwrap();
         let (data, address) = (target.place.text("data"), target.address.clone());
         let node = ["node", "--data", &data, "--name", "n1", "--listen", &address];

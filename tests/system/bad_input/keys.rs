@@ -93,7 +93,7 @@ fn no_message_contains_a_private_key() {
         place.run(&[&own[..], &files.each_ref().map(String::as_str)].concat())
     };
     let flat = key.replace('\n', "");
-    for (damage, text) in [
+    for (corruption, text) in [
         ("cut off", flat[..flat.len() / 2].to_owned()),
         ("no end", key.replace("-----END PRIVATE KEY-----", "")),
         ("another end", key.replace("END PRIVATE", "END PUBLIC")),
@@ -105,7 +105,7 @@ fn no_message_contains_a_private_key() {
     ] {
         let file = place.write("damaged.key", text.as_bytes());
         let ran = start(&ca, &cert, &file).failed(1, "damaged.key");
-        assert_hidden(&ran, key, damage);
+        assert_hidden(&ran, key, corruption);
         let stored = place.path("authority");
         let _ = std::fs::create_dir(&stored);
         std::fs::write(stored.join("ca.pem"), &node.ca).unwrap();
@@ -113,7 +113,7 @@ fn no_message_contains_a_private_key() {
         let stored = stored.to_str().unwrap();
         let ran =
             place.run(&["cert", "node", "--authority", stored, "--name", "n2", "--out", &place.text("out")]);
-        assert_hidden(&ran.failed(1, "ca.key"), key, damage);
+        assert_hidden(&ran.failed(1, "ca.key"), key, corruption);
     }
     // Pass the key's text where a file name is expected, and the key file where another file is expected.
     let file = place.write("n1.key", flat.as_bytes());

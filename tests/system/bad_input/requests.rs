@@ -70,9 +70,9 @@ fn context_with_any_corrupt_byte_is_refused() {
     let client = target.client();
     let seen = block_on(client.get("kept").into_future()).unwrap().into_context();
     let token = seen.token().unwrap().as_bytes().clone();
-    let damaged = |bytes: Vec<u8>| Context::from_token("kept", Some(ContextToken::from(Bytes::from(bytes))));
+    let corrupt = |bytes: Vec<u8>| Context::from_token("kept", Some(ContextToken::from(Bytes::from(bytes))));
     let assert_refused = |bytes: Vec<u8>| {
-        let error = block_on(client.put_with(&damaged(bytes), "v").into_future()).unwrap_err();
+        let error = block_on(client.put_with(&corrupt(bytes), "v").into_future()).unwrap_err();
         let code = error.problem().code;
         assert!([Code::ContextDamaged, Code::ContextOfAnotherKey].contains(&code), "{error}");
         assert!(matches!(error, WriteError::NotApplied { .. }), "{error:?}");

@@ -26,11 +26,11 @@ fn visits(cluster: &Cluster, options: &[&str]) -> i64 {
 #[test]
 fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     const CLIENTS: usize = 6;
-    const ADDITIONS: usize = 500;
+    const INCREMENTS: usize = 500;
     let mut cluster = Cluster::found();
     run(&cluster, &["increment", "visits", "7", "--w", "all"]).ok();
     let addresses = cluster.addresses.join(",");
-    let lines = cluster.place.write("lines", "increment visits\n".repeat(ADDITIONS).as_bytes());
+    let lines = cluster.place.write("lines", "increment visits\n".repeat(INCREMENTS).as_bytes());
     let output = |number: usize| cluster.place.path(&format!("answers {number}"));
     let mut clients: Vec<Child> = (0..CLIENTS)
         .map(|number| {
@@ -54,7 +54,7 @@ fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     }
     let count = |outcome: &str| answers.iter().filter(|answer| answer["outcome"] == outcome).count() as i64;
     let (committed, unknown) = (count("committed"), count("unknown"));
-    assert_eq!(answers.len(), CLIENTS * ADDITIONS);
+    assert_eq!(answers.len(), CLIENTS * INCREMENTS);
     let sum = visits(&cluster, &["--r", "all"]) - 7;
     assert!(
         (committed..=committed + unknown).contains(&sum),

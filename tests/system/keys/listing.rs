@@ -39,8 +39,8 @@ fn listing_is_complete_through_crashes_and_ring_changes() {
     let mut seen = BTreeSet::new();
     eventually("the new node owns slots", || {
         assert_eq!(list(&cluster, &[]), all);
-        seen.insert(cluster.owners().len());
-        cluster.owners().len() == 4
+        seen.insert(cluster.ring_members().len());
+        cluster.ring_members().len() == 4
     });
     let mut leaving = cluster.start_members(&["leave", "n2"]);
     eventually("n2 has left", || {

@@ -19,10 +19,10 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> Ran {
 
 /// Increments a number with CAS, one step at a time. Returns how many increments succeeded and how many have
 /// an unknown outcome.
-async fn count(client: Client, additions: u64) -> (u64, u64) {
+async fn count(client: Client, increments: u64) -> (u64, u64) {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let (mut done, mut unknown) = (0, 0);
-    while done + unknown < additions {
+    while done + unknown < increments {
         let Ok(reading) = client.get("number").await else { continue };
         let next = text(&reading.values()[0]).parse::<u64>().unwrap() + 1;
         let condition = Condition::Version(reading.version().unwrap());
@@ -39,15 +39,15 @@ async fn count(client: Client, additions: u64) -> (u64, u64) {
 #[test]
 fn concurrent_cas_loses_no_update_while_nodes_are_killed() {
     const CLIENTS: u64 = 4;
-    const ADDITIONS: u64 = 250;
+    const INCREMENTS: u64 = 250;
     let mut cluster = Cluster::found();
     run(&cluster, &["put", "number", "0", "--if-absent"]).ok();
     let client = cluster.client();
-    let mut tasks: Vec<_> = (0..CLIENTS).map(|_| spawn(count(client.clone(), ADDITIONS))).collect();
+    let mut tasks: Vec<_> = (0..CLIENTS).map(|_| spawn(count(client.clone(), INCREMENTS))).collect();
     for index in [1, 2, 0] {
         let number = || run(&cluster, &["get", "number"]).ok().out.trim().parse::<u64>().unwrap();
         let before = number();
-        let is_over = || number() + CLIENTS * 3 >= CLIENTS * ADDITIONS;
+        let is_over = || number() + CLIENTS * 3 >= CLIENTS * INCREMENTS;
         eventually("the clients make progress", || number() >= before + 100 || is_over());
         cluster.restart(index);
         eventually("all nodes serve", || cluster.all(3, "serving", &true.into()));

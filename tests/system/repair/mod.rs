@@ -1,6 +1,6 @@
 //! Real nodes converge again after missing writes or losing data.
 
-mod exchange;
+mod antientropy;
 mod hints;
 mod lost_disk;
 mod restored_backup;

@@ -4,11 +4,11 @@ use super::{WebLab, cause_a_split_brain, click_command, open_panel, pictures, re
 use crate::browser::{Browser, ENTER, TAB};
 use crate::program::eventually;
 
-/// Watches a key that has a replica on `owner` but not on `other`.
-fn watch_key(lab: &WebLab, browser: &Browser, owner: &str, other: &str) -> String {
+/// Watches a key that has a replica on `replica` but not on `other`.
+fn watch_key(lab: &WebLab, browser: &Browser, replica: &str, other: &str) -> String {
     let fits = |key: &String| {
         let explained = lab.run(&format!("explain {key}")).ok().out;
-        explained.contains(owner) && !explained.contains(other)
+        explained.contains(replica) && !explained.contains(other)
     };
     let key = (1..500).map(|number| format!("cart{number}")).find(fits).unwrap();
     browser.fill("#key", &format!("{key}{ENTER}"));

@@ -18,7 +18,7 @@ pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Par
                 "lagging" => DiskState::Lagging,
                 "hung" => DiskState::Hung,
                 "healthy" | "well" => DiskState::Well,
-                "corrupt" | "damaged" => DiskState::Damaged,
+                "corrupt" | "damaged" => DiskState::Corrupt,
                 _ => {
                     return Err(words
                         .wrong(&word, "is not a disk state: use slow, lagging, hung, healthy or corrupt"));

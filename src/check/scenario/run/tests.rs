@@ -21,7 +21,7 @@ impl ScenarioTarget for Forgetful {
         Duration::ZERO
     }
 
-    fn owners(&mut self, _key: &[u8]) -> Vec<NodeId> {
+    fn replicas_of(&mut self, _key: &[u8]) -> Vec<NodeId> {
         vec![NodeId(1)]
     }
 
@@ -72,7 +72,7 @@ impl ScenarioTarget for Forgetful {
         self.0.pop_front()
     }
 
-    fn contents(&mut self, _key: &[u8], _owners: &[NodeId]) -> Option<Vec<ReplicaContent>> {
+    fn contents(&mut self, _key: &[u8], _replicas: &[NodeId]) -> Option<Vec<ReplicaContent>> {
         None
     }
 

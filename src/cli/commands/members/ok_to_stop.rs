@@ -7,7 +7,7 @@ use starling_client::{Client, Name};
 use starling_text::parse_wait;
 
 use crate::args::connection::{ConnectionArgs, parse_name};
-use crate::cluster::owners::Owners;
+use crate::cluster::replicas::ReplicaStates;
 use crate::cluster::status::connect_options;
 use crate::cluster::wait::wait_for;
 use crate::failure::{CommandResult, Failure};
@@ -78,5 +78,5 @@ fn check(client: &Client, node: &Name) -> Result<(), String> {
     if topology.cluster.is_none() && topology.node != member.entry.id {
         return Err("the queried node has not joined a cluster".to_owned());
     }
-    Owners::ask(client, &topology).check_ok_to_stop(&member.entry.name)
+    ReplicaStates::ask(client, &topology).check_ok_to_stop(&member.entry.name)
 }

@@ -3,7 +3,7 @@
 use starling_core::id::NodeId;
 use starling_core::ring::placement::Ring;
 use starling_core::ring::slot::{SLOTS, Slot};
-use starling_core::ring::version::{VersionedRing, enough_owners};
+use starling_core::ring::version::{VersionedRing, enough_replicas};
 use starling_core::wire::client::Topology;
 
 use crate::cluster::status::{Answers, counter};
@@ -70,10 +70,11 @@ impl Preview {
             ));
         }
         let is_short = |slot: &Slot| {
-            let (owners, next) = (self.before.owners(*slot), self.after.owners(*slot));
-            let is_same = next.len() == owners.len() && next.iter().all(|node| owners.contains(node));
+            let (replicas, next) = (self.before.replicas_of(*slot), self.after.replicas_of(*slot));
+            let is_same = next.len() == replicas.len() && next.iter().all(|node| replicas.contains(node));
             !is_same
-                && owners.iter().filter(|node| is_up(node)).count() < enough_owners(owners, &self.given_up)
+                && replicas.iter().filter(|node| is_up(node)).count()
+                    < enough_replicas(replicas, &self.given_up)
         };
         match Slot::all().filter(is_short).count() {
             0 => Ok(()),
@@ -147,9 +148,9 @@ impl Preview {
         });
         let share_of = |is_meant: &dyn Fn(usize, usize) -> bool, what: &str| {
             let is_meant = |slot: &Slot| {
-                let owners = self.before.owners(*slot);
-                let lost = owners.iter().filter(|node| self.given_up.contains(node)).count();
-                is_meant(owners.len() - lost, enough_owners(owners, &[]))
+                let replicas = self.before.replicas_of(*slot);
+                let lost = replicas.iter().filter(|node| self.given_up.contains(node)).count();
+                is_meant(replicas.len() - lost, enough_replicas(replicas, &[]))
             };
             let slots = Slot::all().filter(is_meant).count();
             (slots > 0).then(|| format!("{:.0}% of all keys {what}", 100.0 * slots as f64 / f64::from(SLOTS)))
@@ -202,8 +203,8 @@ fn members_are(count: usize) -> String {
 fn majorities_in(ring: &Ring, zone: &str) -> usize {
     let is_inside = |node: &&NodeId| ring.member(**node).is_some_and(|member| member.zone.as_str() == zone);
     let has_majority = |slot: &Slot| {
-        let owners = ring.owners(*slot);
-        2 * owners.iter().filter(is_inside).count() > owners.len()
+        let replicas = ring.replicas_of(*slot);
+        2 * replicas.iter().filter(is_inside).count() > replicas.len()
     };
     Slot::all().filter(has_majority).count()
 }

@@ -139,13 +139,13 @@ enum Decision {
 
 /// Decides whether recovery is safe, given one topology from each member that replied.
 fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
-    let founded: Vec<&Topology> = views.iter().filter(|topology| topology.cluster.is_some()).collect();
-    if founded.is_empty() {
+    let bootstrapped: Vec<&Topology> = views.iter().filter(|topology| topology.cluster.is_some()).collect();
+    if bootstrapped.is_empty() {
         return Err("the nodes that responded do not belong to a cluster yet".to_owned());
     }
     let mut known: BTreeMap<NodeId, Entry> = BTreeMap::new();
     let mut ring: BTreeMap<NodeId, bool> = BTreeMap::new();
-    for member in founded.iter().flat_map(|topology| &topology.members) {
+    for member in bootstrapped.iter().flat_map(|topology| &topology.members) {
         let is_in_ring = ring.entry(member.entry.id).or_default();
         *is_in_ring |= member.entry.phase.stage == Stage::Active;
         if member.entry.name != *name {
@@ -172,17 +172,17 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     }
     let members = ring.values().filter(|is_in_ring| **is_in_ring).count();
     let needed = (members / 2 + 1).min(members.saturating_sub(1)).max(1);
-    if founded.len() < needed {
+    if bootstrapped.len() < needed {
         return Err(format!(
             "{needed} of the other {} members of the ring must respond, but only {} did",
             members.saturating_sub(1),
-            founded.len(),
+            bootstrapped.len(),
         ));
     }
     let reaches_it = |topology: &&&Topology| {
         topology.members.iter().any(|member| member.entry.id == entry.id && member.reachable)
     };
-    if let Some(topology) = founded.iter().find(reaches_it) {
+    if let Some(topology) = bootstrapped.iter().find(reaches_it) {
         let by = topology.members.iter().find(|member| member.entry.id == topology.node);
         let by = by.map_or_else(|| topology.node.to_string(), |member| member.entry.name.to_string());
         return Ok(Decision::StillAlive(by));

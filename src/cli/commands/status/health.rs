@@ -47,14 +47,14 @@ pub(super) struct SlotCounts {
 /// how many records they will have to transfer or garbage-collect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RepairWork {
-    pub(super) debt_keys: u64,
-    pub(super) debt_bytes: u64,
+    pub(super) backlog_keys: u64,
+    pub(super) backlog_bytes: u64,
     /// Slots that are being rebuilt from the other replicas, and do not count towards read quorums yet.
-    pub(super) to_refill: u64,
+    pub(super) to_rebuild: u64,
     /// Slots that their new replicas still have to copy for a ring change.
     pub(super) to_synchronise: u64,
     /// Slots with tombstones awaiting GC.
-    pub(super) to_reap: u64,
+    pub(super) to_collect: u64,
     /// The approximate number of tombstones in the slots where GC is blocked.
     pub(super) tombstones_blocked: u64,
     /// The sum of the repair rates of all nodes that have work left.
@@ -74,15 +74,15 @@ impl RepairWork {
         for status in statuses {
             all.hints += at(status, "hints");
             all.hint_bytes += at(status, "hint_bytes");
-            all.to_refill += at(status, "slots_refilling");
+            all.to_rebuild += at(status, "slots_refilling");
             all.to_synchronise += at(status, "slots_synchronising");
             all.is_ring_changing |= at(status, "ring_changing") > 0;
-            all.to_reap += at(status, "slots_to_reap");
+            all.to_collect += at(status, "slots_to_reap");
             all.tombstones_blocked += at(status, "tombstones_blocked");
         }
         for status in statuses.iter().filter(|status| at(status, "repair_debt_keys") > 0) {
-            all.debt_keys += at(status, "repair_debt_keys");
-            all.debt_bytes += at(status, "repair_debt_bytes");
+            all.backlog_keys += at(status, "repair_debt_keys");
+            all.backlog_bytes += at(status, "repair_debt_bytes");
             all.keys_per_second += at(status, "repair_keys_per_second");
             all.bytes_per_second += at(status, "repair_bytes_per_second");
         }
@@ -92,12 +92,12 @@ impl RepairWork {
     /// Describes the work that is known only as a number of slots.
     fn slots(&self) -> Option<String> {
         let plural = |count: u64| if count == 1 { "slot" } else { "slots" };
-        match (self.to_refill, self.to_reap) {
+        match (self.to_rebuild, self.to_collect) {
             (0, 0) => None,
-            (refill, 0) => Some(format!("{refill} {} to rebuild", plural(refill))),
-            (0, reap) => Some(format!("{reap} {} awaiting tombstone GC", plural(reap))),
-            (refill, reap) => {
-                Some(format!("{refill} {} to rebuild, {reap} awaiting tombstone GC", plural(refill)))
+            (rebuild, 0) => Some(format!("{rebuild} {} to rebuild", plural(rebuild))),
+            (0, gc) => Some(format!("{gc} {} awaiting tombstone GC", plural(gc))),
+            (rebuild, gc) => {
+                Some(format!("{rebuild} {} to rebuild, {gc} awaiting tombstone GC", plural(rebuild)))
             }
         }
     }
@@ -105,7 +105,8 @@ impl RepairWork {
     /// A lower bound on the time to clear the known backlog at the current rates, in milliseconds.
     fn millis_left(&self) -> u64 {
         let at_rate = |debt: u64, rate: u64| debt.saturating_mul(1_000).div_ceil(rate.max(1));
-        at_rate(self.debt_keys, self.keys_per_second).max(at_rate(self.debt_bytes, self.bytes_per_second))
+        at_rate(self.backlog_keys, self.keys_per_second)
+            .max(at_rate(self.backlog_bytes, self.bytes_per_second))
     }
 }
 
@@ -132,14 +133,17 @@ impl ClusterHealth {
         let is_up = |node| connected.contains(&node);
         let mut slots = SlotCounts { all: Slot::all().len(), ..SlotCounts::default() };
         for slot in Slot::all() {
-            let owners = view.ring().owners(slot);
-            let reached = |from: &&NodeId| owners.iter().filter(|to| reaches(from, to)).count();
-            let best =
-                owners.iter().filter(|owner| serving.contains_key(owner)).map(|owner| reached(&owner)).max();
-            slots.with_quorum += usize::from(best.is_some_and(|best| best > owners.len() / 2));
+            let replicas = view.ring().replicas_of(slot);
+            let reached = |from: &&NodeId| replicas.iter().filter(|to| reaches(from, to)).count();
+            let best = replicas
+                .iter()
+                .filter(|replica| serving.contains_key(replica))
+                .map(|replica| reached(&replica))
+                .max();
+            slots.with_quorum += usize::from(best.is_some_and(|best| best > replicas.len() / 2));
             let is_dirty = dirty.contains(&slot);
             slots.dirty += usize::from(is_dirty);
-            let all_serve = owners.iter().all(|owner| serving.contains_key(owner));
+            let all_serve = replicas.iter().all(|replica| serving.contains_key(replica));
             slots.fully_replicated += usize::from(all_serve && !is_dirty);
         }
         Some(ClusterHealth {
@@ -189,8 +193,8 @@ impl ClusterHealth {
             "slots: {with_quorum} of {all} with quorum, {fully_replicated} fully replicated, {dirty} dirty\
              {change}{short}{kept}{tombstones}"
         );
-        let RepairWork { debt_keys, debt_bytes, .. } = self.repair;
-        if debt_keys == 0 {
+        let RepairWork { backlog_keys, backlog_bytes, .. } = self.repair;
+        if backlog_keys == 0 {
             let what = match (dirty, fully_replicated == all, self.repair.slots()) {
                 (0, true, None) => "nothing to do".to_owned(),
                 (0, true, Some(slots)) => slots,
@@ -205,14 +209,14 @@ impl ClusterHealth {
             0 => String::new(),
             most => format!(
                 "{} {} % done, ",
-                output::gauge(most - debt_keys.min(most), most),
-                100 * (most - debt_keys.min(most)) / most
+                output::gauge(most - backlog_keys.min(most), most),
+                100 * (most - backlog_keys.min(most)) / most
             ),
         };
         format!(
-            "{slots}\nrepair: {done}about {debt_keys} records ({:.1} MiB) to move at {}/s, at least {} \
+            "{slots}\nrepair: {done}about {backlog_keys} records ({:.1} MiB) to move at {}/s, at least {} \
              left{}",
-            mebibytes(debt_bytes),
+            mebibytes(backlog_bytes),
             self.repair.keys_per_second,
             duration_text(self.repair.millis_left()),
             self.repair.slots().map_or_else(String::new, |slots| format!("; {slots}")),
@@ -220,8 +224,8 @@ impl ClusterHealth {
     }
 
     /// The approximate number of records left to transfer.
-    pub(crate) fn debt_keys(&self) -> u64 {
-        self.repair.debt_keys
+    pub(crate) fn backlog_keys(&self) -> u64 {
+        self.repair.backlog_keys
     }
 
     /// The health as a JSON object.
@@ -234,11 +238,11 @@ impl ClusterHealth {
             slots_with_quorum: self.slots.with_quorum,
             slots_fully_replicated: self.slots.fully_replicated,
             slots_dirty: self.slots.dirty,
-            repair_debt_keys: self.repair.debt_keys,
-            repair_debt_bytes: self.repair.debt_bytes,
+            repair_debt_keys: self.repair.backlog_keys,
+            repair_debt_bytes: self.repair.backlog_bytes,
             ring_changing: self.repair.is_ring_changing,
             slots_synchronising: self.repair.to_synchronise,
-            repair_debt_slots: self.repair.to_refill + self.repair.to_reap,
+            repair_debt_slots: self.repair.to_rebuild + self.repair.to_collect,
             repair_keys_per_second: self.repair.keys_per_second,
             repair_bytes_per_second: self.repair.bytes_per_second,
             repair_left_ms: self.repair.millis_left(),
@@ -365,7 +369,8 @@ mod tests {
         let topology = topology();
         let entries = topology.members.iter().map(|member| &member.entry);
         let view = RingView::build(ClusterId(7), topology.replicas, entries).unwrap();
-        let count = |slot| view.ring().owners(slot).iter().filter(|owner| nodes.contains(&owner.0)).count();
+        let count =
+            |slot| view.ring().replicas_of(slot).iter().filter(|replica| nodes.contains(&replica.0)).count();
         Slot::all().filter(|slot| many.contains(&count(*slot))).count()
     }
 
@@ -486,7 +491,7 @@ mod tests {
 
     #[test]
     fn health_is_unavailable_before_bootstrap() {
-        let unfounded = Topology { cluster: None, ..topology() };
-        assert_eq!(ClusterHealth::of(&unfounded, &answers(vec![])), None);
+        let not_bootstrapped = Topology { cluster: None, ..topology() };
+        assert_eq!(ClusterHealth::of(&not_bootstrapped, &answers(vec![])), None);
     }
 }

@@ -21,7 +21,7 @@ use self::settings::SettingsReport;
 use self::verdict::Verdict;
 use crate::args::connection::ConnectionArgs;
 use crate::cluster::copying::CopyProgress;
-use crate::cluster::owners::Owners;
+use crate::cluster::replicas::ReplicaStates;
 use crate::cluster::ring_change::change_text;
 use crate::cluster::status::{Answers, ask_nodes, connect_options, counter, is_well, state};
 use crate::cluster::wait::wait_until_caught_up;
@@ -111,14 +111,14 @@ impl StatusArgs {
         let copying = CopyProgress::of(&answers);
         let health = ClusterHealth { ring_change: change_text(client, &copying), copying, ..health };
         let settings = SettingsReport::ask(client, &answers);
-        let verdict = Verdict::of(&Owners::of(topology, &answers), health.slots, &settings);
+        let verdict = Verdict::of(&ReplicaStates::of(topology, &answers), health.slots, &settings);
         if self.json {
             return format!(
                 "{nodes}\n{}",
                 to_line(&ClusterJson { health: health.json(), settings, verdict })
             );
         }
-        *most = if health.debt_keys() == 0 { 0 } else { health.debt_keys().max(*most) };
+        *most = if health.backlog_keys() == 0 { 0 } else { health.backlog_keys().max(*most) };
         let mut lines =
             vec![nodes, String::new(), health.lines(if self.watch.is_some() { *most } else { 0 })];
         lines.extend(health.zones.line());

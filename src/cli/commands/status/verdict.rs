@@ -8,7 +8,7 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use super::days_until_expiry;
 use super::health::SlotCounts;
 use super::settings::SettingsReport;
-use crate::cluster::owners::Owners;
+use crate::cluster::replicas::ReplicaStates;
 use crate::cluster::status::{Answers, counter};
 
 /// The state of the cluster in a word, and the reason.
@@ -19,14 +19,14 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    pub(super) fn of(owners: &Owners, slots: SlotCounts, settings: &SettingsReport) -> Verdict {
-        let mut problems = owners.outages(None);
+    pub(super) fn of(replicas: &ReplicaStates, slots: SlotCounts, settings: &SettingsReport) -> Verdict {
+        let mut problems = replicas.outages(None);
         // During an outage, pending repair is only a consequence, so it is not reported as a separate
         // problem.
         if problems.is_empty() {
-            problems.extend(owners.pending_work());
+            problems.extend(replicas.pending_work());
         }
-        for status in owners.statuses() {
+        for status in replicas.statuses() {
             if u128::from(status.clock_offset_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
                 problems
                     .push(format!("the clock of {} is off by {} ms", status.name, status.clock_offset_ms));
@@ -45,7 +45,7 @@ impl Verdict {
             settings.nodes_with_reload_errors().map(|node| format!("{node} rejected a changed file")),
         );
 
-        let up = format!("{} of {} nodes up", owners.statuses().count(), owners.0.len());
+        let up = format!("{} of {} nodes up", replicas.statuses().count(), replicas.0.len());
         let summary = match &problems[..] {
             [] => up,
             [only] => format!("{up}; {only}"),
@@ -78,11 +78,11 @@ impl fmt::Display for Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::owners::tests::healthy;
+    use crate::cluster::replicas::tests::healthy;
 
-    fn line(owners: &Owners, with_quorum: usize) -> String {
+    fn line(replicas: &ReplicaStates, with_quorum: usize) -> String {
         let slots = SlotCounts { all: 10, with_quorum, ..SlotCounts::default() };
-        Verdict::of(owners, slots, &SettingsReport::default()).to_string()
+        Verdict::of(replicas, slots, &SettingsReport::default()).to_string()
     }
 
     #[test]

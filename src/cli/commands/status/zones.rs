@@ -37,16 +37,16 @@ impl ZoneReport {
             loss.nodes_up += usize::from(is_up(member.node));
         }
         let (mut tolerated, mut already_lost) = (zones.len(), 0);
-        for owners in Slot::all().map(|slot| ring.owners(slot)) {
+        for replicas in Slot::all().map(|slot| ring.replicas_of(slot)) {
             let mut up: BTreeMap<&Zone, usize> = BTreeMap::new();
-            for member in owners.iter().filter(|node| is_up(**node)).filter_map(|node| ring.member(*node)) {
+            for member in replicas.iter().filter(|node| is_up(**node)).filter_map(|node| ring.member(*node)) {
                 *up.entry(&member.zone).or_default() += 1;
             }
-            let Some(spare) = up.values().sum::<usize>().checked_sub(owners.len() / 2 + 1) else {
+            let Some(spare) = up.values().sum::<usize>().checked_sub(replicas.len() / 2 + 1) else {
                 (tolerated, already_lost) = (0, already_lost + 1);
                 continue;
             };
-            for (zone, _) in up.iter().filter(|(_, replicas)| **replicas > spare) {
+            for (zone, _) in up.iter().filter(|(_, count)| **count > spare) {
                 zones.entry(zone).and_modify(|loss| loss.slots_without_quorum_if_lost += 1);
             }
             tolerated = tolerated.min(failures_tolerated(up.into_values().collect(), spare));

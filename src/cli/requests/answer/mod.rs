@@ -15,8 +15,8 @@ use starling_text::to_line;
 use starling_text::{self as text, Text};
 
 use super::atomic::Update;
+use super::gc_status::{self, GcStatusJson};
 use super::key_list::{self, KeyList};
-use super::reaping::{self, ReapingJson};
 use crate::output::duration_text;
 use crate::output::node_names::NodeNames;
 
@@ -74,7 +74,8 @@ struct ExplainJson {
     outcome: &'static str,
     slot: Option<u16>,
     replicas: Vec<ReplicaJson>,
-    reaping: Option<ReapingJson>,
+    #[serde(rename = "reaping")]
+    gc_status: Option<GcStatusJson>,
     error: Option<ErrorJson>,
 }
 
@@ -228,8 +229,8 @@ impl Answer {
                     })
                     .collect();
                 let mut line = format!("{key}: slot {}; {}", explained.slot, replicas.join("; "));
-                if let Some(reaping) = &explained.reaping {
-                    line += &format!("; {}", reaping::sentence(reaping, names));
+                if let Some(gc_status) = &explained.reaping {
+                    line += &format!("; {}", gc_status::sentence(gc_status, names));
                 }
                 line
             }
@@ -342,7 +343,7 @@ fn found_text(found: &ReadAnswer, base64: bool) -> String {
 
 fn written_line(written: &Written, key: &str, operation: &Operation, names: &NodeNames) -> String {
     let is_delete = operation.action == Action::Delete;
-    let is_addition = matches!(operation.action, Action::Increment(_));
+    let is_increment = matches!(operation.action, Action::Increment(_));
     let reason = || reason(written.problem.as_ref());
     let mut places = String::new();
     for (how, nodes) in [(" at ", &written.acks), (", hinted at ", &written.hinted)] {
@@ -357,7 +358,7 @@ fn written_line(written: &Written, key: &str, operation: &Operation, names: &Nod
                 "" => "some replicas may have stored it".to_owned(),
                 places => format!("it is on disk{places}, but too few replicas have confirmed it"),
             };
-            let before = if is_addition { "add" } else { "write it" };
+            let before = if is_increment { "add" } else { "write it" };
             format!("{key}: unknown, {known}: {}; read the key before you {before} again", reason())
         }
         Outcome::Committed => {
@@ -393,8 +394,8 @@ fn explained_json(
         Ok(explanation) => explanation,
         Err(problem) => {
             let error = Some(ErrorJson::from(problem));
-            let (replicas, reaping) = (Vec::new(), None);
-            return ExplainJson { op, key, outcome: "unavailable", slot: None, replicas, reaping, error };
+            let (replicas, gc_status) = (Vec::new(), None);
+            return ExplainJson { op, key, outcome: "unavailable", slot: None, replicas, gc_status, error };
         }
     };
     let replicas = explanation.replicas.iter().map(|replica| {
@@ -415,8 +416,8 @@ fn explained_json(
         }
     });
     let (slot, replicas) = (Some(explanation.slot), replicas.collect());
-    let reaping = explanation.reaping.as_ref().map(|reaping| reaping::json(reaping, names));
-    ExplainJson { op, key, outcome: "ok", slot, replicas, reaping, error: None }
+    let gc_status = explanation.reaping.as_ref().map(|gc_status| gc_status::json(gc_status, names));
+    ExplainJson { op, key, outcome: "ok", slot, replicas, gc_status, error: None }
 }
 
 fn node_list(names: &NodeNames, nodes: &[NodeId]) -> String {

@@ -54,7 +54,7 @@ fn sibling(actor: u64, millis: u64, value: Option<&'static [u8]>) -> Sibling {
 }
 
 fn unavailable() -> Problem {
-    Problem::new(Code::Unavailable, "1 of 2 owners replied")
+    Problem::new(Code::Unavailable, "1 of 2 replicas replied")
 }
 
 /// The names and order of the fields are a contract: scripts parse these lines.
@@ -67,7 +67,7 @@ fn put_result_as_json() {
     let failed = Answer::failed(&operation("delete k"), unavailable());
     assert_eq!(
         failed.json(&operation("delete k"), &names(), false),
-        r#"{"op":"delete","key":"k","outcome":"not_applied","context":null,"dot":null,"siblings":0,"acks":[],"hinted":[],"error":{"code":"unavailable","message":"1 of 2 owners replied"}}"#
+        r#"{"op":"delete","key":"k","outcome":"not_applied","context":null,"dot":null,"siblings":0,"acks":[],"hinted":[],"error":{"code":"unavailable","message":"1 of 2 replicas replied"}}"#
     );
 }
 
@@ -86,7 +86,7 @@ fn get_result_as_json() {
     let failed = Answer::failed(&operation("get k"), unavailable());
     assert_eq!(
         failed.json(&operation("get k"), &names(), true),
-        r#"{"op":"get","key":{"base64":"aw=="},"outcome":"unavailable","values":[],"deleted":false,"context":null,"replies":[],"error":{"code":"unavailable","message":"1 of 2 owners replied"}}"#
+        r#"{"op":"get","key":{"base64":"aw=="},"outcome":"unavailable","values":[],"deleted":false,"context":null,"replies":[],"error":{"code":"unavailable","message":"1 of 2 replicas replied"}}"#
     );
 }
 
@@ -116,7 +116,7 @@ fn explain_result_as_json() {
     };
     assert_eq!(
         Answer::Explained(Ok(explanation)).json(&operation("explain k"), &names(), false),
-        r#"{"op":"explain","key":"k","outcome":"ok","slot":7,"replicas":[{"node":"n1","reachable":true,"siblings":[],"context":[],"error":null},{"node":"n2","reachable":false,"siblings":[],"context":[],"error":{"code":"unavailable","message":"1 of 2 owners replied"}}],"reaping":null,"error":null}"#
+        r#"{"op":"explain","key":"k","outcome":"ok","slot":7,"replicas":[{"node":"n1","reachable":true,"siblings":[],"context":[],"error":null},{"node":"n2","reachable":false,"siblings":[],"context":[],"error":{"code":"unavailable","message":"1 of 2 replicas replied"}}],"reaping":null,"error":null}"#
     );
 }
 
@@ -137,7 +137,7 @@ fn result_as_text_is_one_line() {
     let line = two.line(&get, &names(), false);
     assert!(line.starts_with("k: a | b  (00000000000000ff, n1 replied; 2 concurrent values"), "{line}");
     let failed = Answer::failed(&get, unavailable());
-    assert_eq!(failed.line(&get, &names(), false), "k: unavailable: 1 of 2 owners replied");
+    assert_eq!(failed.line(&get, &names(), false), "k: unavailable: 1 of 2 replicas replied");
     let absent = Answer::Read(ReadAnswer { context: None, ..read(vec![]) });
     assert!(absent.line(&get, &names(), false).starts_with("k: absent"));
 }
@@ -214,14 +214,14 @@ fn text_of_a_write_result_names_replicas_and_siblings() {
         line(&[1], 2, "put k v"),
         (
             "k: committed at n1; the key now has 2 concurrent values, read it to resolve them".to_owned(),
-            "k: unknown, it is on disk at n1, but too few replicas have confirmed it: 1 of 2 owners \
+            "k: unknown, it is on disk at n1, but too few replicas have confirmed it: 1 of 2 replicas \
              replied; read the key before you write it again"
                 .to_owned()
         )
     );
     assert_eq!(
         line(&[], 1, "put k v").1,
-        "k: unknown, some replicas may have stored it: 1 of 2 owners replied; read the key before you write \
+        "k: unknown, some replicas may have stored it: 1 of 2 replicas replied; read the key before you write \
          it again"
     );
     assert_eq!(line(&[1, 2], 2, "delete k").0, "k: deleted at n1, n2; a concurrently written value remains");

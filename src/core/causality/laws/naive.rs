@@ -19,7 +19,7 @@ pub(super) struct NaiveRecord {
     values: BTreeMap<Dot, Option<Bytes>>,
     attempts: BTreeMap<OperationId, BTreeSet<Dot>>,
     /// Partial sums, keyed by their first dot. Each lists all its increments and their amounts.
-    subtotals: BTreeMap<Dot, BTreeMap<Dot, i64>>,
+    partial_sums: BTreeMap<Dot, BTreeMap<Dot, i64>>,
 }
 
 impl NaiveRecord {
@@ -43,7 +43,7 @@ impl NaiveRecord {
     /// Adds to the partial sum of the dot's actor, creating it if necessary.
     pub(super) fn add(&mut self, dot: Dot, number: i64) {
         let is_own = |first: &&Dot| first.actor == dot.actor && !self.dead.contains(first);
-        let own = self.subtotals.keys().find(is_own).copied();
+        let own = self.partial_sums.keys().find(is_own).copied();
         self.seen.insert(dot);
         if own.is_none() {
             let deletions = self.values.iter().filter(|(_, value)| value.is_none());
@@ -53,13 +53,13 @@ impl NaiveRecord {
             // The dot has no value of its own.
             self.dead.insert(dot);
         }
-        self.subtotals.entry(own.unwrap_or(dot)).or_default().insert(dot, number);
+        self.partial_sums.entry(own.unwrap_or(dot)).or_default().insert(dot, number);
     }
 
     fn value_of(&self, dot: Dot) -> Option<Bytes> {
-        let Some(additions) = self.subtotals.get(&dot) else { return self.values[&dot].clone() };
-        let newest = additions.keys().map(|dot| dot.at.0).max().unwrap_or_default();
-        let total: i64 = additions.values().sum();
+        let Some(increments) = self.partial_sums.get(&dot) else { return self.values[&dot].clone() };
+        let newest = increments.keys().map(|dot| dot.at.0).max().unwrap_or_default();
+        let total: i64 = increments.values().sum();
         Some([newest.to_be_bytes(), total.to_be_bytes()].concat().into())
     }
 
@@ -71,8 +71,8 @@ impl NaiveRecord {
         for (operation, dots) in &other.attempts {
             self.attempts.entry(*operation).or_default().extend(dots);
         }
-        for (first, additions) in &other.subtotals {
-            self.subtotals.entry(*first).or_default().extend(additions);
+        for (first, increments) in &other.partial_sums {
+            self.partial_sums.entry(*first).or_default().extend(increments);
         }
         self.supersede_attempts();
     }

@@ -68,7 +68,7 @@ pub(super) struct Run {
     operations: Vec<Operation>,
     issued: BTreeSet<Dot>,
     actors: u64,
-    additions: u32,
+    increments: u32,
     /// Whether puts write numbers, which can then be incremented.
     puts_numbers: bool,
     /// Every distinct record that a replica has held or a reader has seen.
@@ -99,7 +99,7 @@ impl Run {
             operations: Vec::new(),
             issued: BTreeSet::new(),
             actors: REPLICAS as u64,
-            additions: 0,
+            increments: 0,
             puts_numbers: false,
             snapshots: vec![Record::default()],
         }
@@ -194,9 +194,9 @@ impl Run {
     }
 
     fn add(&mut self, replica: usize) {
-        self.additions += 1;
+        self.increments += 1;
         // Each increment sets its own bit of the sum.
-        let number = 1 << (self.additions % 60);
+        let number = 1 << (self.increments % 60);
         let at = &mut self.replicas[replica];
         let dot = Dot { actor: at.actor, at: Timestamp(at.record.context().get(at.actor).0 + 1) };
         let put = Put {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Parts, Record, RecordHash};
-use crate::id::{Actor, ReapEpoch};
+use crate::id::{Actor, GcEpoch};
 use crate::time::WallTime;
 
 /// Compacts one record. A deleted register is *closed*, which turns it back into a plain key. Any other
@@ -17,7 +17,7 @@ pub struct Compact {
     /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged.
     pub certified: RecordHash,
     /// The GC round. Records read before it are not merged into the compacted record.
-    pub epoch: ReapEpoch,
+    pub epoch: GcEpoch,
     /// The actors that may still write. Their context entries are kept.
     pub writing: Vec<Actor>,
     /// Marks of operations that started before this node time are dropped.
@@ -41,7 +41,7 @@ impl Record {
                     .any(|mark| mark.dot.actor == actor && mark.operation.started >= marks_before)
         };
         let spare_entries = context.iter().filter(|entry| !is_needed(entry.actor)).count();
-        spare_entries + self.parts.spare_subtotals(writing)
+        spare_entries + self.parts.spare_partial_sums(writing)
     }
 
     /// Applies the compaction agreed in a GC round. Returns whether anything changed.
@@ -56,7 +56,7 @@ impl Record {
             parts.close_register(round.epoch);
             return true;
         }
-        planted!(ClosedSubtotalsReturn => parts.merge_closed_subtotals(&round.writing));
+        planted!(ClosedPartialSumsReturn => parts.merge_closed_partial_sums(&round.writing));
         let Parts { epoch, context, siblings, operations, .. } = parts;
         let before = (*epoch, context.len(), operations.len(), siblings.len());
         operations.forget_before(round.marks_before);
@@ -69,7 +69,7 @@ impl Record {
         *epoch = round.epoch.max(*epoch);
         // Combine partial sums only after pruning the context. The context must keep the entries for the sums
         // that this step removes.
-        parts.merge_closed_subtotals(&round.writing);
+        parts.merge_closed_partial_sums(&round.writing);
         before != (parts.epoch, parts.context.len(), parts.operations.len(), parts.siblings.len())
     }
 }

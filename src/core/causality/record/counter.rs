@@ -6,7 +6,7 @@
 //! a client had put "10" ───────────────────┘
 //! ```
 //!
-//! Each actor keeps the *partial sum* ("subtotal") of its own increments ("additions") in one sibling. Only
+//! Each actor keeps the *partial sum* of its own increments in one sibling. Only
 //! that actor updates it, one increment at a time, so a later version always includes the earlier ones.
 //!
 //! A partial sum keeps the dot of its first increment. A put or delete by a client that has read the counter
@@ -23,20 +23,20 @@ use crate::time::Timestamp;
 /// the one with the greater bytes. The encoding starts with `through`, so that is the later version of the
 /// sum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Subtotal {
+struct PartialSum {
     /// The timestamp of the latest increment.
     through: Timestamp,
     total: i64,
 }
 
 /// The encoded size of a partial sum.
-pub(super) const SUBTOTAL_BYTES: usize = 16;
+pub(super) const PARTIAL_SUM_BYTES: usize = 16;
 
-impl Subtotal {
-    fn from_value(value: Option<&Bytes>) -> Subtotal {
-        let bytes: Option<[u8; SUBTOTAL_BYTES]> = value.and_then(|value| value[..].try_into().ok());
+impl PartialSum {
+    fn from_value(value: Option<&Bytes>) -> PartialSum {
+        let bytes: Option<[u8; PARTIAL_SUM_BYTES]> = value.and_then(|value| value[..].try_into().ok());
         let both = u128::from_be_bytes(bytes.unwrap_or_default());
-        Subtotal { through: Timestamp((both >> 64) as u64), total: both as u64 as i64 }
+        PartialSum { through: Timestamp((both >> 64) as u64), total: both as u64 as i64 }
     }
 
     fn to_value(self) -> Option<Bytes> {
@@ -55,24 +55,24 @@ impl Record {
     /// Whether the key is a counter, meaning that it has been incremented.
     #[must_use]
     pub fn is_counter(&self) -> bool {
-        !self.parts.subtotals.is_empty()
+        !self.parts.partial_sums.is_empty()
     }
 
     /// The amount in the sibling with this dot, if that sibling is a counter's partial sum.
     #[must_use]
     pub fn subtotal(&self, dot: Dot) -> Option<i64> {
-        self.parts.subtotals.binary_search(&dot).ok()?;
+        self.parts.partial_sums.binary_search(&dot).ok()?;
         Some(self.parts.subtotal(dot).total)
     }
 
     /// The number of concurrent values and deletions. All partial sums of a counter count as one.
     #[must_use]
     pub fn alternatives(&self) -> usize {
-        self.parts.siblings.len() - self.parts.subtotals.len() + usize::from(self.is_counter())
+        self.parts.siblings.len() - self.parts.partial_sums.len() + usize::from(self.is_counter())
     }
 
     /// Returns the reason why the key cannot be incremented, if any.
-    pub(super) fn refuses_addition(&self, put: &Put) -> Option<Refusal> {
+    pub(super) fn refuses_increment(&self, put: &Put) -> Option<Refusal> {
         let Parts { siblings, expiries, .. } = &*self.parts;
         let values = siblings.iter().filter(|sibling| self.subtotal(sibling.dot).is_none());
         for (dot, value) in values.filter_map(|sibling| Some((sibling.dot, sibling.value.as_ref()?))) {
@@ -89,18 +89,18 @@ impl Record {
     /// The dot of this actor's partial sum, if it has one.
     #[must_use]
     pub fn subtotal_of(&self, actor: Actor) -> Option<Dot> {
-        self.parts.subtotals.iter().find(|subtotal| subtotal.actor == actor).copied()
+        self.parts.partial_sums.iter().find(|partial_sum| partial_sum.actor == actor).copied()
     }
 
     /// Whether the context of this put or delete fails to cover all of the counter's partial sums. Such a
-    /// write is unsafe, because a GC round may have [combined](Parts::merge_closed_subtotals) sums that the
+    /// write is unsafe, because a GC round may have [combined](Parts::merge_closed_partial_sums) sums that the
     /// client has seen and sums that it has not seen into one sibling. A delete without a context is exempt,
     /// because its coordinator reads the key itself, and that read comes after the last GC round.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
-        let is_seen = |subtotal: &Dot| put.context.covers(*subtotal);
+        let is_seen = |partial_sum: &Dot| put.context.covers(*partial_sum);
         let deletes_what_it_read = put.value.is_none()
             && put.base.as_ref().is_some_and(|base| *base.context() == put.context && !base.is_empty());
-        !deletes_what_it_read && !self.parts.subtotals.iter().all(is_seen)
+        !deletes_what_it_read && !self.parts.partial_sums.iter().all(is_seen)
     }
 }
 
@@ -108,10 +108,11 @@ impl Parts {
     /// Adds to the partial sum of the actor that issued `dot`. Starting a new partial sum replaces any
     /// deletions.
     pub(super) fn add(&mut self, dot: Dot, by: i64) -> Result<(), Refusal> {
-        let own = self.subtotals.iter().find(|subtotal| subtotal.actor == dot.actor).copied();
-        planted!(OneSubtotalForAll => let own = self.subtotals.first().copied());
+        let own = self.partial_sums.iter().find(|partial_sum| partial_sum.actor == dot.actor).copied();
+        planted!(OnePartialSumForAll => let own = self.partial_sums.first().copied());
         let own = own.and_then(|own| self.siblings.binary_search_by_key(&own, |sibling| sibling.dot).ok());
-        let before = own.map(|at| Subtotal::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
+        let before =
+            own.map(|at| PartialSum::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
         let total = before.total.checked_add(by).ok_or(Refusal::CounterOverflow)?;
         // Increments on the two sides of a partition may add up to a total that is already out of range. In
         // that case, allow only increments that do not move the total further out of range.
@@ -120,8 +121,8 @@ impl Parts {
             return Err(Refusal::CounterOverflow);
         }
         let through = dot.at;
-        planted!(LargerSubtotalWins => let through = Timestamp(total as u64 ^ 1 << 63));
-        let value = Subtotal { through, total }.to_value();
+        planted!(LargerPartialSumWins => let through = Timestamp(total as u64 ^ 1 << 63));
+        let value = PartialSum { through, total }.to_value();
         match own {
             Some(at) => self.siblings[at].value = value,
             None => {
@@ -129,29 +130,29 @@ impl Parts {
                 if let Err(at) = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot) {
                     self.siblings.insert(at, Sibling { dot, value });
                 }
-                self.settle_subtotals(&[dot]);
+                self.settle_partial_sums(&[dot]);
             }
         }
         self.context.note(dot);
         Ok(())
     }
 
-    fn subtotal(&self, dot: Dot) -> Subtotal {
+    fn subtotal(&self, dot: Dot) -> PartialSum {
         let place = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot);
         place.map_or_else(
-            |_| Subtotal::default(),
-            |place| Subtotal::from_value(self.siblings[place].value.as_ref()),
+            |_| PartialSum::default(),
+            |place| PartialSum::from_value(self.siblings[place].value.as_ref()),
         )
     }
 
     /// The total of all partial sums.
     fn sum(&self) -> i128 {
-        self.subtotals.iter().map(|subtotal| i128::from(self.subtotal(*subtotal).total)).sum()
+        self.partial_sums.iter().map(|partial_sum| i128::from(self.subtotal(*partial_sum).total)).sum()
     }
 
     /// Of the totals that clients could see, the one furthest from zero.
     fn largest_sum(&self) -> i128 {
-        let is_plain = |sibling: &&Sibling| self.subtotals.binary_search(&sibling.dot).is_err();
+        let is_plain = |sibling: &&Sibling| self.partial_sums.binary_search(&sibling.dot).is_err();
         let put =
             self.siblings.iter().filter(is_plain).filter_map(|sibling| number_in(sibling.value.as_ref()?));
         let sums = put.chain([0]).map(|number| i128::from(number) + self.sum());
@@ -160,9 +161,9 @@ impl Parts {
 
     /// The partial sums of actors that no longer write, and their total. Stops early if the total would
     /// overflow.
-    fn closed_subtotals(&self, writing: &[Actor]) -> (Vec<Dot>, i64) {
+    fn closed_partial_sums(&self, writing: &[Actor]) -> (Vec<Dot>, i64) {
         let mut closed = (Vec::new(), 0_i64);
-        for dot in self.subtotals.iter().filter(|subtotal| !writing.contains(&subtotal.actor)) {
+        for dot in self.partial_sums.iter().filter(|partial_sum| !writing.contains(&partial_sum.actor)) {
             let Some(sum) = closed.1.checked_add(self.subtotal(*dot).total) else { break };
             closed.0.push(*dot);
             closed.1 = sum;
@@ -170,10 +171,10 @@ impl Parts {
         closed
     }
 
-    /// The number of partial sums that [`merge_closed_subtotals`](Parts::merge_closed_subtotals) would
+    /// The number of partial sums that [`merge_closed_partial_sums`](Parts::merge_closed_partial_sums) would
     /// remove.
-    pub(super) fn spare_subtotals(&self, writing: &[Actor]) -> usize {
-        self.closed_subtotals(writing).0.len().saturating_sub(1)
+    pub(super) fn spare_partial_sums(&self, writing: &[Actor]) -> usize {
+        self.closed_partial_sums(writing).0.len().saturating_sub(1)
     }
 
     /// Combines the partial sums of actors that no longer write into one. Only valid in a GC round, where all
@@ -181,8 +182,8 @@ impl Parts {
     /// from a replica that has not yet applied the round.
     ///
     /// Every start of a node begins a new partial sum, so without this a counter would keep growing.
-    pub(super) fn merge_closed_subtotals(&mut self, writing: &[Actor]) {
-        let (closed, total) = self.closed_subtotals(writing);
+    pub(super) fn merge_closed_partial_sums(&mut self, writing: &[Actor]) {
+        let (closed, total) = self.closed_partial_sums(writing);
         let [first, rest @ ..] = &closed[..] else { return };
         if rest.is_empty() {
             return;
@@ -190,23 +191,24 @@ impl Parts {
         // The total is stored under the dot of the first partial sum. Older versions of that sum may still be
         // in flight, so the total needs a higher timestamp to win a merge against them.
         let newest = closed.iter().map(|dot| self.subtotal(*dot).through.0).max().unwrap_or_default();
-        let value = Subtotal { through: Timestamp(newest + 1), total }.to_value();
+        let value = PartialSum { through: Timestamp(newest + 1), total }.to_value();
         self.siblings.retain(|sibling| !rest.contains(&sibling.dot));
         if let Ok(place) = self.siblings.binary_search_by_key(first, |sibling| sibling.dot) {
             self.siblings[place].value = value;
         }
-        self.settle_subtotals(&[]);
+        self.settle_partial_sums(&[]);
     }
 
     /// Updates the list of partial sums: adds the dots in `more`, and drops those whose siblings are gone.
-    pub(super) fn settle_subtotals(&mut self, more: &[Dot]) {
-        let Parts { siblings, subtotals, .. } = self;
-        for subtotal in more {
-            if let Err(place) = subtotals.binary_search(subtotal) {
-                subtotals.insert(place, *subtotal);
+    pub(super) fn settle_partial_sums(&mut self, more: &[Dot]) {
+        let Parts { siblings, partial_sums, .. } = self;
+        for partial_sum in more {
+            if let Err(place) = partial_sums.binary_search(partial_sum) {
+                partial_sums.insert(place, *partial_sum);
             }
         }
-        subtotals.retain(|subtotal| siblings.binary_search_by_key(subtotal, |sibling| sibling.dot).is_ok());
+        partial_sums
+            .retain(|partial_sum| siblings.binary_search_by_key(partial_sum, |sibling| sibling.dot).is_ok());
     }
 
     /// Turns a counter into ordinary values, from which a register's first state is built. This is needed
@@ -218,14 +220,14 @@ impl Parts {
     /// have a TTL, the sum is also kept as a separate value.
     pub(super) fn freeze_counter(&mut self, ballot: Dot) {
         planted!(SumsKeepTheirVersions => return self.show_sum());
-        if self.subtotals.is_empty() {
+        if self.partial_sums.is_empty() {
             return;
         }
         let sum = self.sum();
-        let subtotals = std::mem::take(&mut self.subtotals);
+        let partial_sums = std::mem::take(&mut self.partial_sums);
         let mut numbers = Vec::new();
         let Parts { siblings, expiries, .. } = self;
-        siblings.retain(|sibling| !subtotals.contains(&sibling.dot));
+        siblings.retain(|sibling| !partial_sums.contains(&sibling.dot));
         siblings.retain(|sibling| {
             let number = sibling.value.as_ref().and_then(number_in);
             let expiry = expiries.iter().find(|expiry| expiry.dot == sibling.dot);
@@ -247,11 +249,12 @@ impl Parts {
     /// If the key has no such number, the total becomes a value of its own.
     pub(super) fn show_sum(&mut self) {
         let sum = self.sum();
-        let subtotals = std::mem::take(&mut self.subtotals);
-        let Some(newest) = subtotals.iter().max_by_key(|subtotal| (subtotal.at, subtotal.actor)) else {
+        let partial_sums = std::mem::take(&mut self.partial_sums);
+        let Some(newest) = partial_sums.iter().max_by_key(|partial_sum| (partial_sum.at, partial_sum.actor))
+        else {
             return;
         };
-        self.siblings.retain(|sibling| subtotals.binary_search(&sibling.dot).is_err());
+        self.siblings.retain(|sibling| partial_sums.binary_search(&sibling.dot).is_err());
         let mut is_shown = false;
         for sibling in self.siblings.iter_mut() {
             if let Some(number) = sibling.value.as_ref().and_then(number_in) {

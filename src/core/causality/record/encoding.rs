@@ -12,13 +12,13 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::{SerializeSeq, SerializeStruct};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::counter::SUBTOTAL_BYTES;
+use super::counter::PARTIAL_SUM_BYTES;
 use super::expiry::Expiry;
 use super::register::{Register, ballot_of, dot_of};
 use super::{Parts, Record, Sibling};
 use crate::causality::short_list::ShortList;
 use crate::causality::{Dot, Operations, VersionVector};
-use crate::id::ReapEpoch;
+use crate::id::GcEpoch;
 use crate::time::{Timestamp, WallTime};
 
 impl Record {
@@ -38,7 +38,7 @@ impl Record {
 const EXPIRING: u8 = 2;
 
 /// The tag of a partial sum.
-const SUBTOTAL: u8 = 3;
+const PARTIAL_SUM: u8 = 3;
 
 /// The tag of a register. It follows the promised ballot, and precedes the accepted and closed ballots.
 const REGISTER: u8 = 4;
@@ -64,8 +64,8 @@ impl Serialize for EncodedSiblings<'_> {
                         &sibling.value_bytes(),
                     ))?;
                 }
-                Err(_) if self.0.subtotals.binary_search(&sibling.dot).is_ok() => {
-                    list.serialize_element(&(sibling.dot, SUBTOTAL, &sibling.value_bytes()))?;
+                Err(_) if self.0.partial_sums.binary_search(&sibling.dot).is_ok() => {
+                    list.serialize_element(&(sibling.dot, PARTIAL_SUM, &sibling.value_bytes()))?;
                 }
                 Err(_) => list.serialize_element(sibling)?,
             }
@@ -85,7 +85,7 @@ impl Serialize for Parts {
         let mut record = serializer.serialize_struct("Record", 4)?;
         record.serialize_field("epoch", &self.epoch)?;
         record.serialize_field("context", &self.context)?;
-        if self.expiries.is_empty() && self.subtotals.is_empty() && self.register.is_none() {
+        if self.expiries.is_empty() && self.partial_sums.is_empty() && self.register.is_none() {
             record.serialize_field("siblings", &self.siblings)?;
         } else {
             record.serialize_field("siblings", &EncodedSiblings(self))?;
@@ -98,7 +98,7 @@ impl Serialize for Parts {
 /// A decoded record, before validation.
 #[derive(Deserialize)]
 pub(super) struct DecodedParts {
-    epoch: ReapEpoch,
+    epoch: GcEpoch,
     context: VersionVector,
     siblings: ShortList<Element, 1>,
     operations: Operations,
@@ -113,7 +113,7 @@ enum Element {
 struct DecodedSibling {
     sibling: Sibling,
     expires: Option<WallTime>,
-    is_subtotal: bool,
+    is_partial_sum: bool,
 }
 
 impl From<DecodedParts> for Parts {
@@ -123,9 +123,9 @@ impl From<DecodedParts> for Parts {
         for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
-                Element::Sibling(DecodedSibling { sibling, expires, is_subtotal }) => {
+                Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum }) => {
                     parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at }));
-                    parts.subtotals.extend(is_subtotal.then_some(sibling.dot));
+                    parts.partial_sums.extend(is_partial_sum.then_some(sibling.dot));
                     parts.siblings.push(sibling);
                 }
             }
@@ -183,13 +183,13 @@ impl<'de> Visitor<'de> for ElementVisitor {
         let expires = if kind == EXPIRING { fields.next_element()? } else { None };
         let value: Option<Bytes> = match kind {
             0 => None,
-            1 | EXPIRING | SUBTOTAL => Some(fields.next_element()?.ok_or_else(cut_off)?),
+            1 | EXPIRING | PARTIAL_SUM => Some(fields.next_element()?.ok_or_else(cut_off)?),
             _ => return Err(A::Error::custom("a sibling has an unknown kind")),
         };
-        let is_subtotal = kind == SUBTOTAL;
-        if is_subtotal && value.as_ref().map(Bytes::len) != Some(SUBTOTAL_BYTES) {
+        let is_partial_sum = kind == PARTIAL_SUM;
+        if is_partial_sum && value.as_ref().map(Bytes::len) != Some(PARTIAL_SUM_BYTES) {
             return Err(A::Error::custom("a partial sum has the wrong length"));
         }
-        Ok(Element::Sibling(DecodedSibling { sibling: Sibling { dot, value }, expires, is_subtotal }))
+        Ok(Element::Sibling(DecodedSibling { sibling: Sibling { dot, value }, expires, is_partial_sum }))
     }
 }

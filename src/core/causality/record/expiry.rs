@@ -33,7 +33,7 @@ impl Record {
     pub fn gone_from(&self) -> Option<WallTime> {
         let Parts { siblings, expiries, .. } = &*self.parts;
         let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
-        planted!(ReapedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
+        planted!(CollectedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
         ((!siblings.is_empty() || self.has_ballots()) && values == expiries.len()).then_some(last)
     }

@@ -33,5 +33,5 @@ pub(super) fn inherit_expiry(parts: &Parts, dot: Dot) -> Option<Expiry> {
 }
 
 pub(super) fn has_negative_sum(record: &Record) -> bool {
-    record.parts.subtotals.iter().any(|dot| record.subtotal(*dot) < Some(0))
+    record.parts.partial_sums.iter().any(|dot| record.subtotal(*dot) < Some(0))
 }

@@ -55,7 +55,8 @@ pub enum Refusal {
     /// The record was read before a GC round that this replica has since completed. It may contain a value
     /// whose tombstone has been garbage-collected, so it must be read again.
     #[error("the record was read before the last round of tombstone GC; read it again")]
-    Reaped,
+    #[serde(rename = "Reaped")]
+    Collected,
     /// An increment of a value that is not an integer.
     #[error("cannot increment the key: its value is not an integer")]
     NotANumber,

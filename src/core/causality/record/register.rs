@@ -30,7 +30,7 @@ use super::{Expected, Expiry, Parts, Record, Sibling};
 use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
 use crate::causality::{OPERATION_LIFETIME, Operations};
 use crate::consensus::Ballot;
-use crate::id::{Actor, ReapEpoch};
+use crate::id::{Actor, GcEpoch};
 use crate::time::{Timestamp, WallTime};
 
 /// A register's Paxos acceptor state.
@@ -172,7 +172,7 @@ impl Record {
     /// Creates the record that replicas merge in order to promise `ballot`. Records read before GC round
     /// `epoch` will not be merged into it.
     #[must_use]
-    pub fn promise(ballot: Ballot, epoch: ReapEpoch) -> Record {
+    pub fn promise(ballot: Ballot, epoch: GcEpoch) -> Record {
         let register = Some(Register { promised: ballot, accepted: None, closed: None });
         Record { parts: Arc::new(Parts { epoch, register, ..Parts::default() }) }
     }
@@ -291,7 +291,7 @@ impl Record {
 
 impl Parts {
     /// Closes a deleted register. Only valid in a GC round, where all replicas start from equal records.
-    pub(super) fn close_register(&mut self, epoch: ReapEpoch) {
+    pub(super) fn close_register(&mut self, epoch: GcEpoch) {
         let closed = self.register.map(|register| register.promised);
         let register = self.register.map(|register| Register { accepted: None, closed, ..register });
         *self = Parts { epoch: epoch.max(self.epoch), register, ..Parts::default() };

@@ -28,7 +28,7 @@ impl Revision {
     }
 }
 
-/// The precondition of one step of an [atomic update](crate::atomic).
+/// What one step of an [atomic update](crate::atomic) asks for: a write with a precondition, or only a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expected {
     /// The key still has this revision.
@@ -36,11 +36,11 @@ pub enum Expected {
     /// Like `Revision`, for an update that the application has named with an idempotency key. Any client may
     /// repeat it under the same operation id, from any revision, so a refusal does not end the operation.
     Repeatable(Revision),
-    /// Always holds: the new state does not depend on the old one.
+    /// No precondition: the new state does not depend on the old one.
     Anything,
-    /// Never holds: the client only wants the current state, which comes with the refusal.
+    /// Only fetches the current state. Nothing is written, so the state is returned in a refusal.
     Nothing,
-    /// Never holds, but the request is committed if a `Repeatable` one with its operation id was applied.
+    /// Only asks whether a `Repeatable` request with this operation id was applied, and is committed if so.
     AlreadyApplied,
 }
 

@@ -349,7 +349,7 @@ fn merging_marks_beyond_the_window_changes_nothing() {
 fn merge_keeps_the_later_gc_epoch() {
     let old = after(&absent(), put(&[], dot_a(1), "tea"));
     let mut new = old.clone();
-    Arc::make_mut(&mut new.parts).epoch = ReapEpoch(3);
+    Arc::make_mut(&mut new.parts).epoch = GcEpoch(3);
     assert!(!old.includes(&new) && new.includes(&old));
     assert_eq!(old.merged(&new), new);
     assert_eq!(new.merged(&old), new);

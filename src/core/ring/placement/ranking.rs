@@ -13,8 +13,8 @@ pub(super) type Bid = (u64, usize);
 /// With up to this many members, every bid is ranked.
 const ALL_MAX: usize = 32;
 
-/// How many bids to shortlist for a slot: `BIDS_PER_OWNER` for each replica, plus `BIDS_SPARE`.
-const BIDS_PER_OWNER: u64 = 4;
+/// How many bids to shortlist for a slot: `BIDS_PER_REPLICA` for each replica, plus `BIDS_SPARE`.
+const BIDS_PER_REPLICA: u64 = 4;
 const BIDS_SPARE: u64 = 8;
 
 /// The bids of all members, with thresholds that exclude bids too high to win.
@@ -42,7 +42,7 @@ impl Ranking {
                 .map(|(rate, _)| u128::from(*rate))
                 .sum()
         };
-        let everywhere = limit(rate_min, sum(None), targets.owners);
+        let everywhere = limit(rate_min, sum(None), targets.replica_count);
         let limits: Vec<u64> = (0..targets.zones.len())
             .map(|zone| match targets.zones[zone].quota {
                 quota if quota.least == 0 => everywhere,
@@ -83,11 +83,11 @@ impl Ranking {
 }
 
 /// A cost threshold for the shortlist. Members with these rates are expected to make enough bids below it to
-/// choose `owners` replicas. The probability that a member with rate w bids below c is at most w · c · ln 2.
-fn limit(rate_min: u64, rate_sum: u128, owners: usize) -> u64 {
+/// choose `replicas` replicas. The probability that a member with rate w bids below c is at most w · c · ln 2.
+fn limit(rate_min: u64, rate_sum: u128, replicas: usize) -> u64 {
     /// 1 / ln 2, scaled by 1,024.
     const PER_LN_2: u128 = 1_477;
-    let bids = u128::from(BIDS_SPARE + BIDS_PER_OWNER * owners as u64);
+    let bids = u128::from(BIDS_SPARE + BIDS_PER_REPLICA * replicas as u64);
     let limit = bids * PER_LN_2 * u128::from(score::ONE >> 10) * u128::from(rate_min) / rate_sum.max(1);
     u64::try_from(limit).unwrap_or(u64::MAX)
 }

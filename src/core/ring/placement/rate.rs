@@ -47,7 +47,7 @@ pub(super) fn rates(seeds: &[u64], targets: &PlacementTargets) -> Vec<u64> {
         sums[*zone] = (sums[*zone] + rate(*share)).min(rate(WHOLE));
     }
     let zone_shares: Vec<u64> = zones.iter().map(|zone| zone.share).collect();
-    let zone_rates = correct_zone_rates(&sums, &zone_shares, targets.owners);
+    let zone_rates = correct_zone_rates(&sums, &zone_shares, targets.replica_count);
     let part = |(zone, share): (&usize, &u64)| {
         let of_zone = u128::from(zone_rates[*zone]) * u128::from(*share);
         ((of_zone / u128::from(zone_shares[*zone].max(1))) as u64).max(1)
@@ -69,7 +69,7 @@ fn tolerated_range(share: u64) -> (u64, u64) {
 
 /// Corrects the rates of zones that would end up too far from their shares, when each zone holds at most one
 /// replica of a slot.
-fn correct_zone_rates(rates: &[u64], shares: &[u64], owners: usize) -> Vec<u64> {
+fn correct_zone_rates(rates: &[u64], shares: &[u64], replicas: usize) -> Vec<u64> {
     let edges: Vec<(u64, u64)> = shares.iter().map(|share| tolerated_range(*share)).collect();
     let edges: Vec<(u64, u64)> = edges.into_iter().map(|(low, high)| (rate(low), rate(high))).collect();
     // Search for a factor that, applied to all rates, makes the highest winning bid for a slot about 1. A
@@ -85,7 +85,7 @@ fn correct_zone_rates(rates: &[u64], shares: &[u64], owners: usize) -> Vec<u64> 
     while low < high {
         let middle = high - (high - low) / 2;
         let sum: u128 = scaled(middle).map(inside).sum();
-        if sum <= (owners as u128) << u64::BITS { low = middle } else { high = middle - 1 }
+        if sum <= (replicas as u128) << u64::BITS { low = middle } else { high = middle - 1 }
     }
     scaled(low).collect()
 }

@@ -11,7 +11,7 @@ use crate::ring::slot::Slot;
 #[derive(Debug)]
 pub(super) struct Selection {
     /// The concatenated replica lists of all slots, each with the cheapest member first.
-    pub(super) owners: Vec<usize>,
+    pub(super) replicas: Vec<usize>,
     /// How many slots each member stores.
     pub(super) loads: Vec<u32>,
 }
@@ -28,10 +28,10 @@ pub(super) fn select(ranking: &Ranking, targets: &PlacementTargets, caps: &[u32]
         order.sort_unstable_by_key(|slot| score::slot_seed(*slot));
         order
     });
-    let count = targets.owners;
-    let mut selection = Selection { owners: vec![0; count * ORDER.len()], loads: vec![0; caps.len()] };
+    let count = targets.replica_count;
+    let mut selection = Selection { replicas: vec![0; count * ORDER.len()], loads: vec![0; caps.len()] };
     let mut bids: Vec<Bid> = Vec::new();
-    let mut choice = OwnerChoice::new(targets);
+    let mut choice = ReplicaChoice::new(targets);
     for slot in ORDER.iter().copied() {
         choice.clear();
         ranking.cheapest(slot, &mut bids);
@@ -47,22 +47,22 @@ pub(super) fn select(ranking: &Ranking, targets: &PlacementTargets, caps: &[u32]
         for member in &choice.members {
             selection.loads[*member] += 1;
         }
-        selection.owners[slot.index() * count..][..count].copy_from_slice(&choice.members);
+        selection.replicas[slot.index() * count..][..count].copy_from_slice(&choice.members);
     }
     selection
 }
 
 /// The replicas chosen so far for one slot.
-struct OwnerChoice<'a> {
+struct ReplicaChoice<'a> {
     targets: &'a PlacementTargets,
     members: Vec<usize>,
     /// How many more replicas may go to zones that already have their minimum quota.
     extra: usize,
 }
 
-impl<'a> OwnerChoice<'a> {
-    fn new(targets: &'a PlacementTargets) -> OwnerChoice<'a> {
-        OwnerChoice { targets, members: Vec::with_capacity(targets.owners), extra: targets.extra }
+impl<'a> ReplicaChoice<'a> {
+    fn new(targets: &'a PlacementTargets) -> ReplicaChoice<'a> {
+        ReplicaChoice { targets, members: Vec::with_capacity(targets.replica_count), extra: targets.extra }
     }
 
     fn clear(&mut self) {
@@ -73,7 +73,7 @@ impl<'a> OwnerChoice<'a> {
     /// Takes the first eligible members in bid order.
     fn consider(&mut self, bids: &[Bid], has_room: impl Fn(usize) -> bool) {
         for (_, member) in bids {
-            if self.members.len() == self.targets.owners {
+            if self.members.len() == self.targets.replica_count {
                 break;
             }
             if has_room(*member) && self.is_eligible(*member) {
@@ -96,7 +96,7 @@ impl<'a> OwnerChoice<'a> {
     }
 
     fn is_eligible(&self, member: usize) -> bool {
-        if self.members.len() == self.targets.owners || self.members.contains(&member) {
+        if self.members.len() == self.targets.replica_count || self.members.contains(&member) {
             return false;
         }
         let (taken, quota) = (self.taken_beside(member), self.targets.quota_of(member));

@@ -37,7 +37,7 @@ pub(super) struct ZoneTarget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlacementTargets {
     /// The number of replicas per slot.
-    pub(super) owners: usize,
+    pub(super) replica_count: usize,
     /// The number of replicas per slot that remain once every zone has its minimum quota.
     pub(super) extra: usize,
     /// The zones, sorted by name.
@@ -49,8 +49,8 @@ pub(super) struct PlacementTargets {
 }
 
 impl PlacementTargets {
-    /// Computes the targets for `owners` replicas per slot, which must not exceed the number of members.
-    pub(super) fn new(members: &[RingMember], owners: usize) -> PlacementTargets {
+    /// Computes the targets for `replica_count` replicas per slot, which must not exceed the number of members.
+    pub(super) fn new(members: &[RingMember], replica_count: usize) -> PlacementTargets {
         let mut names: Vec<_> = members.iter().map(|member| &member.zone).collect();
         names.sort_unstable();
         names.dedup();
@@ -58,12 +58,12 @@ impl PlacementTargets {
             members.iter().map(|member| names.partition_point(|name| *name < &member.zone)).collect();
         let mut sizes = vec![0; names.len()];
         zone_of.iter().for_each(|zone| sizes[*zone] += 1);
-        let (quotas, extra) = quotas(&sizes, owners);
+        let (quotas, extra) = quotas(&sizes, replica_count);
         let weights: Vec<u16> = members.iter().map(|member| member.weight.get()).collect();
-        let shares = fair_shares(&weights, &zone_of, &quotas, owners);
+        let shares = fair_shares(&weights, &zone_of, &quotas, replica_count);
         let mut zones: Vec<_> = quotas.into_iter().map(|quota| ZoneTarget { quota, share: 0 }).collect();
         zone_of.iter().zip(&shares).for_each(|(zone, share)| zones[*zone].share += share);
-        PlacementTargets { owners, extra, zones, zone_of, shares }
+        PlacementTargets { replica_count, extra, zones, zone_of, shares }
     }
 
     /// Whether zones compete for replicas, that is, the quotas leave a choice of zone for some of a slot's
@@ -80,12 +80,12 @@ impl PlacementTargets {
 
 /// Computes the quotas for zones of these sizes, and the number of *extra* replicas: those that remain once
 /// every zone has its minimum.
-fn quotas(zone_sizes: &[usize], owners: usize) -> (Vec<Quota>, usize) {
+fn quotas(zone_sizes: &[usize], replica_count: usize) -> (Vec<Quota>, usize) {
     let spread = |level: usize| zone_sizes.iter().map(|size| level.min(*size)).sum::<usize>();
     // `level` is the number of replicas that each zone gets, if it has that many members. Every zone has at
     // least one member, so the level never needs to exceed the number of replicas.
-    let level = (0..=owners).rev().find(|level| spread(*level) <= owners).unwrap_or(0);
-    let extra = owners - spread(level);
+    let level = (0..=replica_count).rev().find(|level| spread(*level) <= replica_count).unwrap_or(0);
+    let extra = replica_count - spread(level);
     let quota = |size: &usize| Quota {
         least: level.min(*size),
         most: if extra == 0 { level.min(*size) } else { (level + 1).min(*size) },
@@ -94,9 +94,9 @@ fn quotas(zone_sizes: &[usize], owners: usize) -> (Vec<Quota>, usize) {
 }
 
 /// Computes each member's fair share in slots, with [`SHARE_BITS`] fractional bits. `zones` gives each
-/// member's index into `quotas`. The shares add up to `owners` times the number of slots, to within a few
+/// member's index into `quotas`. The shares add up to `replica_count` times the number of slots, to within a few
 /// millionths of a slot.
-fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], owners: usize) -> Vec<u64> {
+fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], replica_count: usize) -> Vec<u64> {
     let mut members_of = vec![Vec::new(); quotas.len()];
     for (weight, zone) in weights.iter().zip(zones) {
         members_of[*zone].push(*weight);
@@ -108,7 +108,7 @@ fn fair_shares(weights: &[u16], zones: &[usize], quotas: &[Quota], owners: usize
         filled(zone, level).clamp(least as u64 * WHOLE, most as u64 * WHOLE)
     };
     let sum = |level: u64| (0..quotas.len()).map(|zone| bounded(zone, level)).sum::<u64>();
-    let level = highest_level(|level| sum(level) <= owners as u64 * WHOLE);
+    let level = highest_level(|level| sum(level) <= replica_count as u64 * WHOLE);
     // `level` is the share per unit of weight. A zone that hits one of its bounds gets its own level.
     let level_of = |zone: usize| match bounded(zone, level) {
         target if target == filled(zone, level) => level,
@@ -143,12 +143,15 @@ mod tests {
     }
 
     /// Shares as a percentage of all slots, rounded.
-    fn percentages(weights: &[u16], zones: &[usize], owners: usize) -> Vec<u64> {
+    fn percentages(weights: &[u16], zones: &[usize], replica_count: usize) -> Vec<u64> {
         let mut sizes = vec![0; zones.iter().max().map_or(0, |zone| zone + 1)];
         zones.iter().for_each(|zone| sizes[*zone] += 1);
-        let shares = fair_shares(weights, zones, &quotas(&sizes, owners).0, owners);
+        let shares = fair_shares(weights, zones, &quotas(&sizes, replica_count).0, replica_count);
         let whole: u64 = shares.iter().sum();
-        assert!((owners as u64 * WHOLE).abs_diff(whole) < 1 << 28, "the shares do not cover the slots");
+        assert!(
+            (replica_count as u64 * WHOLE).abs_diff(whole) < 1 << 28,
+            "the shares do not cover the slots"
+        );
         shares.iter().map(|share| (share * 100 + WHOLE / 2) / WHOLE).collect()
     }
 

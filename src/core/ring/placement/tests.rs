@@ -39,8 +39,13 @@ fn equal(count: u64, family: u64) -> Vec<RingMember> {
 
 /// The number of replicas in `after` that were not in `before`, summed over all slots.
 fn gained(before: &Ring, after: &Ring) -> usize {
-    let new =
-        |slot| after.owners(slot).iter().filter(move |owner| !before.owners(slot).contains(owner)).count();
+    let new = |slot| {
+        after
+            .replicas_of(slot)
+            .iter()
+            .filter(move |replica| !before.replicas_of(slot).contains(replica))
+            .count()
+    };
     Slot::all().map(new).sum()
 }
 
@@ -110,13 +115,13 @@ fn three_nodes_own_everything() {
 #[test]
 fn rings_smaller_than_the_replication_factor_use_all_members() {
     let none = Ring::build(&[], Replicas::THREE);
-    assert!(Slot::all().all(|slot| none.owners(slot).is_empty() && none.preference(slot).is_empty()));
+    assert!(Slot::all().all(|slot| none.replicas_of(slot).is_empty() && none.preference(slot).is_empty()));
     let two = Ring::build(&equal(2, 1), replicas(7));
-    assert!(Slot::all().all(|slot| two.owners(slot).len() == 2));
+    assert!(Slot::all().all(|slot| two.replicas_of(slot).len() == 2));
 }
 
 #[test]
-fn a_node_outside_the_ring_owns_nothing() {
+fn a_node_outside_the_ring_replicates_nothing() {
     let ring = Ring::build(&equal(3, 1), Replicas::THREE);
     let stranger = NodeId(1);
     assert!(!ring.contains(stranger) && ring.member(stranger).is_none());
@@ -144,7 +149,7 @@ fn the_first_fallback_inherits_from_a_replica_that_leaves() {
             before.preference(slot).iter().map(|preference| preference.node).collect();
         let expected: Vec<NodeId> =
             expected.into_iter().filter(|node| *node != all[0].node).take(3).collect();
-        assert_eq!(after.owners(slot), expected);
+        assert_eq!(after.replicas_of(slot), expected);
     }
 }
 
@@ -153,10 +158,10 @@ fn preference_list_starts_with_the_replicas_and_has_each_member_once() {
     let ring = Ring::build(&members(20, 6, |number, _| (number % 4, 1)), Replicas::THREE);
     for slot in Slot::all().step_by(97) {
         let list = ring.preference(slot);
-        let owners: Vec<NodeId> =
-            list.iter().take_while(|entry| entry.owner).map(|entry| entry.node).collect();
-        assert_eq!(owners, ring.owners(slot));
-        assert!(list[3..].iter().all(|Preference { owner, .. }| !owner));
+        let replicas: Vec<NodeId> =
+            list.iter().take_while(|entry| entry.replica).map(|entry| entry.node).collect();
+        assert_eq!(replicas, ring.replicas_of(slot));
+        assert!(list[3..].iter().all(|Preference { replica, .. }| !replica));
         assert_eq!(list.iter().map(|entry| entry.node).collect::<BTreeSet<_>>().len(), 20);
     }
 }
@@ -203,8 +208,8 @@ fn cheapest_returns_the_lowest_bids_and_enough_of_them() {
 fn rings_are_the_same_on_every_machine() {
     let fingerprint = |members: &[RingMember], count| {
         let ring = Ring::build(members, replicas(count));
-        let owners = Slot::all().flat_map(|slot| ring.owners(slot).to_vec());
-        xxh3_64(&owners.flat_map(|node| node.0.to_le_bytes()).collect::<Vec<u8>>())
+        let nodes = Slot::all().flat_map(|slot| ring.replicas_of(slot).to_vec());
+        xxh3_64(&nodes.flat_map(|node| node.0.to_le_bytes()).collect::<Vec<u8>>())
     };
     let pinned = [
         ("three equal nodes", fingerprint(&equal(3, 1), 3), 0x6134_27c1_cd77_1240),
@@ -255,17 +260,17 @@ proptest! {
         members.iter().for_each(|member| *sizes.entry(member.zone.clone()).or_insert(0_usize) += 1);
         let mut loads = std::collections::BTreeMap::new();
         for slot in Slot::all() {
-            let owners = ring.owners(slot);
-            prop_assert_eq!(owners.len(), usize::from(count).min(members.len()));
-            prop_assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), owners.len());
+            let nodes = ring.replicas_of(slot);
+            prop_assert_eq!(nodes.len(), usize::from(count).min(members.len()));
+            prop_assert_eq!(nodes.iter().collect::<BTreeSet<_>>().len(), nodes.len());
             // As even as possible: if a zone still has an unused member, no other zone holds two replicas
             // more than it does.
-            let held = |name: &Zone| owners.iter().filter(|node| zone(node) == *name).count();
+            let held = |name: &Zone| nodes.iter().filter(|node| zone(node) == *name).count();
             let most = sizes.keys().map(held).max().unwrap_or(0);
             for (name, size) in &sizes {
                 prop_assert!(held(name) + 1 >= most || held(name) == *size, "{} has too few of {}", name, slot);
             }
-            owners.iter().for_each(|node| *loads.entry(*node).or_insert(0) += 1);
+            nodes.iter().for_each(|node| *loads.entry(*node).or_insert(0) += 1);
         }
         for member in &members {
             prop_assert_eq!(ring.load(member.node), loads.get(&member.node).copied().unwrap_or(0));
@@ -290,8 +295,8 @@ proptest! {
         replaced.iter_mut().filter(|member| member.node == old).for_each(|member| member.node = new);
         let (before, after) = (Ring::build(&members, Replicas::THREE), Ring::build(&replaced, Replicas::THREE));
         for slot in Slot::all() {
-            let renamed = before.owners(slot).iter().map(|node| if *node == old { new } else { *node });
-            prop_assert!(after.owners(slot).iter().copied().eq(renamed), "slot {} changed", slot);
+            let renamed = before.replicas_of(slot).iter().map(|node| if *node == old { new } else { *node });
+            prop_assert!(after.replicas_of(slot).iter().copied().eq(renamed), "slot {} changed", slot);
         }
         prop_assert!(after.slots_of(new) == before.slots_of(old));
     }

@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn deltas_stay_small_in_a_large_ring() {
-        let stable = VersionedRing::founded(members(0..1_000));
+        let stable = VersionedRing::bootstrapped(members(0..1_000));
         let preparing = stable.prepare(members(1..1_001)).unwrap();
         let joint = preparing.enter_joint().unwrap();
         let finished = joint.finish().unwrap();
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn older_releases_get_whole_rings() {
-        let ring = VersionedRing::founded(members(0..3));
+        let ring = VersionedRing::bootstrapped(members(0..3));
         let next = ring.prepare(members(0..4)).unwrap();
         let delta = RingDelta::between(&ring, &next).unwrap();
         let chosen = RingMessage::Deltas { deltas: vec![delta.clone()] };

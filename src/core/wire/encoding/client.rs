@@ -40,7 +40,7 @@ impl<H: Serialize> Encoder<'_, H> {
             Request::Status => self.v1(4, &()),
             Request::SetClientFaults(source) => self.named(Kind::CLIENT_FAULTS, source),
             Request::Admin(request) => self.v1(5, request),
-            Request::Programs => self.named(Kind::PROGRAMS, &Empty {}),
+            Request::Releases => self.named(Kind::RELEASES, &Empty {}),
             Request::Settings => self.named(Kind::SETTINGS, &Empty {}),
             Request::Ring(request) => self.named(Kind::RING_REQUEST, request),
             Request::ReadLocal(request) => self.named(Kind::LOCAL_RECORD, request),
@@ -69,7 +69,7 @@ impl<H: Serialize> Encoder<'_, H> {
             Answer::Status(status) => self.v1(4, status),
             Answer::Admin(answer) => self.v1(5, answer),
             Answer::Refused(problem) => self.v1(6, problem),
-            Answer::Programs(programs) => self.named(Kind::PROGRAMS, programs),
+            Answer::Releases(releases) => self.named(Kind::RELEASES, releases),
             Answer::Settings(settings) => self.named(Kind::SETTINGS, settings),
             Answer::Ring(ring) => self.named(Kind::RING_REQUEST, ring),
             Answer::LocalRecord(record) => self.named(Kind::LOCAL_RECORD, record),
@@ -94,7 +94,7 @@ impl Request {
             | Request::Status
             | Request::Admin(_) => ProtocolVersion::V1,
             Request::InvalidWrite(_)
-            | Request::Programs
+            | Request::Releases
             | Request::SetClientFaults(_)
             | Request::Settings
             | Request::Ring(_)
@@ -137,7 +137,7 @@ impl ClientFrame {
             Frame::Added { kind, number, body } => (kind, number, body),
         };
         let (request, deadline_ms) = match kind {
-            Kind::PROGRAMS => (Request::Programs, NO_DEADLINE),
+            Kind::RELEASES => (Request::Releases, NO_DEADLINE),
             Kind::SETTINGS => (Request::Settings, NO_DEADLINE),
             Kind::RING_REQUEST => match codec::decode_named(body) {
                 Ok(request) => (Request::Ring(request), NO_DEADLINE),
@@ -177,7 +177,7 @@ impl AnswerFrame {
             Frame::Added { kind, number, body } => (kind, number, body),
         };
         let answer = match kind {
-            Kind::PROGRAMS => Answer::Programs(codec::decode_named(body)?),
+            Kind::RELEASES => Answer::Releases(codec::decode_named(body)?),
             Kind::SETTINGS => Answer::Settings(codec::decode_named(body)?),
             Kind::RING_REQUEST => Answer::Ring(codec::decode_named(body)?),
             Kind::LOCAL_RECORD => Answer::LocalRecord(codec::decode_named(body)?),

@@ -5,10 +5,10 @@ use super::extension::Extension;
 use super::{Encoder, unknown_tag};
 use crate::causality::Record;
 use crate::codec::{self, DecodeError};
+use crate::wire::antientropy::AntiEntropyMessage;
 use crate::wire::envelope::{self, Frame, Kind, ProtocolVersion};
-use crate::wire::exchange::Exchange;
 use crate::wire::peer::{PeerMessage, ReceivedMessage};
-use crate::wire::program::Program;
+use crate::wire::release_info::ReleaseInfo;
 
 impl Encoder<'_, ()> {
     fn peer_message(self, message: &PeerMessage) {
@@ -33,8 +33,8 @@ impl Encoder<'_, ()> {
                 self.with_header((7_u32, request, progress)).answer(answer);
             }
             PeerMessage::Gossip(gossip) => self.v1(8, gossip),
-            PeerMessage::Exchange(message) => self.v1(9, message),
-            PeerMessage::Reap(message) => self.v1(10, message),
+            PeerMessage::AntiEntropy(message) => self.v1(9, message),
+            PeerMessage::Gc(message) => self.v1(10, message),
             PeerMessage::Hint { request, digest, epoch, target, key, record } => {
                 self.v1(11, &(request, digest, epoch, target, key, record));
             }
@@ -63,8 +63,8 @@ impl PeerMessage {
             PeerMessage::Forward { ask, .. } => return ask.since(),
             PeerMessage::Replicate { record, .. } | PeerMessage::Hint { record, .. } => needs_v2(record),
             PeerMessage::Fetched { record, .. } => record.as_ref().is_some_and(needs_v2),
-            PeerMessage::Exchange(
-                Exchange::Records { items, .. } | Exchange::PulledRecords { items, .. },
+            PeerMessage::AntiEntropy(
+                AntiEntropyMessage::Records { items, .. } | AntiEntropyMessage::PulledRecords { items, .. },
             ) => items.iter().any(|item| needs_v2(&item.record)),
             PeerMessage::Hello(_)
             | PeerMessage::Stored { .. }
@@ -72,8 +72,8 @@ impl PeerMessage {
             | PeerMessage::Refused { .. }
             | PeerMessage::Forwarded { .. }
             | PeerMessage::Gossip(_)
-            | PeerMessage::Exchange(_)
-            | PeerMessage::Reap(_)
+            | PeerMessage::AntiEntropy(_)
+            | PeerMessage::Gc(_)
             | PeerMessage::Hinted { .. }
             | PeerMessage::AskHints { .. }
             | PeerMessage::NoHints { .. } => false,
@@ -116,10 +116,10 @@ impl PeerMessage {
     }
 }
 
-impl Program {
+impl ReleaseInfo {
     /// Appends the encoded message to `out`. Requires protocol version 2.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        envelope::encode_added(Kind::PROGRAM, 0, self, out);
+        envelope::encode_added(Kind::RELEASE_INFO, 0, self, out);
     }
 }
 
@@ -131,7 +131,7 @@ fn needs_v2(record: &Record) -> bool {
 fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage, DecodeError> {
     Ok(ReceivedMessage::Known(match kind {
         Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
-        Kind::PROGRAM => return codec::decode_named(body).map(ReceivedMessage::Program),
+        Kind::RELEASE_INFO => return codec::decode_named(body).map(ReceivedMessage::ReleaseInfo),
         Kind::RING | Kind::RING_WITH_REPLICAS => PeerMessage::Ring(codec::decode_named(body)?),
         Kind::KEYS => PeerMessage::Keys(codec::decode_named(body)?),
         Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
@@ -181,8 +181,8 @@ fn message_v1(bytes: &[u8], extension: Option<Extension>) -> Result<PeerMessage,
             PeerMessage::Forwarded { request, progress, answer: answer_v1(rest, extension)? }
         }
         8 => PeerMessage::Gossip(codec::decode(fields)?),
-        9 => PeerMessage::Exchange(codec::decode(fields)?),
-        10 => PeerMessage::Reap(codec::decode(fields)?),
+        9 => PeerMessage::AntiEntropy(codec::decode(fields)?),
+        10 => PeerMessage::Gc(codec::decode(fields)?),
         11 => {
             let (request, digest, epoch, target, key, record) = codec::decode(fields)?;
             PeerMessage::Hint { request, digest, epoch, target, key, record }

@@ -1,4 +1,4 @@
-//! A cluster's identity and initial members ("founders"), both fixed at bootstrap.
+//! A cluster's identity and initial members, both fixed at bootstrap.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -21,7 +21,8 @@ pub struct Cluster {
     pub secret: ClusterSecret,
     /// The replication factor at bootstrap. A later ring version may state another.
     pub replicas: Replicas,
-    pub founders: Founders,
+    #[serde(rename = "founders")]
+    pub initial_members: InitialMembers,
 }
 
 /// The initial members of a cluster, with the attributes that determine placement.
@@ -32,7 +33,7 @@ pub struct Cluster {
 /// is stored once and places are omitted, since an initial member's place is its id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Packed", into = "Packed")]
-pub struct Founders(Packed);
+pub struct InitialMembers(Packed);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Packed {
@@ -47,14 +48,16 @@ struct Packed {
     "the initial members and their zones do not fit in one message; bootstrap the cluster with fewer nodes, \
      and add the others later"
 )]
-pub struct TooManyFounders;
+pub struct TooManyInitialMembers;
 
-impl Founders {
+impl InitialMembers {
     /// The size limit of the encoded list.
     pub const BYTES_MAX: usize = 1_080;
 
     /// Builds the list from `entries`, sorted by id and without duplicates.
-    pub fn new<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Result<Founders, TooManyFounders> {
+    pub fn new<'a>(
+        entries: impl IntoIterator<Item = &'a Entry>,
+    ) -> Result<InitialMembers, TooManyInitialMembers> {
         let mut entries: Vec<&Entry> = entries.into_iter().collect();
         entries.sort_by_key(|entry| entry.id);
         entries.dedup_by_key(|entry| entry.id);
@@ -66,13 +69,13 @@ impl Founders {
                 zones.push(entry.zone.clone());
                 zones.len() - 1
             });
-            members.push((entry.id, entry.weight, u8::try_from(index).map_err(|_| TooManyFounders)?));
+            members.push((entry.id, entry.weight, u8::try_from(index).map_err(|_| TooManyInitialMembers)?));
         }
         let packed = Packed { zones, members };
         if codec::encode(&packed).len() > Self::BYTES_MAX {
-            Err(TooManyFounders)
+            Err(TooManyInitialMembers)
         } else {
-            Ok(Founders(packed))
+            Ok(InitialMembers(packed))
         }
     }
 
@@ -123,19 +126,23 @@ impl Founders {
     }
 }
 
-impl TryFrom<Packed> for Founders {
+impl TryFrom<Packed> for InitialMembers {
     type Error = String;
 
-    fn try_from(packed: Packed) -> Result<Founders, String> {
+    fn try_from(packed: Packed) -> Result<InitialMembers, String> {
         let rising = packed.members.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let named = packed.members.iter().all(|&(_, _, zone)| usize::from(zone) < packed.zones.len());
-        if rising && named { Ok(Founders(packed)) } else { Err("invalid list of initial members".to_owned()) }
+        if rising && named {
+            Ok(InitialMembers(packed))
+        } else {
+            Err("invalid list of initial members".to_owned())
+        }
     }
 }
 
-impl From<Founders> for Packed {
-    fn from(founders: Founders) -> Packed {
-        founders.0
+impl From<InitialMembers> for Packed {
+    fn from(initial_members: InitialMembers) -> Packed {
+        initial_members.0
     }
 }
 
@@ -162,36 +169,36 @@ mod tests {
 
     #[test]
     fn initial_members_survive_a_round_trip() {
-        let founders = Founders::new(&[entry(3, "b"), entry(1, "a"), entry(2, "a")]).unwrap();
-        assert_eq!(founders.ids().collect::<Vec<_>>(), [NodeId(1), NodeId(2), NodeId(3)]);
-        assert_eq!(founders.get(NodeId(3)).unwrap().zone.as_str(), "b");
-        assert!(founders.get(NodeId(4)).is_none());
-        assert_eq!(codec::decode::<Founders>(&codec::encode(&founders)), Ok(founders));
+        let initial_members = InitialMembers::new(&[entry(3, "b"), entry(1, "a"), entry(2, "a")]).unwrap();
+        assert_eq!(initial_members.ids().collect::<Vec<_>>(), [NodeId(1), NodeId(2), NodeId(3)]);
+        assert_eq!(initial_members.get(NodeId(3)).unwrap().zone.as_str(), "b");
+        assert!(initial_members.get(NodeId(4)).is_none());
+        assert_eq!(codec::decode::<InitialMembers>(&codec::encode(&initial_members)), Ok(initial_members));
     }
 
     #[test]
     fn initial_member_keeps_its_zone_when_restarted_in_another_zone() {
-        let founders = Founders::new(&[entry(1, "a")]).unwrap();
+        let initial_members = InitialMembers::new(&[entry(1, "a")]).unwrap();
         let mut moved = entry(1, "b");
-        founders.pin(&mut moved);
+        initial_members.pin(&mut moved);
         assert_eq!((moved.zone.as_str(), moved.phase), ("a", Phase::FOUNDED));
         let mut other = entry(2, "b");
-        founders.pin(&mut other);
+        initial_members.pin(&mut other);
         assert_eq!(other, entry(2, "b"));
     }
 
     #[test]
     fn initial_members_that_would_not_fit_in_a_message_are_refused() {
         let many: Vec<Entry> = (0..90).map(|id| entry(id, "default")).collect();
-        assert!(Founders::new(&many).is_ok());
+        assert!(InitialMembers::new(&many).is_ok());
         let zones: Vec<Entry> = (0..20).map(|id| entry(id, &format!("{id:064}"))).collect();
-        assert_eq!(Founders::new(&zones), Err(TooManyFounders));
+        assert_eq!(InitialMembers::new(&zones), Err(TooManyInitialMembers));
     }
 
     #[test]
     fn claim_without_initial_members_yields_no_ring() {
-        let none = Founders::new([]).unwrap();
-        assert_eq!(codec::decode::<Founders>(&codec::encode(&none)), Ok(none.clone()));
+        let none = InitialMembers::new([]).unwrap();
+        assert_eq!(codec::decode::<InitialMembers>(&codec::encode(&none)), Ok(none.clone()));
         assert_eq!(none.ring_members(), Err(BadRingChange::Empty));
     }
 
@@ -199,6 +206,6 @@ mod tests {
     fn initial_members_with_a_missing_zone_do_not_decode() {
         let bytes =
             codec::encode(&Packed { zones: Vec::new(), members: vec![(NodeId(1), Weight::default(), 0)] });
-        assert!(codec::decode::<Founders>(&bytes).is_err());
+        assert!(codec::decode::<InitialMembers>(&bytes).is_err());
     }
 }

@@ -1,6 +1,6 @@
 // The copies of the followed key: which nodes hold one, in what role, and how the copies have changed.
 
-import { lastChange, nextOwners, owners, ownersIn } from "./placement.js";
+import { lastChange, nextReplicasOf, replicasOf, replicasIn } from "./placement.js";
 import { followedKey, state } from "./store.js";
 import { covers } from "./vectors.js";
 
@@ -14,16 +14,16 @@ export const valuesText = (held) => held.siblings.map(({ value }) => valueText(v
 export function copies(snapshot = state.snapshot) {
   const key = followedKey(snapshot);
   if (!key) return [];
-  const [now, next] = [owners(key.slot, snapshot), nextOwners(key.slot, snapshot)];
-  const former = ownersIn(lastChange()[0], key.slot);
+  const [now, next] = [replicasOf(key.slot, snapshot), nextReplicasOf(key.slot, snapshot)];
+  const former = replicasIn(lastChange()[0], key.slot);
   const holders = Object.keys(key.held).filter((node) => key.held[node]?.siblings.length);
   return [...new Set([...now, ...next, ...holders])].map((node) => {
     const held = key.held[node];
     const keepsHints = !former.includes(node) || snapshot.nodes.some(({ name, hints }) => name === node && hints > 0);
     const roles = now.includes(node) ? ["old replica", "replica"] : [keepsHints ? "hint" : "handover", "new replica"];
     const role = roles[Number(next.includes(node))];
-    /** @param {string} owner */
-    const lacks = (owner) => held?.siblings.some(({ dot }) => !covers(key.held[owner]?.version_vector ?? [], dot));
+    /** @param {string} replica */
+    const lacks = (replica) => held?.siblings.some(({ dot }) => !covers(key.held[replica]?.version_vector ?? [], dot));
     return { node, role, held, owedTo: role === "hint" ? now.filter(lacks) : [] };
   });
 }
@@ -50,6 +50,6 @@ export function changes(before, after) {
   const lines = [...Map.groupBy(roles.keys(), describe)]
     .filter(([what]) => what)
     .map(([what, nodes]) => `${nodes.join(", ")} ${what}`);
-  const [from, to] = [before, after].map((snapshot) => owners(key.slot, snapshot).sort().join(", "));
+  const [from, to] = [before, after].map((snapshot) => replicasOf(key.slot, snapshot).sort().join(", "));
   return from && from !== to ? [...lines, `the key moved from ${from} to ${to}`] : lines;
 }

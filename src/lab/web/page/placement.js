@@ -1,4 +1,4 @@
-// Looks up the replicas ("owners") of a slot.
+// Looks up the replicas of a slot.
 
 import { state } from "./store.js";
 
@@ -7,7 +7,7 @@ export const SLOTS = 16384;
 const FIRST_MEMBER = "0".charCodeAt(0);
 
 /** @param {Placement | undefined} placement @param {number} slot */
-export function ownersIn(placement, slot) {
+export function replicasIn(placement, slot) {
   if (!placement) return [];
   const replicas = placement.owners.length / SLOTS;
   const characters = [...placement.owners.slice(slot * replicas, (slot + 1) * replicas)];
@@ -20,10 +20,10 @@ export function placements({ ring } = state.snapshot) {
 }
 
 /** @param {number} slot */
-export const owners = (slot, snapshot = state.snapshot) => ownersIn(placements(snapshot)[0], slot);
+export const replicasOf = (slot, snapshot = state.snapshot) => replicasIn(placements(snapshot)[0], slot);
 
 /** @param {number} slot */
-export const nextOwners = (slot, snapshot = state.snapshot) => ownersIn(placements(snapshot)[1], slot);
+export const nextReplicasOf = (slot, snapshot = state.snapshot) => replicasIn(placements(snapshot)[1], slot);
 
 /** A cheap way to detect a change of placement: the members, and the replicas of the first slots. */
 export const fingerprint = () => placements().map((placement) => [placement.members, placement.owners.slice(0, 512)]);
@@ -53,6 +53,6 @@ export function lastChange() {
 
 /** The nodes that become replicas of a slot. @param {Placement[]} change @param {number} slot */
 export function gainers([before, after], slot) {
-  const old = ownersIn(before, slot);
-  return ownersIn(after, slot).filter((name) => !old.includes(name));
+  const old = replicasIn(before, slot);
+  return replicasIn(after, slot).filter((name) => !old.includes(name));
 }

@@ -4,7 +4,7 @@
 //! `cargo test --lib antientropy::tests::bytes -- --nocapture` prints the ratios. They lie between 1.2 and 2.0,
 //! except for a single small record, where the bytes needed to locate it dominate.
 
-use starling_core::wire::exchange::EXCHANGE_BYTES_MAX;
+use starling_core::wire::antientropy::SESSION_MESSAGE_BYTES_MAX;
 
 use super::*;
 
@@ -68,7 +68,7 @@ fn measure(shape: &Shape) -> (u64, u64) {
     // The follow-up session after a repair counts too.
     world.run(Duration::from_secs(3));
     assert!(
-        world.longest <= EXCHANGE_BYTES_MAX as u64,
+        world.longest <= SESSION_MESSAGE_BYTES_MAX as u64,
         "{}: a message of {} bytes",
         shape.name,
         world.longest
@@ -125,6 +125,6 @@ fn equal_replicas_exchange_one_hash_per_cycle() {
 }
 
 fn rounds(world: &World) -> (u64, u64) {
-    let counts = world.hosts.iter().map(|host| host.exchanges.counts());
+    let counts = world.hosts.iter().map(|host| host.antientropy.counts());
     counts.fold((0, 0), |sum, counts| (sum.0 + counts.rounds, sum.1 + counts.rounds_equal))
 }

@@ -18,20 +18,20 @@ fn rejoining_node_receives_each_missed_record_once() {
     assert!((300..=330).contains(&moved), "{moved} records were sent to repair 300");
     world.run(Duration::from_secs(120));
     assert_eq!(world.moved(), moved, "a further session transfers nothing");
-    assert!(world.hosts.iter().all(|host| host.exchanges.slots_differing() == 0));
+    assert!(world.hosts.iter().all(|host| host.antientropy.slots_differing() == 0));
 }
 
 #[test]
 fn replicas_that_share_only_some_slots_converge() {
-    let mut world = World::with(6, ExchangeConfig::default(), 3);
+    let mut world = World::with(6, AntiEntropyConfig::default(), 3);
     let view = world.view(0);
     let mut rng = Rng::from_number(9);
     for number in 0..2_000 {
         let key = key(number);
-        let owners: Vec<usize> =
-            (0..6).filter(|host| view.slot(Slot::of_key(&key)).is_owner(world.hosts[*host].id)).collect();
-        assert_eq!(owners.len(), 3);
-        for host in owners {
+        let replicas: Vec<usize> =
+            (0..6).filter(|host| view.slot(Slot::of_key(&key)).is_replica(world.hosts[*host].id)).collect();
+        assert_eq!(replicas.len(), 3);
+        for host in replicas {
             // Any replica may hold a write that the others have not seen.
             if rng.chance(600) {
                 world.put(&[host], &key, &record(1 + rng.below(3), rng.between(1, 5), 20));
@@ -46,7 +46,7 @@ fn replicas_that_share_only_some_slots_converge() {
     assert_eq!(before, after, "repair must not change the merged state");
     for host in &mut world.hosts {
         for (key, record) in &after {
-            if view.slot(Slot::of_key(key)).is_owner(host.id) {
+            if view.slot(Slot::of_key(key)).is_replica(host.id) {
                 assert_eq!(host.holds(key), Stored::Present(record.clone()));
             }
         }
@@ -72,7 +72,7 @@ fn merged(world: &mut World, key: &Bytes) -> Option<(Bytes, Record)> {
 /// those writes.
 #[test]
 fn writes_in_flight_are_not_sent_by_anti_entropy() {
-    let config = ExchangeConfig { cycle: Duration::from_secs(1), ..ExchangeConfig::default() };
+    let config = AntiEntropyConfig { cycle: Duration::from_secs(1), ..AntiEntropyConfig::default() };
     let mut world = World::with(2, config, 4);
     let mut rng = Rng::from_number(5);
     let mut late: Vec<(Moment, Bytes, Record)> = Vec::new();
@@ -86,7 +86,7 @@ fn writes_in_flight_are_not_sent_by_anti_entropy() {
             world.put(&[1], &key, &record);
         }
     }
-    let counts = world.hosts[0].exchanges.counts();
+    let counts = world.hosts[0].antientropy.counts();
     assert!(counts.rounds > 15 && counts.rounds_equal < counts.rounds, "{counts:?}: differences were seen");
     assert!(counts.slots_compared > 30, "{counts:?}: differing slots were compared again");
     assert!(world.moved() <= 3, "{} records were sent needlessly", world.moved());
@@ -94,7 +94,7 @@ fn writes_in_flight_are_not_sent_by_anti_entropy() {
 
 #[test]
 fn undelivered_write_starts_a_session_before_the_next_cycle() {
-    let slow = ExchangeConfig { cycle: Duration::from_secs(3_600), ..ExchangeConfig::default() };
+    let slow = AntiEntropyConfig { cycle: Duration::from_secs(3_600), ..AntiEntropyConfig::default() };
     for (writer, other) in [(0, 1), (1, 0)] {
         let mut world = World::with(2, slow.clone(), 6);
         world.run(Duration::from_secs(5));
@@ -103,10 +103,10 @@ fn undelivered_write_starts_a_session_before_the_next_cycle() {
         world.run(Duration::from_secs(5));
         assert!(!world.are_equal(), "the difference has not been detected yet");
         let dirty = |world: &World| -> BTreeSet<Slot> {
-            world.hosts.iter().flat_map(|host| host.exchanges.dirty()).collect()
+            world.hosts.iter().flat_map(|host| host.antientropy.dirty()).collect()
         };
         assert_eq!(dirty(&world), [].into());
-        world.hosts[writer].exchanges.missed(missing, slot);
+        world.hosts[writer].antientropy.missed(missing, slot);
         world.alive.remove(&missing);
         world.run(Duration::from_secs(5));
         assert_eq!(dirty(&world), [slot].into());

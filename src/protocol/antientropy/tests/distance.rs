@@ -2,7 +2,7 @@
 
 use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{RingMembers, VersionedRing};
-use starling_core::wire::exchange::EXCHANGE_BYTES_MAX;
+use starling_core::wire::antientropy::SESSION_MESSAGE_BYTES_MAX;
 
 use super::*;
 
@@ -14,7 +14,8 @@ const AT_FULL_RATE: Duration = Duration::from_secs(10);
 /// Nodes that are 100 ms apart, of which the `holders` have all keys.
 fn distant(nodes: u64, holders: &[usize], value_bytes: usize) -> World {
     let keys_per_second = KEYS as u64 / AT_FULL_RATE.as_secs();
-    let mut world = World::with(nodes, ExchangeConfig { keys_per_second, ..ExchangeConfig::default() }, 1);
+    let mut world =
+        World::with(nodes, AntiEntropyConfig { keys_per_second, ..AntiEntropyConfig::default() }, 1);
     world.delay = Duration::from_millis(50);
     (0..KEYS).for_each(|number| world.put(holders, &key(number), &record(1, number as u64, value_bytes)));
     world
@@ -33,7 +34,7 @@ fn anti_entropy_is_limited_by_the_repair_rate_and_not_by_round_trips() {
     for holder in 0..2 {
         let mut world = distant(2, &[holder], 20);
         world.run_until_equal(AT_FULL_RATE * 2);
-        assert!(world.longest <= EXCHANGE_BYTES_MAX as u64);
+        assert!(world.longest <= SESSION_MESSAGE_BYTES_MAX as u64);
     }
 }
 
@@ -45,7 +46,7 @@ fn rebuild_fills_a_narrow_link_without_resending() {
     let bytes = KEYS as u64 * record(1, 1, 1_000).encoded_len();
     world.run_until_rebuilt(0, world.time_per_byte * bytes as u32 * 5 / 4);
     // The second reply to a resent request would not count as received.
-    assert_eq!(world.moved(), world.hosts[0].exchanges.counts().keys_received);
+    assert_eq!(world.moved(), world.hosts[0].antientropy.counts().keys_received);
 }
 
 /// Lets a fourth node join for 20 s. Returns how many records it has received after each tenth of a second,
@@ -54,17 +55,17 @@ fn join(keys_per_second: u64) -> (Vec<u64>, u64) {
     let members =
         |first| RingMembers::new((first..=4).map(|id| RingMember::new(NodeId(id))).collect()).unwrap();
     // The new node has the lowest id, so it initiates the anti-entropy sessions.
-    let ring = VersionedRing::founded(members(2)).prepare(members(1)).unwrap();
+    let ring = VersionedRing::bootstrapped(members(2)).prepare(members(1)).unwrap();
     let view = RingView::of_version(ClusterId(7), Replicas::THREE, &ring, |_| 0);
     let (mut world, gained) = (distant(4, &[1, 2, 3], 20), view.changed_slots());
     let now = world.now;
-    world.hosts.iter_mut().for_each(|host| host.exchanges.on_ring_change(now, &view));
-    let config = ExchangeConfig { keys_per_second, ..ExchangeConfig::default() };
-    world.hosts.iter_mut().for_each(|host| host.exchanges.budget.set_rates(now, &config));
-    world.hosts[0].exchanges.synchronise(now, gained.clone());
+    world.hosts.iter_mut().for_each(|host| host.antientropy.on_ring_change(now, &view));
+    let config = AntiEntropyConfig { keys_per_second, ..AntiEntropyConfig::default() };
+    world.hosts.iter_mut().for_each(|host| host.antientropy.budget.set_rates(now, &config));
+    world.hosts[0].antientropy.synchronise(now, gained.clone());
     let received = (0..200).map(|_| {
         world.run(Duration::from_millis(100));
-        world.hosts[0].exchanges.counts().keys_received
+        world.hosts[0].antientropy.counts().keys_received
     });
     let needed = (0..KEYS).filter(|number| gained.contains(Slot::of_key(&key(*number))));
     (received.collect(), needed.count() as u64)

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn restart_or_nudge_during_a_session_triggers_another_session() {
-    for bug in [None, Some(Planted::RequestedExchangeForgotten)] {
+    for bug in [None, Some(Planted::RequestedSessionForgotten)] {
         let _planted = planted::plant(bug);
         for restarts in [false, true] {
             let mut world = World::new(2);
@@ -20,7 +20,7 @@ fn restart_or_nudge_during_a_session_triggers_another_session() {
             if restarts {
                 world.restart(1);
             } else {
-                world.hosts[1].exchanges.missed(NodeId(1), Slot::of_key(&key(1)));
+                world.hosts[1].antientropy.missed(NodeId(1), Slot::of_key(&key(1)));
             }
             world.run(Duration::from_secs(5));
             assert_eq!(world.are_equal(), bug.is_none(), "restarts: {restarts}");
@@ -31,7 +31,7 @@ fn restart_or_nudge_during_a_session_triggers_another_session() {
 #[test]
 fn replicas_converge_despite_lost_duplicated_and_reordered_messages() {
     for seed in 0..20 {
-        let mut world = World::with(3, ExchangeConfig::default(), seed);
+        let mut world = World::with(3, AntiEntropyConfig::default(), seed);
         let mut rng = Rng::from_number(seed);
         for number in 0..400 {
             for host in 0..3 {
@@ -105,7 +105,7 @@ fn unreadable_record_does_not_count_as_absent() {
     }
     world.hosts.iter_mut().for_each(Host::flush);
     let (lost, slot) = (key(3), Slot::of_key(&key(3)));
-    assert!(world.hosts[1].engine.store_mut().damage(slot, &lost));
+    assert!(world.hosts[1].engine.store_mut().corrupt(slot, &lost));
     // A second record of the slot differs, so that the slot is listed.
     let beside = (100..).map(key).find(|key| Slot::of_key(key) == slot).unwrap();
     world.put(&[0], &beside, &record(2, 9, 20));
@@ -121,7 +121,7 @@ fn peer_with_a_different_ring_is_refused() {
     let mut world = World::new(2);
     world.put(&[0], &key(1), &record(1, 1, 20));
     let (view, now) = (world.view(1), world.now);
-    world.hosts[1].exchanges.on_ring_change(now, &view);
+    world.hosts[1].antientropy.on_ring_change(now, &view);
     world.run(Duration::from_secs(20));
     assert_eq!(world.moved(), 0);
     assert_eq!(world.hosts[1].holds(&key(1)), Stored::Absent);

@@ -13,7 +13,7 @@ impl World {
         self.restart(host);
         let (view, now) = (self.view(1), self.now);
         for believer in believers.iter().chain([&host]) {
-            self.hosts[*believer].exchanges.on_ring_change(now, &view);
+            self.hosts[*believer].antientropy.on_ring_change(now, &view);
         }
         self.rebuild(host, &SlotSet::all());
     }
@@ -21,16 +21,16 @@ impl World {
     fn rebuild(&mut self, host: usize, slots: &SlotSet) {
         let id = self.hosts[host].id;
         let (view, now) = (self.view(1), self.now);
-        let owned: SlotSet = slots.iter().filter(|slot| view.slot(*slot).is_owner(id)).collect();
+        let owned: SlotSet = slots.iter().filter(|slot| view.slot(*slot).is_replica(id)).collect();
         self.hosts[host].lost = owned.clone();
-        self.hosts[host].exchanges.rebuild(now, owned.clone(), owned);
+        self.hosts[host].antientropy.rebuild(now, owned.clone(), owned);
     }
 
     #[track_caller]
     pub(super) fn run_until_rebuilt(&mut self, host: usize, limit: Duration) -> Duration {
         let start = self.now;
-        while self.hosts[host].exchanges.rebuilding().0 > 0 {
-            let left = self.hosts[host].exchanges.rebuilding();
+        while self.hosts[host].antientropy.rebuilding().0 > 0 {
+            let left = self.hosts[host].antientropy.rebuilding();
             assert!(self.now.since(start) < limit, "not rebuilt after {limit:?}: {left:?}");
             self.run(Duration::from_millis(20));
         }
@@ -44,15 +44,15 @@ impl World {
 fn rebuild_restores_every_acknowledged_write_despite_network_faults() {
     for seed in 0..8 {
         let nodes = [3, 3, 4, 5][seed as usize % 4];
-        let mut world = World::with(nodes, ExchangeConfig::default(), seed);
+        let mut world = World::with(nodes, AntiEntropyConfig::default(), seed);
         let mut rng = Rng::from_number(seed);
         let view = world.view(0);
         let mut committed = Vec::new();
         for number in 0..300 {
             let key = key(number);
-            let owners = view.slot(Slot::of_key(&key)).read_set();
+            let replicas = view.slot(Slot::of_key(&key)).read_set();
             let mut holders: Vec<usize> =
-                owners.iter().map(|id| usize::try_from(id.0).unwrap() - 1).collect();
+                replicas.iter().map(|id| usize::try_from(id.0).unwrap() - 1).collect();
             rng.shuffle(&mut holders);
             holders.truncate(2);
             let record = record(1 + number as u64, 1, 20);
@@ -100,7 +100,7 @@ fn stuck_rebuild_does_not_block_anti_entropy() {
     world.put(&[0, 1, 2], &key(0), &record(1, 1, 20));
     world.lose_disk(0, &[1]);
     world.run(Duration::from_secs(30));
-    assert_eq!(world.hosts[0].exchanges.rebuilding(), (usize::from(SLOTS), 1));
+    assert_eq!(world.hosts[0].antientropy.rebuilding(), (usize::from(SLOTS), 1));
     // A rebuild only pulls, so this record can leave the node only in a session.
     world.put(&[0], &key(1), &record(2, 2, 20));
     world.run(Duration::from_secs(120));
@@ -121,7 +121,7 @@ fn all_slots_are_compared_and_fenced_before_any_is_pulled() {
         world.run(Duration::from_millis(1));
     }
     assert!(counts.len() > 2, "a reply fences only the slots that it compares");
-    assert!(world.hosts[0].exchanges.rebuilding().1 < 25, "only the faster source has started pulling");
+    assert!(world.hosts[0].antientropy.rebuilding().1 < 25, "only the faster source has started pulling");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn rebuild_completes_when_the_missing_source_leaves_the_ring() {
     let entries = [entry(NodeId(1), 1), entry(NodeId(2), 1)];
     let pair = RingView::build(ClusterId(7), Replicas::default(), &entries).unwrap();
     let now = world.now;
-    world.hosts[..2].iter_mut().for_each(|host| host.exchanges.on_ring_change(now, &pair));
+    world.hosts[..2].iter_mut().for_each(|host| host.antientropy.on_ring_change(now, &pair));
     world.run_until_rebuilt(0, Duration::from_secs(10));
     assert_eq!(world.hosts[0].rebuilt.len(), usize::from(SLOTS));
 }
@@ -152,12 +152,12 @@ fn unreadable_source_does_not_complete_a_rebuild() {
     let now = world.now;
     let lost: SlotSet = [slot].into_iter().collect();
     // The source's copy may still contain corrupt records.
-    world.hosts[2].exchanges.rebuild(now, lost, SlotSet::new());
+    world.hosts[2].antientropy.rebuild(now, lost, SlotSet::new());
     world.run(Duration::from_secs(30));
-    assert_eq!(world.hosts[0].exchanges.rebuilding().0, 1);
+    assert_eq!(world.hosts[0].antientropy.rebuilding().0, 1);
     assert!(!world.hosts[0].rebuilt.contains(&slot));
     // The source can serve reads for the slot again.
-    world.hosts[2].exchanges.rebuild(now, SlotSet::new(), SlotSet::new());
+    world.hosts[2].antientropy.rebuild(now, SlotSet::new(), SlotSet::new());
     world.run_until_rebuilt(0, Duration::from_secs(5));
 }
 
@@ -181,7 +181,7 @@ fn rebuild_pulls_a_large_slot_in_pages_and_skips_existing_records() {
     for (number, key) in keys.iter().enumerate() {
         assert_eq!(world.hosts[0].holds(key), Stored::Present(record(1, number as u64, 200)));
     }
-    let (_, records) = world.hosts[0].exchanges.rebuilding();
+    let (_, records) = world.hosts[0].antientropy.rebuilding();
     assert_eq!(records, 350, "each missing record was copied once");
 }
 
@@ -208,29 +208,29 @@ fn rebuild_completes_after_copying_all_other_replicas_even_if_one_is_rebuilding(
 fn rebuild_stops_pulling_once_enough_replicas_are_copied() {
     let members =
         |count: u64| RingMembers::new((1..=count).map(|id| RingMember::new(NodeId(id))).collect()).unwrap();
-    let preparing = VersionedRing::founded(members(3)).prepare(members(4)).unwrap();
+    let preparing = VersionedRing::bootstrapped(members(3)).prepare(members(4)).unwrap();
     let view = RingView::of_version(ClusterId(7), Replicas::default(), &preparing, |_| 0);
     let to_gain = view.changed_slots();
     for seed in 0..8 {
-        let mut world = World::with(4, ExchangeConfig::default(), seed);
+        let mut world = World::with(4, AntiEntropyConfig::default(), seed);
         for number in 0..4_000 {
             let hosts: &[usize] = if number < 100 { &[0, 1] } else { &[2] };
             world.put(hosts, &key(number), &record(1, 1 + number as u64, 20));
         }
         let now = world.now;
-        world.hosts.iter_mut().for_each(|host| host.exchanges.on_ring_change(now, &view));
-        world.hosts[3].exchanges.synchronise(now, to_gain.clone());
+        world.hosts.iter_mut().for_each(|host| host.antientropy.on_ring_change(now, &view));
+        world.hosts[3].antientropy.synchronise(now, to_gain.clone());
         world.loss = 300;
         world.alive.remove(&NodeId(1));
         world.run(Duration::from_secs(10));
-        assert_eq!(world.hosts[3].exchanges.rebuild.blocks_sessions_until(), Moment::NEVER);
+        assert_eq!(world.hosts[3].antientropy.rebuild.blocks_sessions_until(), Moment::NEVER);
         world.alive.insert(NodeId(1), 2);
         world.run_until_rebuilt(3, Duration::from_secs(300));
         for number in (0..100).filter(|number| to_gain.contains(Slot::of_key(&key(*number)))) {
             assert_eq!(world.hosts[3].holds(&key(number)), world.hosts[0].holds(&key(number)), "seed {seed}");
         }
         assert!(
-            world.hosts[3].exchanges.rebuild.blocks_sessions_until() <= world.now,
+            world.hosts[3].antientropy.rebuild.blocks_sessions_until() <= world.now,
             "seed {seed}: the pull would block anti-entropy sessions"
         );
     }

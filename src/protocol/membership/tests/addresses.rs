@@ -26,7 +26,7 @@ fn all_reach_each_other(network: &Network) -> bool {
 
 #[test]
 fn a_cluster_reconnects_after_all_addresses_changed() {
-    let mut network = Network::founded(5, 31);
+    let mut network = Network::bootstrapped(5, 31);
     let all = ids(1..=5);
     all.iter().for_each(|&id| network.relocate(id));
     network.run_for(Duration::from_secs(120));
@@ -42,7 +42,7 @@ fn a_cluster_reconnects_after_all_addresses_changed() {
 
 #[test]
 fn all_members_learn_a_changed_address() {
-    let mut network = Network::founded(4, 32);
+    let mut network = Network::bootstrapped(4, 32);
     let moved = Network::id(4);
     network.relocate(moved);
     resolve_names(&mut network, moved);
@@ -70,7 +70,7 @@ fn candidates_with_changed_addresses_bootstrap_a_cluster() {
 
 #[test]
 fn node_with_unresolved_seeds_does_not_bootstrap() {
-    let mut network = Network::founded(3, 34);
+    let mut network = Network::bootstrapped(3, 34);
     let mut config = Network::config(4, None, &[]);
     config.awaits_seeds = true;
     network.add(4, config);

@@ -12,7 +12,7 @@ use crate::output::Notice;
 #[test]
 fn all_members_detect_a_failure_and_the_recovery() {
     for (size, seed) in [(3, 1), (5, 2), (9, 3), (50, 4)] {
-        let mut network = Network::founded(size, seed);
+        let mut network = Network::bootstrapped(size, seed);
         let victim = Network::id(size / 2 + 1);
         network.crash(victim);
         let unreachable = network.run_until(8, |network| {
@@ -30,7 +30,7 @@ fn all_members_detect_a_failure_and_the_recovery() {
 
 #[test]
 fn the_only_survivor_declares_the_others_down() {
-    let mut network = Network::founded(3, 5);
+    let mut network = Network::bootstrapped(3, 5);
     network.crash(Network::id(1));
     network.crash(Network::id(3));
     let noticed = network.run_until(30, Network::all_agree);
@@ -39,7 +39,7 @@ fn the_only_survivor_declares_the_others_down() {
 
 #[test]
 fn a_suspicion_is_refuted_by_a_higher_version() {
-    let mut network = Network::founded(5, 7);
+    let mut network = Network::bootstrapped(5, 7);
     let victim = Network::id(3);
     let before = network.at(victim).own().version;
     network.pause(victim);
@@ -53,7 +53,7 @@ fn a_suspicion_is_refuted_by_a_higher_version() {
 #[test]
 fn node_suspects_no_members_after_its_own_pause() {
     for size in [5, 12] {
-        let mut network = Network::founded(size, 8);
+        let mut network = Network::bootstrapped(size, 8);
         let sleeper = Network::id(2);
         network.pause(sleeper);
         network.run_for(Duration::from_secs(300));
@@ -69,7 +69,7 @@ fn node_suspects_no_members_after_its_own_pause() {
 
 #[test]
 fn clean_stop_propagates_immediately_and_a_restart_clears_it() {
-    let mut network = Network::founded(5, 9);
+    let mut network = Network::bootstrapped(5, 9);
     let leaver = Network::id(4);
     network.stop(leaver);
     let known = network.run_until(1, |network| network.all_believe(leaver, Health::Stopped));
@@ -84,7 +84,7 @@ fn clean_stop_propagates_immediately_and_a_restart_clears_it() {
 
 #[test]
 fn a_fast_restart_shows_only_as_a_higher_incarnation() {
-    let mut network = Network::founded(3, 10);
+    let mut network = Network::bootstrapped(3, 10);
     let before = network.at(Network::id(1)).own().incarnation;
     network.restart(Network::id(1));
     network.run_until(2, Network::all_agree);
@@ -97,7 +97,7 @@ fn a_fast_restart_shows_only_as_a_higher_incarnation() {
 #[test]
 fn no_healthy_node_is_declared_down_on_a_lossy_network() {
     for (size, minutes) in [(5, 30), (20, 30), (50, 5)] {
-        let mut network = Network::founded(size, size);
+        let mut network = Network::bootstrapped(size, size);
         network.loss_per_mille = 10;
         network.duplicate_per_mille = 10;
         network.delay = (500, 80_000);
@@ -112,7 +112,7 @@ fn no_healthy_node_is_declared_down_on_a_lossy_network() {
 /// With 30 % of all messages lost, health may change often, but all views converge once the loss ends.
 #[test]
 fn views_converge_after_heavy_loss() {
-    let mut network = Network::founded(7, 3);
+    let mut network = Network::bootstrapped(7, 3);
     network.loss_per_mille = 300;
     network.delay = (1_000, 300_000);
     network.run_for(Duration::from_secs(300));
@@ -130,7 +130,7 @@ fn views_converge_after_heavy_loss() {
 #[test]
 fn node_with_a_one_way_failure_is_declared_down_once() {
     for is_deaf in [true, false] {
-        let mut network = Network::founded(12, 11);
+        let mut network = Network::bootstrapped(12, 11);
         let (odd, others) = (ids([6]), ids((1..=12).filter(|&number| number != 6)));
         if is_deaf {
             network.cut(&others, &odd)
@@ -159,7 +159,7 @@ fn node_with_a_one_way_failure_is_declared_down_once() {
 /// cannot reach each other, and the third node reaches both.
 #[test]
 fn a_broken_link_makes_members_unreachable_but_not_down() {
-    let mut network = Network::founded(3, 12);
+    let mut network = Network::bootstrapped(3, 12);
     network.cut(&ids([1]), &ids([2]));
     network.run_for(Duration::from_secs(30));
     let reaches = |a: u64, b: u64| network.at(Network::id(a)).is_reachable(Network::id(b));
@@ -174,7 +174,7 @@ fn a_broken_link_makes_members_unreachable_but_not_down() {
 /// Every node learns the offset of its own clock from the median.
 #[test]
 fn only_the_node_with_the_wrong_clock_detects_skew() {
-    let mut network = Network::founded(5, 13);
+    let mut network = Network::bootstrapped(5, 13);
     network.hosts.get_mut(&Network::id(2)).unwrap().wall_offset = 3_600_000;
     network.run_for(Duration::from_secs(5));
     for (id, view) in network.running() {

@@ -12,7 +12,7 @@ use crate::membership::Effect;
 
 #[test]
 fn restarted_node_routes_at_once_and_then_finds_its_broken_links() {
-    let mut network = Network::founded(50, 1);
+    let mut network = Network::bootstrapped(50, 1);
     network.run_for(Duration::from_secs(6));
     let (node, cut_off) = (Network::id(7), ids(20..30));
     network.cut(&[node], &cut_off);
@@ -24,7 +24,7 @@ fn restarted_node_routes_at_once_and_then_finds_its_broken_links() {
 #[test]
 fn unknown_sender_is_asked_only_for_its_own_entry() {
     let stranger = NodeId(12_345);
-    Network::founded(40, 1).with(Network::id(1), |membership, now, _| {
+    Network::bootstrapped(40, 1).with(Network::id(1), |membership, now, _| {
         let (cluster, mut out) = (membership.cluster().map(|cluster| cluster.id), Vec::new());
         membership.handle(now, stranger, Gossip { cluster, body: Body::Unknown { nonce: 0 } }, &mut out);
         let [Effect::Send { message, .. }] = &out[..] else { panic!("{out:?}") };
@@ -34,7 +34,7 @@ fn unknown_sender_is_asked_only_for_its_own_entry() {
 
 #[test]
 fn nobody_is_suspected_over_long_lossy_links() {
-    let mut network = Network::founded(40, 1);
+    let mut network = Network::bootstrapped(40, 1);
     (network.delay, network.loss_per_mille) = ((300_000, 310_000), 10);
     network.run_for(Duration::from_secs(300));
     assert_eq!(network.verdicts(Health::Suspect), 0);

@@ -122,7 +122,7 @@ impl Network {
     }
 
     /// A bootstrapped cluster with `size` initial members.
-    pub(super) fn founded(size: u64, seed: u64) -> Network {
+    pub(super) fn bootstrapped(size: u64, seed: u64) -> Network {
         let mut network = Network::new(seed);
         for number in 1..=size {
             network.add(number, Network::config(number, Some(size as u16), &[1, 2]));
@@ -241,13 +241,15 @@ impl Network {
                     let at = self.now;
                     self.hosts.get_mut(&id).unwrap().notices.push((at, notice));
                 }
-                Effect::Founded => {
+                Effect::Bootstrapped => {
                     let host = self.hosts.get_mut(&id).unwrap();
                     assert!(!host.is_serving, "bootstrapped twice");
                     host.is_serving = true;
                     let membership = host.membership.as_ref().unwrap();
                     let cluster = membership.cluster().unwrap();
-                    assert!(cluster.founders.ids().eq(membership.ring_members().map(|entry| entry.id)));
+                    assert!(
+                        cluster.initial_members.ids().eq(membership.ring_members().map(|entry| entry.id))
+                    );
                     let recovered = Recovered::parse(&host.disk).unwrap();
                     assert_eq!(recovered.cluster.as_ref(), Some(cluster), "served before it was durable");
                 }

@@ -18,7 +18,7 @@ fn split(network: &mut Network, left: &[NodeId], right: &[NodeId]) {
 fn partitioned_halves_declare_each_other_down_and_reconnect() {
     let shapes = [(5, 2, 60), (5, 1, 60), (7, 3, 3_600), (20, 10, 600), (50, 25, 600)];
     for (size, left, seconds) in shapes {
-        let mut network = Network::founded(size, size);
+        let mut network = Network::bootstrapped(size, size);
         let (left, right) = (ids(1..=left), ids(left + 1..=size));
         split(&mut network, &left, &right);
         network.run_until(40, |network| {
@@ -42,7 +42,7 @@ fn partitioned_halves_declare_each_other_down_and_reconnect() {
 #[test]
 fn views_converge_after_a_one_way_partition() {
     for (size, left) in [(5, 2), (12, 4)] {
-        let mut network = Network::founded(size, size);
+        let mut network = Network::bootstrapped(size, size);
         network.cut(&ids(1..=left), &ids(left + 1..=size));
         network.run_for(Duration::from_secs(120));
         network.cuts.clear();
@@ -54,7 +54,7 @@ fn views_converge_after_a_one_way_partition() {
 #[test]
 fn views_converge_after_random_partitions() {
     for seed in 0..12 {
-        let mut network = Network::founded(5, 100 + seed);
+        let mut network = Network::bootstrapped(5, 100 + seed);
         let mut rng = starling_core::rng::Rng::from_number(seed);
         for _ in 0..4 {
             let (a, b) = (ids([1 + rng.below(5)]), ids([1 + rng.below(5)]));
@@ -73,7 +73,7 @@ fn views_converge_after_random_partitions() {
 /// Two sides that restart during a partition find each other again through their durable member tables.
 #[test]
 fn halves_restarted_during_a_partition_reunite_from_their_member_tables() {
-    let mut network = Network::founded(4, 21);
+    let mut network = Network::bootstrapped(4, 21);
     for number in 1..=4 {
         network.hosts.get_mut(&Network::id(number)).unwrap().config.seeds.clear();
     }
@@ -90,7 +90,7 @@ fn halves_restarted_during_a_partition_reunite_from_their_member_tables() {
 
 #[test]
 fn nodes_that_join_later_are_learners_outside_the_ring() {
-    let mut network = Network::founded(3, 30);
+    let mut network = Network::bootstrapped(3, 30);
     for number in 4..=50 {
         network.add(number, Network::config(number, None, &[1]));
     }
@@ -98,8 +98,8 @@ fn nodes_that_join_later_are_learners_outside_the_ring() {
     println!("47 nodes joining through one seed: converged after {joined} ms");
     for (id, view) in network.running() {
         assert_eq!(view.ring_members().count(), 3);
-        let is_founder = ids(1..=3).contains(&id);
-        assert_eq!(view.own().phase.stage == Stage::Active, is_founder);
+        let is_initial_member = ids(1..=3).contains(&id);
+        assert_eq!(view.own().phase.stage == Stage::Active, is_initial_member);
         assert_eq!(view.own().phase.generation, 1);
     }
     // A node that is not in the ring is still in the `Learning` stage after a restart.
@@ -145,7 +145,7 @@ fn two_clusters_never_merge() {
 
 #[test]
 fn two_learners_with_the_same_name_cause_a_warning() {
-    let mut network = Network::founded(3, 33);
+    let mut network = Network::bootstrapped(3, 33);
     network.add(4, Network::config(4, None, &[1]));
     let mut config = Network::config(5, None, &[1]);
     config.name = network.hosts[&Network::id(4)].config.name.clone();
@@ -159,7 +159,7 @@ fn two_learners_with_the_same_name_cause_a_warning() {
 /// entry.
 #[test]
 fn restored_node_catches_up_with_its_own_later_incarnation() {
-    let mut network = Network::founded(3, 34);
+    let mut network = Network::bootstrapped(3, 34);
     let backup = network.hosts[&Network::id(2)].disk.clone();
     for _ in 0..5 {
         network.restart(Network::id(2));

@@ -16,7 +16,7 @@ use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
 use starling_core::wire::client::Health;
-use starling_core::wire::gossip::{Body, Cluster, Founders, Gossip, MemberUpdate};
+use starling_core::wire::gossip::{Body, Cluster, Gossip, InitialMembers, MemberUpdate};
 
 use super::super::testing::{address_of, entry, update};
 use super::super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
@@ -35,7 +35,7 @@ fn cluster() -> Cluster {
         id: ClusterId(77),
         secret: ClusterSecret::draw(&mut Rng::from_number(1)),
         replicas: Replicas::THREE,
-        founders: Founders::new(&[entry(1), entry(2), entry(3)]).unwrap(),
+        initial_members: InitialMembers::new(&[entry(1), entry(2), entry(3)]).unwrap(),
     }
 }
 
@@ -62,7 +62,7 @@ fn member() -> Membership {
     let mut member = Membership::new(&config(None), own, boot_record(), recovered, Rng::from_number(1));
     let mut out = Vec::new();
     member.start(now(0), &mut out);
-    assert!(out.contains(&Effect::Founded));
+    assert!(out.contains(&Effect::Bootstrapped));
     for (token, _) in persists(&out) {
         member.persisted(now(5), token, &mut Vec::new());
     }
@@ -330,12 +330,13 @@ fn a_higher_incarnation_is_sent_only_once_durable() {
 #[test]
 fn a_confirmation_is_sent_only_once_durable() {
     let mut candidate = candidate(Some(3));
-    let founders = cluster().founders;
-    let propose = Body::Propose { ballot: 4, replicas: Replicas::THREE, founders: founders.clone() };
+    let initial_members = cluster().initial_members;
+    let propose =
+        Body::Propose { ballot: 4, replicas: Replicas::THREE, initial_members: initial_members.clone() };
     let effects = deliver_from(&mut candidate, PEER, None, propose.clone());
     assert!(sent(&effects).is_empty());
     let (token, keys) = persists(&effects).remove(0);
-    assert_eq!(keys, [MetaKey::Founding]);
+    assert_eq!(keys, [MetaKey::Bootstrap]);
     let mut out = Vec::new();
     candidate.persisted(now(20), token, &mut out);
     assert_eq!(sent(&out), [(PEER, Body::Confirm { ballot: 4, rival: None })]);
@@ -379,7 +380,7 @@ fn the_proposer_with_the_higher_id_yields() {
         assert!(persists(&deliver_from(&mut proposer, NodeId(6), None, higher)).is_empty());
         let effects = deliver_from(&mut proposer, NodeId(6), None, lower);
         let (token, keys) = persists(&effects).remove(0);
-        assert_eq!(keys, [MetaKey::Founding]);
+        assert_eq!(keys, [MetaKey::Bootstrap]);
         proposer.persisted(now(30), token, &mut Vec::new());
         let effects = deliver_from(&mut proposer, NodeId(7), None, Body::Confirm { ballot: 1, rival: None });
         assert_eq!(sent(&effects), [(NodeId(7), Body::Released { ballot: 1 })]);
@@ -390,7 +391,8 @@ fn the_proposer_with_the_higher_id_yields() {
 #[test]
 fn a_promise_survives_a_restart() {
     let mut candidate = candidate(Some(3));
-    let propose = Body::Propose { ballot: 4, replicas: Replicas::THREE, founders: cluster().founders };
+    let propose =
+        Body::Propose { ballot: 4, replicas: Replicas::THREE, initial_members: cluster().initial_members };
     let effects = deliver_from(&mut candidate, PEER, None, propose);
     let Some(Effect::Persist { entries, .. }) =
         effects.iter().find(|effect| matches!(effect, Effect::Persist { .. }))
@@ -417,15 +419,15 @@ fn a_promise_survives_a_restart() {
 /// serving now, it would be alone in its ring and would commit writes by itself.
 #[test]
 fn initial_member_does_not_serve_without_the_entries_of_the_others() {
-    let mut founder = candidate(Some(3));
-    let effects = deliver_from(&mut founder, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
+    let mut initial_member = candidate(Some(3));
+    let effects = deliver_from(&mut initial_member, PEER, Some(ClusterId(77)), Body::Bootstrapped(cluster()));
     let (token, _) = persists(&effects).remove(0);
     let mut out = Vec::new();
-    founder.persisted(now(20), token, &mut out);
-    assert_eq!(founder.own().phase.stage, Stage::Active);
-    assert!(!out.contains(&Effect::Founded) && !out.contains(&Effect::Changed));
-    assert_eq!(founder.ring_members().count(), 0);
-    assert!(founder.waiting_for().unwrap().contains("1 of 3"));
+    initial_member.persisted(now(20), token, &mut out);
+    assert_eq!(initial_member.own().phase.stage, Stage::Active);
+    assert!(!out.contains(&Effect::Bootstrapped) && !out.contains(&Effect::Changed));
+    assert_eq!(initial_member.ring_members().count(), 0);
+    assert!(initial_member.waiting_for().unwrap().contains("1 of 3"));
 }
 
 #[test]

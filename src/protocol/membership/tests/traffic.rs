@@ -11,7 +11,7 @@ use super::network::Network;
 #[test]
 fn idle_traffic_per_node_does_not_grow_with_the_cluster() {
     for (size, bytes_max) in [(5, 600), (50, 1_000)] {
-        let mut network = Network::founded(size, 1);
+        let mut network = Network::bootstrapped(size, 1);
         network.run_for(Duration::from_secs(60));
         let (bytes, messages) = (network.bytes, network.messages);
         let persists: u64 = network.hosts.values().map(|host| host.persists).sum();

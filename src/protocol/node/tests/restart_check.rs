@@ -12,7 +12,7 @@ use starling_core::wire::boot::{BootRecord, LogProgress};
 use starling_core::wire::ring::RingMessage;
 
 use super::*;
-use crate::membership::{Cluster, Founders, OwnBootRecord, Recovered};
+use crate::membership::{Cluster, InitialMembers, OwnBootRecord, Recovered};
 
 const OWN: NodeId = NodeId(1);
 const THIRD: NodeId = NodeId(43);
@@ -45,12 +45,12 @@ fn member_of_five() -> BTreeMap<MetaKey, Bytes> {
     member_of(&[entry(OWN, "n1"), entry(PEER, "n2"), entry(THIRD, "n3"), fourth, fifth])
 }
 
-fn member_of(founders: &[Entry]) -> BTreeMap<MetaKey, Bytes> {
+fn member_of(initial_members: &[Entry]) -> BTreeMap<MetaKey, Bytes> {
     let cluster = Cluster {
         id: CLUSTER,
         secret: ClusterSecret::draw(&mut Rng::from_number(1)),
         replicas: Replicas::default(),
-        founders: Founders::new(founders).unwrap(),
+        initial_members: InitialMembers::new(initial_members).unwrap(),
     };
     let mut versioned = vec![2];
     codec::encode_into(&cluster, &mut versioned);
@@ -62,7 +62,7 @@ fn member_of(founders: &[Entry]) -> BTreeMap<MetaKey, Bytes> {
         (MetaKey::Start, codec::encode(&start).into()),
         (MetaKey::Cluster, versioned.into()),
     ]);
-    let lines = founders.iter().map(Recovered::remember).chain([boot_record.entry()]);
+    let lines = initial_members.iter().map(Recovered::remember).chain([boot_record.entry()]);
     meta.extend(lines.filter_map(|(key, value)| Some((key, value?))));
     meta
 }
@@ -118,12 +118,12 @@ impl Harness {
     }
 
     /// One of the node's slots, its other replicas, and the members that are not replicas.
-    fn slot_owners_and_strangers(&self) -> (Slot, Vec<NodeId>, Vec<NodeId>) {
+    fn slot_replicas_and_strangers(&self) -> (Slot, Vec<NodeId>, Vec<NodeId>) {
         let view = self.node.ring_view().unwrap();
-        let slot = Slot::all().find(|slot| view.slot(*slot).is_owner(OWN)).unwrap();
+        let slot = Slot::all().find(|slot| view.slot(*slot).is_replica(OWN)).unwrap();
         let others = self.node.membership().entries().map(|entry| entry.id).filter(|id| *id != OWN);
-        let (owners, strangers) = others.partition(|id| view.slot(slot).is_owner(*id));
-        (slot, owners, strangers)
+        let (replicas, strangers) = others.partition(|id| view.slot(slot).is_replica(*id));
+        (slot, replicas, strangers)
     }
 
     /// Why the node refuses a hint; `None` if it accepts it.
@@ -131,7 +131,7 @@ impl Harness {
         let message = PeerMessage::Hint {
             request: RequestId(5),
             digest: SlotDigest(1),
-            epoch: ReapEpoch::default(),
+            epoch: GcEpoch::default(),
             target: THIRD,
             key: Bytes::from_static(b"k"),
             record: Record::default(),
@@ -185,9 +185,9 @@ fn check_waits_for_members_that_are_not_replicas_of_the_slot() {
     let mut harness = Harness::checking_from(member_of_five());
     let asked = harness.pass_time(Duration::from_millis(100));
     assert_eq!(asked, [PEER, THIRD, NodeId(44), NodeId(45)]);
-    let (slot, owners, strangers) = harness.slot_owners_and_strangers();
-    assert_eq!((owners.len(), strangers.len()), (2, 2));
-    owners.iter().for_each(|owner| drop(harness.answer(*owner, None)));
+    let (slot, replicas, strangers) = harness.slot_replicas_and_strangers();
+    assert_eq!((replicas.len(), strangers.len()), (2, 2));
+    replicas.iter().for_each(|replica| drop(harness.answer(*replica, None)));
     harness.answer(strangers[0], None);
     harness.pass_time(silence_max() - Duration::from_millis(200));
     assert_eq!(
@@ -203,7 +203,7 @@ fn check_waits_for_members_that_are_not_replicas_of_the_slot() {
 #[test]
 fn check_waits_for_a_down_member_until_the_request_is_resent() {
     let mut harness = Harness::checking_from(member_of_five());
-    let (slot, owners, strangers) = harness.slot_owners_and_strangers();
+    let (slot, replicas, strangers) = harness.slot_replicas_and_strangers();
     let gone = MemberUpdate {
         entry: harness.node.membership().entry(strangers[0]).unwrap().clone(),
         health: Health::Down,
@@ -214,7 +214,7 @@ fn check_waits_for_a_down_member_until_the_request_is_resent() {
     meta.insert(MetaKey::Member(strangers[0]), line.into());
     harness = Harness::checking_from(meta);
     harness.pass_time(Duration::from_millis(100));
-    owners.iter().chain(&strangers[1..]).for_each(|member| drop(harness.answer(*member, None)));
+    replicas.iter().chain(&strangers[1..]).for_each(|member| drop(harness.answer(*member, None)));
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Closed, "the stored health may be stale");
     harness.pass_time(Duration::from_millis(500));
     assert_eq!(harness.node.slots().status(slot), SlotStatus::Readable);
@@ -291,7 +291,7 @@ fn copy_that_predates_an_acknowledgement_is_rejected_without_a_heartbeat() {
     let peer = OwnBootRecord::first(Incarnation(1), 21);
     let progress = LogProgress { nonce: 21, position: Lsn(40) };
     let (request, entry) = (RequestId(5), Timestamp(5));
-    let (raised, committed, problem) = (ReapEpoch(0), ReapEpoch(0), Problem::new(Code::Timeout, "late"));
+    let (raised, committed, problem) = (GcEpoch(0), GcEpoch(0), Problem::new(Code::Timeout, "late"));
     let answer = Answer::Refused(problem);
     for acknowledgement in [
         PeerMessage::Stored { request, entry, progress },
@@ -317,7 +317,7 @@ fn acknowledgement_carries_log_position_of_the_record() {
     let key = Bytes::from_static(b"k");
     let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
     let (request, actor, record) = (RequestId(5), Actor(9), Record::default());
-    let epoch = ReapEpoch::default();
+    let epoch = GcEpoch::default();
     let before = harness.node.membership().progress();
     let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record };
     harness.handle(Input::Peer { from: PEER, message });

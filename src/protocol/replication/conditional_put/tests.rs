@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use starling_core::causality::{Condition, Record};
 use starling_core::consensus::Ballot;
-use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write};
+use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::ReapState;
 
 use crate::output::{Destination, Output};
 use crate::replication::harness::{
@@ -78,8 +78,8 @@ fn put_is_not_proposed_if_gc_has_forgotten_its_operation_since_it_started() {
 
     // The round may have removed the record in which a retry of this operation was refused.
     let forgotten = WALL.plus(Duration::from_millis(1));
-    let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(0), forgotten };
-    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
+    let state = GcState { raised: GcEpoch(1), committed: GcEpoch(0), forgotten };
+    let _ = harness.gc_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
     let out = harness.fetched_from(B, Some(&promise));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::OperationExpired)));
     assert!(sent_to(C, &out).is_empty());
@@ -165,7 +165,7 @@ fn vote_of_a_replica_that_has_promised_a_higher_ballot_does_not_count() {
     let state = proposed(&mut harness, put_if(Condition::Absent, 1));
     run_disk(&mut harness);
     let higher = Ballot { round: u64::MAX / 2, actor: Actor(9) };
-    let theirs = state.merged(&Record::promise(higher, ReapEpoch::default()));
+    let theirs = state.merged(&Record::promise(higher, GcEpoch::default()));
     assert!(harness.fetched_from(C, Some(&theirs)).is_empty());
     let out = harness.wait_for(Duration::from_millis(20));
     let next = sent_to(B, &out).remove(0);

@@ -3,10 +3,10 @@ use std::time::Duration;
 use starling_core::id::RequestId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Mutation, Outcome, ReapCause, ReapWait, Request, Write};
+use starling_core::wire::client::{Answer, Code, GcCause, GcWait, Mutation, Outcome, Request, Write};
 use starling_core::wire::frame::RESPONSE_BYTES_MAX;
+use starling_core::wire::gc::GcMessage;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
-use starling_core::wire::reap::Reap;
 
 use crate::output::Output;
 use crate::replication::harness::*;
@@ -111,8 +111,8 @@ fn explain_shows_the_record_of_each_replica_and_changes_nothing() {
     let [crate::output::Output::Respond { answer: Answer::Explained(explained), .. }] = &out[..] else {
         panic!("{out:?}")
     };
-    let owners = harness.view.ring().owners_of_key(&key());
-    assert_eq!(explained.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(), owners);
+    let replicas = harness.view.ring().replicas_of_key(&key());
+    assert_eq!(explained.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(), replicas);
     for replica in &explained.replicas {
         let record = replica.record.clone().map_err(|problem| problem.code);
         let expected = match replica.node {
@@ -157,10 +157,10 @@ fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
         _ => panic!("{out:?}"),
     };
     let mut harness = Harness::new();
-    let driver = harness.view.ring().owners_of_key(&key())[0];
+    let driver = harness.view.ring().replicas_of_key(&key())[0];
     let slot = Slot::of_key(&key());
     harness.records.insert(key(), written(5, None));
-    let wait = ReapWait { cause: ReapCause::Unreachable(C), again_in_ms: 900 };
+    let wait = GcWait { cause: GcCause::Unreachable(C), again_in_ms: 900 };
     for is_answered in [true, false] {
         harness.send_request(explain());
         let mut out = harness.run_disk();
@@ -169,23 +169,23 @@ fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
         if driver == OWN {
             assert_eq!(
                 explained(&out).unwrap().wait.unwrap().cause,
-                ReapCause::Young,
+                GcCause::Young,
                 "the reason comes from the local GC state"
             );
             continue;
         }
         let request = harness.last_request();
-        assert_eq!(out, [send(driver, PeerMessage::Reap(Reap::Ask { request, slot }))]);
-        let stranger = PeerMessage::Reap(Reap::Told { request, wait: wait.clone() });
+        assert_eq!(out, [send(driver, PeerMessage::Gc(GcMessage::Ask { request, slot }))]);
+        let stranger = PeerMessage::Gc(GcMessage::Told { request, wait: wait.clone() });
         let other = if driver == B { C } else { B };
         assert_eq!(harness.receive(other, stranger.clone()), [], "only the driver can answer");
-        let reaping = match is_answered {
+        let gc_status = match is_answered {
             true => explained(&harness.receive(driver, stranger)).unwrap(),
             false => explained(&harness.wait_for(Duration::from_secs(2))).unwrap(),
         };
-        assert_eq!(reaping.driver, driver);
+        assert_eq!(gc_status.driver, driver);
         assert_eq!(
-            reaping.wait.map_err(|problem| problem.code),
+            gc_status.wait.map_err(|problem| problem.code),
             match is_answered {
                 true => Ok(wait.clone()),
                 false => Err(Code::Timeout),
@@ -197,18 +197,18 @@ fn explain_asks_the_gc_driver_why_a_tombstone_is_kept() {
 #[test]
 fn explain_shows_gc_status_even_if_a_replica_is_unreachable() {
     let mut harness = Harness::new();
-    let driver = harness.view.ring().owners_of_key(&key())[0];
+    let driver = harness.view.ring().replicas_of_key(&key())[0];
     harness.records.insert(key(), written(5, None));
     harness.peers.unreachable = vec![if driver == C { B } else { C }];
     harness.send_request(explain());
     harness.run_disk();
-    let wait = ReapWait { cause: ReapCause::Unreachable(C), again_in_ms: 900 };
+    let wait = GcWait { cause: GcCause::Unreachable(C), again_in_ms: 900 };
     let request = harness.last_request();
-    harness.receive(driver, PeerMessage::Reap(Reap::Told { request, wait }));
+    harness.receive(driver, PeerMessage::Gc(GcMessage::Told { request, wait }));
     let out = harness.wait_for(Duration::from_secs(2));
     let [Output::Respond { answer: Answer::Explained(explained), .. }] = &out[..] else { panic!("{out:?}") };
-    let reaping = explained.reaping.clone().unwrap();
-    assert!(reaping.driver == driver && reaping.wait.is_ok(), "{reaping:?}");
+    let gc_status = explained.reaping.clone().unwrap();
+    assert!(gc_status.driver == driver && gc_status.wait.is_ok(), "{gc_status:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::consensus::Ballot;
-use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::client::{Request, Write};
 use starling_core::wire::direct_read::agreed;
@@ -95,10 +95,10 @@ fn node_declines_if_its_reply_could_not_count_towards_a_quorum() {
     };
     assert!(spoiled(|_| {}).is_some());
     assert_eq!(spoiled(|harness| harness.make_unreadable(false)), None);
-    assert_eq!(spoiled(|harness| harness.damaged_keys.push(key())), None);
+    assert_eq!(spoiled(|harness| harness.corrupt_keys.push(key())), None);
     assert_eq!(spoiled(|harness| harness.config.requests_max = 0), None);
     let promise = |harness: &mut Harness| {
-        harness.records.insert(key(), Record::promise(Ballot { round: 1, actor: OTHER }, ReapEpoch(0)));
+        harness.records.insert(key(), Record::promise(Ballot { round: 1, actor: OTHER }, GcEpoch(0)));
     };
     assert_eq!(spoiled(promise), None);
     assert_eq!(reply_of(Harness::with_members(&[B, C])), None);

@@ -13,10 +13,10 @@ const D: NodeId = NodeId(4);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
 /// A node that owns no slots, and the key's replicas in the order in which it tries them.
-fn non_owner() -> (Harness, [NodeId; 3]) {
+fn non_replica() -> (Harness, [NodeId; 3]) {
     let harness = Harness::with_members(&[B, C, D]);
-    let owners = harness.view.ring().owners_of_key(&key()).to_vec();
-    (harness, [owners[0], owners[1], owners[2]])
+    let replicas = harness.view.ring().replicas_of_key(&key()).to_vec();
+    (harness, [replicas[0], replicas[1], replicas[2]])
 }
 
 fn refused(code: Code) -> Answer {
@@ -46,21 +46,21 @@ fn committed() -> Answer {
 
 #[test]
 fn request_is_forwarded_to_the_first_replica_and_its_response_relayed() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     let out = harness.send_request(write());
-    assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, write())]);
-    let out = harness.answered_by(owners[0], committed());
+    assert_eq!(out, [harness.forward(replicas[0], TIMEOUT * 7 / 8, write())]);
+    let out = harness.answered_by(replicas[0], committed());
     assert_eq!(out, [harness.respond(committed())]);
-    assert_eq!(harness.answered_by(owners[0], committed()), []);
+    assert_eq!(harness.answered_by(replicas[0], committed()), []);
 }
 
 #[test]
 fn unreachable_replicas_are_skipped() {
-    let (mut harness, owners) = non_owner();
-    harness.peers.unreachable = vec![owners[0]];
+    let (mut harness, replicas) = non_replica();
+    harness.peers.unreachable = vec![replicas[0]];
     let out = harness.send_request(write());
-    assert_eq!(out, [harness.forward(owners[1], TIMEOUT * 7 / 8, write())]);
-    harness.peers.unreachable = owners.to_vec();
+    assert_eq!(out, [harness.forward(replicas[1], TIMEOUT * 7 / 8, write())]);
+    harness.peers.unreachable = replicas.to_vec();
     assert_eq!(outcome(&harness.send_request(write())), (Outcome::NotApplied, Some(Code::Unavailable)));
 }
 
@@ -72,7 +72,7 @@ fn forwarded_write_is_executed_once_and_never_forwarded_again() {
     assert_eq!(harness.receive_forwarded(STRANGER, 7, write()), []);
     assert_eq!((harness.disk_requests.len(), harness.coordinator.len()), (1, 1));
 
-    let (mut harness, _) = non_owner();
+    let (mut harness, _) = non_replica();
     let out = harness.receive_forwarded(STRANGER, 7, write());
     let [crate::output::Output::Send { to, message }] = &out[..] else { panic!("{out:?}") };
     assert_eq!(*to, crate::output::Destination::Node { id: STRANGER, address: None });
@@ -102,7 +102,7 @@ fn operation_from_the_future_is_refused_even_if_it_was_forwarded() {
         assert!(answer.is_refusal() && harness.coordinator.is_empty());
     }
     // The node that receives the client's request checks the start time, whether or not it is a replica.
-    for mut harness in [non_owner().0, Harness::new()] {
+    for mut harness in [non_replica().0, Harness::new()] {
         let out = harness.send_request(starting_in_an_hour(1));
         let [Output::Respond { answer: Answer::Refused(problem), .. }] = &out[..] else { panic!("{out:?}") };
         assert_eq!(problem.code, Code::OperationExpired);
@@ -135,36 +135,36 @@ fn late_copy_of_a_refused_write_is_not_applied() {
 
 #[test]
 fn silent_replicas_are_tried_round_robin() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     harness.send_request_within(Duration::from_secs(40), write());
     let mut left = Duration::from_secs(40);
-    for (number, pause, owner) in
+    for (number, pause, replica) in
         [(2, FIRST_PAUSE, 1), (3, FIRST_PAUSE * 2, 2), (4, FIRST_PAUSE * 4, 0), (5, FIRST_PAUSE * 8, 1)]
     {
         left -= pause;
         let out = harness.wait_for(pause);
-        assert_eq!(out, [harness.forward(owners[owner], left * 7 / 8, attempt(number))]);
+        assert_eq!(out, [harness.forward(replicas[replica], left * 7 / 8, attempt(number))]);
     }
-    let out = harness.answered_by(owners[2], committed());
+    let out = harness.answered_by(replicas[2], committed());
     assert_eq!(out, [harness.respond(committed())]);
 }
 
 #[test]
 fn forwarding_continues_from_the_clients_attempt_number() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     let out = harness.send_request(attempt(3));
-    assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, attempt(3))]);
+    assert_eq!(out, [harness.forward(replicas[0], TIMEOUT * 7 / 8, attempt(3))]);
     let out = harness.wait_for(FIRST_PAUSE);
-    assert_eq!(out, [harness.forward(owners[1], Duration::from_secs(4) * 7 / 8, attempt(4))]);
+    assert_eq!(out, [harness.forward(replicas[1], Duration::from_secs(4) * 7 / 8, attempt(4))]);
 }
 
 #[test]
 fn forwarded_write_is_not_applied_only_if_every_contacted_replica_refuses() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     harness.send_request(write());
     harness.wait_for(FIRST_PAUSE);
-    assert_eq!(harness.answered_by(owners[1], refused(Code::TooManySiblings)), []);
-    let out = harness.answered_by(owners[0], refused(Code::TooManySiblings));
+    assert_eq!(harness.answered_by(replicas[1], refused(Code::TooManySiblings)), []);
+    let out = harness.answered_by(replicas[0], refused(Code::TooManySiblings));
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::TooManySiblings)));
 }
 
@@ -172,44 +172,44 @@ fn forwarded_write_is_not_applied_only_if_every_contacted_replica_refuses() {
 fn replica_that_finds_a_retry_too_old_does_not_end_the_wait_for_the_first() {
     let expired = Answer::Written(uncommitted(Outcome::Unknown, Problem::new(Code::OperationExpired, "no")));
     for (first, expected) in [(committed(), committed()), (refused(Code::NotReady), expired.clone())] {
-        let (mut harness, owners) = non_owner();
+        let (mut harness, replicas) = non_replica();
         harness.send_request(write());
         harness.wait_for(FIRST_PAUSE);
-        assert_eq!(harness.answered_by(owners[1], expired.clone()), []);
-        assert_eq!(harness.answered_by(owners[0], first), [harness.respond(expected)]);
+        assert_eq!(harness.answered_by(replicas[1], expired.clone()), []);
+        assert_eq!(harness.answered_by(replicas[0], first), [harness.respond(expected)]);
     }
 }
 
 #[test]
 fn forwarded_write_is_unknown_when_one_replica_refuses_and_another_is_silent() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     harness.send_request(write());
     harness.wait_for(FIRST_PAUSE);
-    assert_eq!(harness.answered_by(owners[1], refused(Code::TooManySiblings)), []);
+    assert_eq!(harness.answered_by(replicas[1], refused(Code::TooManySiblings)), []);
     let out = harness.wait_for(TIMEOUT);
     assert_eq!(outcome(&out[out.len() - 1..]), (Outcome::Unknown, Some(Code::Timeout)));
 }
 
 #[test]
 fn single_refusal_from_a_replica_that_was_asked_twice_is_not_final() {
-    let (mut harness, owners) = non_owner();
-    harness.peers.unreachable = vec![owners[1], owners[2]];
+    let (mut harness, replicas) = non_replica();
+    harness.peers.unreachable = vec![replicas[1], replicas[2]];
     harness.send_request(write());
     assert_eq!(harness.wait_for(FIRST_PAUSE).len(), 1);
-    assert_eq!(harness.answered_by(owners[0], refused(Code::TooManySiblings)), []);
+    assert_eq!(harness.answered_by(replicas[0], refused(Code::TooManySiblings)), []);
     assert_eq!(harness.coordinator.len(), 1);
 }
 
 #[test]
 fn next_replica_is_tried_250_ms_after_the_current_one_becomes_unreachable() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     harness.send_request(write());
-    assert_eq!(harness.lose_connections_to(&owners[1..2]), []);
+    assert_eq!(harness.lose_connections_to(&replicas[1..2]), []);
     let soon = Duration::from_millis(250);
-    assert_eq!(harness.lose_connections_to(&owners[..2]), []);
-    let next = harness.forward(owners[2], (TIMEOUT - soon) * 7 / 8, attempt(2));
+    assert_eq!(harness.lose_connections_to(&replicas[..2]), []);
+    let next = harness.forward(replicas[2], (TIMEOUT - soon) * 7 / 8, attempt(2));
     assert_eq!(harness.wait_for(soon), [next]);
-    assert_eq!(harness.lose_connections_to(&owners), []);
+    assert_eq!(harness.lose_connections_to(&replicas), []);
     assert_eq!(outcome(&harness.wait_for(soon)), (Outcome::Unknown, Some(Code::Unavailable)));
     assert!(harness.coordinator.is_empty());
 }
@@ -217,26 +217,26 @@ fn next_replica_is_tried_250_ms_after_the_current_one_becomes_unreachable() {
 #[test]
 fn next_replica_is_tried_after_a_replica_specific_refusal() {
     for code in [Code::NotReady, Code::Overloaded, Code::DiskFull, Code::RecordLost, Code::Unavailable] {
-        let (mut harness, owners) = non_owner();
+        let (mut harness, replicas) = non_replica();
         harness.send_request(write());
-        let next = harness.forward(owners[1], TIMEOUT * 7 / 8, attempt(1));
-        assert_eq!(harness.answered_by(owners[0], refused(code)), [next]);
+        let next = harness.forward(replicas[1], TIMEOUT * 7 / 8, attempt(1));
+        assert_eq!(harness.answered_by(replicas[0], refused(code)), [next]);
     }
 }
 
 #[test]
 fn forwarded_write_is_not_applied_when_no_replica_is_ready() {
-    let (mut harness, owners) = non_owner();
+    let (mut harness, replicas) = non_replica();
     harness.send_request(write());
-    assert_eq!(harness.refused_by(owners[0], PeerRefusal::NotReady).len(), 1);
-    assert_eq!(harness.refused_by(owners[1], PeerRefusal::NotReady).len(), 1);
-    let out = harness.refused_by(owners[2], PeerRefusal::NotReady);
+    assert_eq!(harness.refused_by(replicas[0], PeerRefusal::NotReady).len(), 1);
+    assert_eq!(harness.refused_by(replicas[1], PeerRefusal::NotReady).len(), 1);
+    let out = harness.refused_by(replicas[2], PeerRefusal::NotReady);
     assert_eq!(outcome(&out), (Outcome::NotApplied, Some(Code::NotReady)));
 }
 
 #[test]
 fn response_from_a_node_that_was_not_asked_is_ignored() {
-    let (mut harness, _) = non_owner();
+    let (mut harness, _) = non_replica();
     harness.send_request(write());
     assert_eq!(harness.answered_by(STRANGER, committed()), []);
     assert_eq!(harness.coordinator.len(), 1);
@@ -244,7 +244,7 @@ fn response_from_a_node_that_was_not_asked_is_ignored() {
 
 #[test]
 fn forwarded_read_fails_at_its_deadline() {
-    let (mut harness, _) = non_owner();
+    let (mut harness, _) = non_replica();
     harness.send_request(Request::Read(get()));
     let out = harness.wait_for(TIMEOUT);
     let answer = read_answer(&out);
@@ -256,8 +256,8 @@ fn replica_with_a_skewed_clock_forwards_writes_but_not_reads() {
     let mut harness = Harness::new();
     harness.peers.clock_offset = -501;
     let [first, _] = {
-        let owners = harness.view.ring().owners_of_key(&key());
-        let others: Vec<NodeId> = owners.iter().copied().filter(|node| *node != OWN).collect();
+        let replicas = harness.view.ring().replicas_of_key(&key());
+        let others: Vec<NodeId> = replicas.iter().copied().filter(|node| *node != OWN).collect();
         [others[0], others[1]]
     };
     let out = harness.send_request(write());
@@ -284,34 +284,34 @@ fn replica_that_has_not_copied_its_slot_yet_coordinates_no_writes() {
 
 #[test]
 fn increment_goes_to_a_second_replica_only_after_the_first_has_refused_it() {
-    let addition = |attempt| Request::Write(Write { attempt, ..increment(5) });
-    let (mut harness, owners) = non_owner();
-    let out = harness.send_request(addition(1));
-    assert_eq!(out, [harness.forward(owners[0], TIMEOUT * 7 / 8, addition(1))]);
+    let increment = |attempt| Request::Write(Write { attempt, ..increment(5) });
+    let (mut harness, replicas) = non_replica();
+    let out = harness.send_request(increment(1));
+    assert_eq!(out, [harness.forward(replicas[0], TIMEOUT * 7 / 8, increment(1))]);
     let out = harness.wait_for(FIRST_PAUSE);
     let left = (TIMEOUT - FIRST_PAUSE) * 7 / 8;
-    assert_eq!(out, [harness.forward(owners[0], left, addition(2))], "the same replica deduplicates it");
-    let out = harness.send_request(addition(2));
+    assert_eq!(out, [harness.forward(replicas[0], left, increment(2))], "the same replica deduplicates it");
+    let out = harness.send_request(increment(2));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)), "a retry may go elsewhere");
 
-    let (mut harness, owners) = non_owner();
-    harness.send_request(addition(1));
-    let out = harness.answered_by(owners[0], refused(Code::Overloaded));
-    assert_eq!(out, [harness.forward(owners[1], TIMEOUT * 7 / 8, addition(1))]);
+    let (mut harness, replicas) = non_replica();
+    harness.send_request(increment(1));
+    let out = harness.answered_by(replicas[0], refused(Code::Overloaded));
+    assert_eq!(out, [harness.forward(replicas[1], TIMEOUT * 7 / 8, increment(1))]);
     let out = harness.wait_for(FIRST_PAUSE);
-    assert_eq!(out, [harness.forward(owners[1], left, addition(2))], "the refusing replica is skipped");
+    assert_eq!(out, [harness.forward(replicas[1], left, increment(2))], "the refusing replica is skipped");
 }
 
 #[test]
 fn forwarded_increment_is_not_applied_locally_after_this_node_becomes_a_replica() {
-    let (mut harness, _) = non_owner();
+    let (mut harness, _) = non_replica();
     // Late enough that this node cannot have received the increment before its last restart.
     harness.wait_for(Duration::from_secs(71));
     let operation = starling_core::causality::OperationId { started: harness.now.wall, nonce: 1 };
-    let addition = |attempt| Request::Write(Write { attempt, operation, ..increment(5) });
-    harness.send_request(addition(1));
+    let increment = |attempt| Request::Write(Write { attempt, operation, ..increment(5) });
+    harness.send_request(increment(1));
     harness.change_ring(&[OWN, B, C]);
-    let out = harness.send_request(addition(2));
+    let out = harness.send_request(increment(2));
     assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::OperationExpired)));
     assert!(harness.disk_requests.is_empty());
 }

@@ -1,12 +1,12 @@
 use std::time::Duration;
 
 use starling_core::causality::{Record, Refusal};
-use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::client::{Answer, Code, Level, Read, ReadAnswer, Request};
+use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::PeerRefusal;
-use starling_core::wire::reap::ReapState;
 
 use crate::output::Output;
 use crate::replication::harness::*;
@@ -61,9 +61,9 @@ fn same_hash_reply_counts_towards_the_quorum_only_for_the_requested_hash() {
 fn hash_reply_older_than_a_completed_gc_round_does_not_count() {
     let (mut harness, mine) = (Harness::new(), written(5, Some("v1")));
     harness.records.insert(key(), mine.clone());
-    let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), ..ReapState::default() };
-    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
-    harness.reap_epochs.became_durable(Slot::of_key(&key()), state);
+    let state = GcState { raised: GcEpoch(1), committed: GcEpoch(1), ..GcState::default() };
+    let _ = harness.gc_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
+    harness.gc_epochs.became_durable(Slot::of_key(&key()), state);
     harness.send_request(Request::Read(get()));
     harness.run_disk();
     assert_eq!(harness.receive(B, equal(harness.request(), &mine)), [harness.fetch(B)]);
@@ -132,11 +132,11 @@ fn get_repairs_a_missing_tombstone() {
 #[test]
 fn replica_that_replies_with_a_stale_gc_epoch_is_asked_once_more() {
     let mut harness = Harness::new();
-    let (old, new) = (written(5, Some("reaped long ago")), written(9, Some("v2")));
+    let (old, new) = (written(5, Some("collected long ago")), written(9, Some("v2")));
     harness.records.insert(key(), new.clone());
-    let state = ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), ..ReapState::default() };
-    let _ = harness.reap_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
-    harness.reap_epochs.became_durable(Slot::of_key(&key()), state);
+    let state = GcState { raised: GcEpoch(1), committed: GcEpoch(1), ..GcState::default() };
+    let _ = harness.gc_epochs.set(Slot::of_key(&key()), state, harness.now.monotonic);
+    harness.gc_epochs.became_durable(Slot::of_key(&key()), state);
     harness.send_request(Request::Read(get()));
     harness.run_disk();
     let fetch = harness.fetch(B);
@@ -144,7 +144,7 @@ fn replica_that_replies_with_a_stale_gc_epoch_is_asked_once_more() {
     // A second outdated reply means that B has lost the epoch it had agreed to, so another replica is asked.
     let fetch = harness.fetch(C);
     assert_eq!(harness.fetched_from(B, Some(&old)), [fetch]);
-    let out = harness.receive(C, fetched_under(harness.request(), ReapEpoch(1), Some(&new)));
+    let out = harness.receive(C, fetched_under(harness.request(), GcEpoch(1), Some(&new)));
     assert_eq!(out, [harness.respond(shown(&harness, &new, &[OWN, C]))]);
 }
 
@@ -220,7 +220,7 @@ fn get_asks_the_next_replica_after_a_refusal() {
 #[test]
 fn corrupt_record_does_not_count_as_a_reply() {
     let mut harness = Harness::new();
-    harness.damaged_keys.push(key());
+    harness.corrupt_keys.push(key());
     let record = written(5, Some("v1"));
     harness.send_request(Request::Read(get()));
     assert_eq!(harness.run_disk(), [harness.fetch(B), harness.fetch(C)]);
@@ -425,7 +425,7 @@ fn coordinator_that_cannot_serve_reads_needs_a_quorum_of_the_other_replicas() {
     assert_eq!(out, [harness.fetch(B), harness.fetch(C)]);
     assert!(harness.disk_requests.is_empty(), "the local replica is not read");
     assert_eq!(harness.fetched_from(B, None), []);
-    let answer = read_answer(&harness.refused_by(C, PeerRefusal::Refilling));
+    let answer = read_answer(&harness.refused_by(C, PeerRefusal::Rebuilding));
     assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::RecordLost)));
 }
 

@@ -45,7 +45,7 @@ impl Harness {
     fn execute(&mut self, ticket: Ticket, request: DiskRequest) -> DiskReply {
         match request {
             DiskRequest::Update { slot, key, change } => {
-                let mut applied = if self.damaged_keys.contains(&key) {
+                let mut applied = if self.corrupt_keys.contains(&key) {
                     Applied::Refused(Refusal::Lost)
                 } else {
                     Record::apply(&change, self.records.get(&key))
@@ -64,7 +64,7 @@ impl Harness {
             }
             DiskRequest::Read { key, .. } => {
                 let stored = match self.records.get(&key) {
-                    _ if self.damaged_keys.contains(&key) => Stored::Lost,
+                    _ if self.corrupt_keys.contains(&key) => Stored::Lost,
                     Some(record) => Stored::Present(record.clone()),
                     None => Stored::Absent,
                 };
@@ -74,7 +74,7 @@ impl Harness {
                 let record = self.records.get(&key);
                 let hash = record.map_or(RecordHash::ABSENT, |record| record.hash(&key));
                 let found = HashedRecord { hash, record: record.filter(|_| with_record).cloned() };
-                let found = (!self.damaged_keys.contains(&key)).then_some(found);
+                let found = (!self.corrupt_keys.contains(&key)).then_some(found);
                 DiskReply::ReadHash { ticket, lsn: self.position(&key), found }
             }
             DiskRequest::Remove { key, certified, .. } => {
@@ -123,7 +123,7 @@ impl Harness {
             DiskRequest::ReadMany { keys, .. } => {
                 // Return one record per request, as if the byte limit had been reached.
                 let found = keys.into_iter().take(1).map(|key| match self.records.get(&key) {
-                    _ if self.damaged_keys.contains(&key) => (key, Stored::Lost),
+                    _ if self.corrupt_keys.contains(&key) => (key, Stored::Lost),
                     Some(record) => (key.clone(), Stored::Present(record.clone())),
                     None => (key, Stored::Absent),
                 });
@@ -150,9 +150,11 @@ impl Harness {
                         coordinator.handle(request, Event::Applied(applied), env)
                     })
                 }
-                DiskPurpose::Replicate { from, request, actor, slot, subtotal } => self.with_env(|_, env| {
-                    replica::on_replicated(from, request, (actor, slot, subtotal), lsn, applied, env);
-                }),
+                DiskPurpose::Replicate { from, request, actor, slot, partial_sum } => {
+                    self.with_env(|_, env| {
+                        replica::on_replicated(from, request, (actor, slot, partial_sum), lsn, applied, env);
+                    })
+                }
                 DiskPurpose::Insert { number, place } => {
                     let ack = self.writes.insert_acks.on_merged(number, place, lsn, &applied);
                     ready.extend(ack.and_then(|(lsn, waiter)| self.disk_tracker.wait(lsn, waiter)));
@@ -238,9 +240,9 @@ impl Harness {
                 ready.extend(waiter.ok().and_then(|waiter| self.disk_tracker.wait(lsn, waiter)));
                 Vec::new()
             }
-            DiskReply::CorruptDropped { .. } | DiskReply::History { .. } | DiskReply::DamageFound { .. } => {
-                Vec::new()
-            }
+            DiskReply::CorruptDropped { .. }
+            | DiskReply::History { .. }
+            | DiskReply::CorruptionFound { .. } => Vec::new(),
             DiskReply::Sums { ticket, .. }
             | DiskReply::Listed { ticket, .. }
             | DiskReply::ReadMany { ticket, .. } => {

@@ -7,7 +7,7 @@ use starling_core::causality::{
     Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, Record, RecordAge,
 };
 use starling_core::config::Limits;
-use starling_core::id::{Actor, NodeId, ReapEpoch, RequestId, SessionId};
+use starling_core::id::{Actor, GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
@@ -74,7 +74,7 @@ impl Harness {
         let message = PeerMessage::Replicate {
             request,
             digest: self.digest(),
-            epoch: ReapEpoch(0),
+            epoch: GcEpoch(0),
             actor,
             key: key(),
             record: record.clone(),
@@ -133,11 +133,11 @@ impl Harness {
 }
 
 pub(crate) fn fetched(request: RequestId, record: Option<&Record>) -> PeerMessage {
-    fetched_under(request, ReapEpoch::default(), record)
+    fetched_under(request, GcEpoch::default(), record)
 }
 
 /// The reply of a replica that has agreed to GC rounds up to `raised` and completed none.
-pub(crate) fn fetched_under(request: RequestId, raised: ReapEpoch, record: Option<&Record>) -> PeerMessage {
+pub(crate) fn fetched_under(request: RequestId, raised: GcEpoch, record: Option<&Record>) -> PeerMessage {
     let (committed, progress) = Default::default();
     PeerMessage::Fetched { request, raised, committed, progress, record: record.cloned() }
 }

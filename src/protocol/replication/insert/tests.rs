@@ -178,7 +178,7 @@ fn replied(out: &[Output]) -> InsertReply {
 fn replica_acknowledges_only_merged_records_and_only_after_the_sync() {
     let mut harness = Harness::new();
     let record =
-        |digest| InsertedRecord { digest, epoch: ReapEpoch(0), key: key(), record: written(5, Some("v")) };
+        |digest| InsertedRecord { digest, epoch: GcEpoch(0), key: key(), record: written(5, Some("v")) };
     let records = vec![record(SlotDigest(0)), record(harness.digest())];
     assert_eq!(harness.with_env(|_, env| replica::on_replicate(B, RequestId(7), OTHER, records, env)), []);
     assert_eq!(harness.run_disk(), []);

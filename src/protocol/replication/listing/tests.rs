@@ -160,5 +160,5 @@ fn node_with_an_unreadable_slot_lists_nothing() {
     harness.disk_requests.clear();
     assert!(matches!(read(&mut harness, SlotDigest(7)), Err(PeerRefusal::OtherRing(_))));
     harness.make_unreadable(false);
-    assert_eq!(read(&mut harness, digest), Err(PeerRefusal::Refilling));
+    assert_eq!(read(&mut harness, digest), Err(PeerRefusal::Rebuilding));
 }

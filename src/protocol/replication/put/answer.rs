@@ -70,7 +70,7 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
             return Problem::new(Code::DiskFull, message);
         }
         Refusal::Overloaded => Code::Overloaded,
-        Refusal::Amnesia | Refusal::Behind | Refusal::Reaped => Code::NotReady,
+        Refusal::Amnesia | Refusal::Behind | Refusal::Collected => Code::NotReady,
         Refusal::Lost => Code::RecordLost,
         Refusal::Forgotten => Code::OperationExpired,
         Refusal::Register

@@ -23,7 +23,7 @@ pub(in crate::replication) fn check(
         Some(token) => env.keyring.open(token, &write.key).map_err(|error| {
             let code = match error {
                 ContextError::AnotherKey => Code::ContextOfAnotherKey,
-                ContextError::Damaged => Code::ContextDamaged,
+                ContextError::Corrupt => Code::ContextDamaged,
             };
             refused(Problem::new(code, error.to_string()))
         })?,
@@ -61,7 +61,7 @@ pub(super) fn counts_hints(write: &Write) -> bool {
 /// Whether enough replicas are reachable. In a sloppy quorum, a fallback node can stand in for each
 /// unreachable replica.
 pub(super) fn can_commit(quorum: &Quorum, write: &Write, node: &LocalNode<'_>) -> bool {
-    if quorum.is_possible(|owner| node.can_reach(owner)) {
+    if quorum.is_possible(|replica| node.can_reach(replica)) {
         return true;
     }
     if !counts_hints(write) {
@@ -69,7 +69,7 @@ pub(super) fn can_commit(quorum: &Quorum, write: &Write, node: &LocalNode<'_>) -
     }
     let fallbacks_left = Cell::new(FallbackNodes::count_available(Slot::of_key(&write.key), node));
     let take_fallback = || fallbacks_left.replace(fallbacks_left.get().saturating_sub(1)) > 0;
-    quorum.is_possible(|owner| node.can_reach(owner) || take_fallback())
+    quorum.is_possible(|replica| node.can_reach(replica) || take_fallback())
 }
 
 /// Refuses a retry whose earlier attempts may have been forgotten, because it could apply the operation
@@ -78,19 +78,19 @@ pub(in crate::replication) fn check_operation_is_remembered(
     write: &Write,
     env: &ReplicationEnv<'_>,
 ) -> Result<(), (Outcome, Problem)> {
-    planted!(AttemptsAfterTheReap => return Ok(()));
+    planted!(AttemptsAfterGc => return Ok(()));
     let (started, time) = (write.operation.started, env.node.time());
     let is_expired = time.is_known() && time.now > started.plus(OPERATION_LIFETIME);
-    let epochs = env.node.slots.reap_epochs;
-    let is_reaped =
+    let epochs = env.node.slots.gc_epochs;
+    let is_collected =
         started < epochs.forgotten_before(Slot::of_key(&write.key), env.node.now.monotonic, time.now);
-    if write.attempt > 1 && (is_expired || is_reaped) {
+    if write.attempt > 1 && (is_expired || is_collected) {
         let message = "the operation started more than 60 s ago, so its retries can no longer be \
                        deduplicated; read the key to find out whether it was applied";
         return Err((Outcome::Unknown, Problem::new(Code::OperationExpired, message)));
     }
     // A first attempt can be overtaken by its retry.
-    if is_reaped {
+    if is_collected {
         let message = "the operation is too old to be deduplicated; start a new operation";
         return Err((Outcome::NotApplied, Problem::new(Code::OperationExpired, message)));
     }

@@ -1,16 +1,16 @@
-mod additions;
+mod increments;
 mod retries;
 mod time;
 
 use std::time::Duration;
 
 use starling_core::causality::{ContextToken, Dot, Refusal};
-use starling_core::id::{NodeId, ReapEpoch};
+use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Request, Write, Written};
+use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
-use starling_core::wire::reap::ReapState;
 
 use crate::output::{Destination, Output};
 use crate::replication::dot_issuer::DotIssuer;
@@ -100,9 +100,9 @@ fn ack_below_the_dot_or_above_the_last_issued_timestamp_does_not_count() {
     let dot = start_put(&mut harness, put("v1"));
     harness.sync_disk();
     assert_eq!(harness.stored_by(B, Timestamp(dot.at.0 - 1)), []);
-    assert!(!harness.writes.dots.is_doubted());
+    assert!(!harness.writes.dots.is_suspended());
     assert_eq!(harness.stored_by(C, Timestamp(dot.at.0 + 1)), []);
-    assert!(harness.writes.dots.is_doubted());
+    assert!(harness.writes.dots.is_suspended());
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn ack_for_a_replaced_actor_still_counts() {
     harness.sync_disk();
     harness.writes.dots.replace(OTHER);
     assert_eq!(outcome(&harness.stored_by(B, dot.at)), (Outcome::Committed, None));
-    assert!(!harness.writes.dots.is_doubted());
+    assert!(!harness.writes.dots.is_suspended());
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn put_is_not_applied_when_the_local_disk_refuses_it() {
         assert_eq!(written.problem.map(|problem| problem.code), Some(code));
     }
     let mut harness = Harness::new();
-    harness.damaged_keys.push(key());
+    harness.corrupt_keys.push(key());
     harness.send_request(Request::Write(put("v1")));
     assert_eq!(outcome(&harness.run_disk()), (Outcome::NotApplied, Some(Code::RecordLost)));
 }
@@ -236,11 +236,11 @@ fn put_fails_250_ms_after_its_quorum_became_unreachable() {
 fn invalid_write_is_refused_before_anything_is_logged() {
     let elsewhere = Harness::new();
     let foreign = ContextToken::seal(written(5, Some("v")).context(), b"another key", &elsewhere.secret);
-    let damaged = ContextToken::from(bytes::Bytes::from_static(b"no context"));
+    let corrupt = ContextToken::from(bytes::Bytes::from_static(b"no context"));
     let large = bytes::Bytes::from(vec![0; (1 << 20) + 1]);
     for (write, code) in [
         (put_with(Some(foreign), "v"), Code::ContextOfAnotherKey),
-        (put_with(Some(damaged), "v"), Code::ContextDamaged),
+        (put_with(Some(corrupt), "v"), Code::ContextDamaged),
         (write_of(Mutation::plain(Some(large.clone()), None)), Code::ValueTooLarge),
         (Write { key: bytes::Bytes::new(), ..put("v") }, Code::BadKey),
         (Write { key: large.slice(..4_097), ..put("v") }, Code::BadKey),
@@ -500,18 +500,18 @@ fn put_refused_after_a_gc_round_resends_the_record_under_the_new_epoch() {
     harness.run_disk();
     let sent = harness.stored();
     // This node has not agreed to that GC round yet, so rereading the local store would not help.
-    assert_eq!(harness.refused_by(B, PeerRefusal::Reaped), []);
+    assert_eq!(harness.refused_by(B, PeerRefusal::Collected), []);
     assert_eq!(harness.run_disk(), []);
 
-    let state = ReapState { raised: ReapEpoch(1), ..ReapState::default() };
-    harness.reap_epochs.became_durable(Slot::of_key(&key()), state);
-    assert_eq!(harness.refused_by(B, PeerRefusal::Reaped), []);
+    let state = GcState { raised: GcEpoch(1), ..GcState::default() };
+    harness.gc_epochs.became_durable(Slot::of_key(&key()), state);
+    assert_eq!(harness.refused_by(B, PeerRefusal::Collected), []);
     harness.run_disk();
     let out = harness.sync_disk();
     let replicated = |to| {
         out.iter().any(|output| {
             matches!(output, Output::Send { to: Destination::Node { id, .. },
-                message: PeerMessage::Replicate { epoch: ReapEpoch(1), record, .. } } if *id == to && *record == sent)
+                message: PeerMessage::Replicate { epoch: GcEpoch(1), record, .. } } if *id == to && *record == sent)
         })
     };
     assert!(replicated(B) && replicated(C), "{out:?}");

@@ -1,5 +1,5 @@
 use starling_core::causality::Refusal;
-use starling_core::id::{ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, RequestId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::client::Request;
@@ -14,7 +14,7 @@ fn replicate(harness: &Harness, record: &starling_core::causality::Record) -> Pe
     PeerMessage::Replicate {
         request: REQUEST,
         digest: harness.digest(),
-        epoch: ReapEpoch(0),
+        epoch: GcEpoch(0),
         actor: OTHER,
         key: key(),
         record: record.clone(),
@@ -117,7 +117,7 @@ fn fetch_succeeds_for_an_absent_key_and_is_refused_for_a_corrupt_record() {
     let mut harness = Harness::new();
     harness.receive(B, fetch(&harness));
     assert_eq!(harness.run_disk(), [send(B, fetched(REQUEST, None))]);
-    harness.damaged_keys.push(key());
+    harness.corrupt_keys.push(key());
     harness.receive(B, fetch(&harness));
     assert_eq!(harness.run_disk(), [refused(PeerRefusal::Lost)]);
     harness.receive(B, replicate(&harness, &written(5, None)));
@@ -140,13 +140,13 @@ fn replicate_is_refused_when_the_disk_refuses_it() {
 #[test]
 fn request_with_a_different_digest_is_refused_with_the_replicas_entries() {
     let mut harness = Harness::new();
-    let owners = harness.view.ring().owners_of_key(&key()).to_vec();
-    let reason = PeerRefusal::OtherRing(owners.into_iter().map(entry).collect());
+    let replicas = harness.view.ring().replicas_of_key(&key()).to_vec();
+    let reason = PeerRefusal::OtherRing(replicas.into_iter().map(entry).collect());
     let digest = SlotDigest(harness.digest().0 + 1);
     let out = harness.receive(B, PeerMessage::Fetch { request: REQUEST, digest, key: key(), known: None });
     assert_eq!(out, [refused(reason.clone())]);
     let record = written(5, Some("v1"));
-    let (epoch, actor) = (ReapEpoch(0), OTHER);
+    let (epoch, actor) = (GcEpoch(0), OTHER);
     let other = PeerMessage::Replicate { request: REQUEST, digest, epoch, actor, key: key(), record };
     assert_eq!(harness.receive(B, other), [refused(reason)]);
     assert!(harness.disk_requests.is_empty());

@@ -139,7 +139,7 @@ fn next_query_is_sent_immediately_while_suspected_slots_remain() {
     let mut harness = coordinator();
     let [first, _] = fallback_nodes(&harness);
     let suspected = |harness: &Harness| harness.hint_holders.len();
-    let own: SlotSet = Slot::all().filter(|slot| harness.view.slot(*slot).is_owner(OWN)).collect();
+    let own: SlotSet = Slot::all().filter(|slot| harness.view.slot(*slot).is_replica(OWN)).collect();
     let _ = harness.hint_holders.suspect_members(&own, &harness.view);
     harness.peers.unreachable =
         harness.view.ring().members().iter().map(|m| m.node).filter(|n| *n != first).collect();
@@ -176,7 +176,7 @@ fn hint_on_a_removed_holder_does_not_count() {
 #[test]
 fn node_does_not_poll_itself() {
     let mut harness = coordinator();
-    let foreign = Slot::all().filter(|slot| !harness.view.slot(*slot).is_owner(OWN)).take(1).collect();
+    let foreign = Slot::all().filter(|slot| !harness.view.slot(*slot).is_replica(OWN)).take(1).collect();
     let _ = harness.hint_holders.suspect_members(&foreign, &harness.view);
     for poll in harness.wait_for_polls() {
         assert_ne!(poll.0, OWN);

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
@@ -65,7 +65,7 @@ fn new_hints_are_refused_until_the_scan_is_complete() {
     let hint = |request| PeerMessage::Hint {
         request: RequestId(request),
         digest: harness.view.slot(Slot::of_key(&another)).digest,
-        epoch: ReapEpoch::default(),
+        epoch: GcEpoch::default(),
         target: C,
         key: another.clone(),
         record: written(8, Some("v2")),
@@ -83,7 +83,7 @@ fn new_hints_are_refused_until_the_scan_is_complete() {
 }
 
 #[test]
-fn scan_skips_records_that_the_node_owns() {
+fn scan_skips_records_that_the_node_replicates() {
     let mut harness = Harness::new();
     harness.records.insert(key(), written(7, Some("v1")));
     harness.restart_hints();
@@ -112,13 +112,13 @@ fn scan_retries_slots_that_the_disk_cannot_list_yet() {
 #[test]
 fn scan_retries_corrupt_records_until_the_disk_has_dropped_them() {
     let mut harness = restarted();
-    harness.damaged_keys.push(key());
+    harness.corrupt_keys.push(key());
     for _ in 0..3 {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
         assert_eq!((harness.hints.len(), harness.hints.is_scan_complete()), (0, false));
     }
-    harness.damaged_keys.clear();
+    harness.corrupt_keys.clear();
     harness.records.remove(&key());
     harness.tick_hints(Duration::from_secs(1));
     harness.run_disk();

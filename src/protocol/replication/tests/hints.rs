@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use starling_core::causality::Record;
 use starling_core::config::HintConfig;
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
 use starling_core::wire::boot::LogProgress;
@@ -136,7 +136,7 @@ fn hint(harness: &Harness, request: u64, record: &Record) -> PeerMessage {
     PeerMessage::Hint {
         request: RequestId(request),
         digest: harness.digest(),
-        epoch: ReapEpoch(0),
+        epoch: GcEpoch(0),
         target: STRANGER,
         key: key(),
         record: record.clone(),
@@ -344,7 +344,7 @@ fn hints_of_a_slot_share_one_gc_epoch_that_is_written_first_and_sent_with_replay
     harness.peers.unreachable = vec![B, STRANGER];
     let of_epoch = |harness: &Harness, request, epoch| match hint(harness, request, &written(7, Some("v1"))) {
         PeerMessage::Hint { request, digest, target, key, record, .. } => {
-            PeerMessage::Hint { request, digest, epoch: ReapEpoch(epoch), target, key, record }
+            PeerMessage::Hint { request, digest, epoch: GcEpoch(epoch), target, key, record }
         }
         other => other,
     };
@@ -368,7 +368,7 @@ fn hints_of_a_slot_share_one_gc_epoch_that_is_written_first_and_sent_with_replay
     }
     // The epoch survives a restart, and applies to the hints that the scan finds.
     harness.restart_hints();
-    assert_eq!(harness.hints.epoch(slot, &harness.slots()), ReapEpoch(5));
+    assert_eq!(harness.hints.epoch(slot, &harness.slots()), GcEpoch(5));
     harness.tick_hints(REPLAY_EVERY);
     harness.run_disk();
     assert!(harness.hints.is_scan_complete());
@@ -381,21 +381,21 @@ fn corrupt_hint_is_neither_sent_nor_forgotten() {
     let mut harness = hint_holder();
     harness.receive(B, hint(&harness, 3, &written(7, Some("v1"))));
     harness.run_disk();
-    harness.damaged_keys.push(key());
+    harness.corrupt_keys.push(key());
     assert_eq!(run_replay(&mut harness, REPLAY_EVERY), []);
     assert_eq!(harness.hints.len(), 1);
-    harness.damaged_keys.clear();
+    harness.corrupt_keys.clear();
     assert_eq!(run_replay(&mut harness, Duration::from_secs(31)), []);
     assert_ne!(run_replay(&mut harness, Duration::from_secs(2)), []);
     // The scan after a restart cannot read the hint either.
-    harness.damaged_keys.push(key());
+    harness.corrupt_keys.push(key());
     harness.restart_hints();
     for _ in 0..40 {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
     }
     assert!(harness.hints.is_empty() && !harness.hints.is_scan_complete());
-    harness.damaged_keys.clear();
+    harness.corrupt_keys.clear();
     for _ in 0..4 {
         harness.tick_hints(Duration::from_secs(1));
         harness.run_disk();
@@ -409,17 +409,17 @@ fn replay_acks_under_an_old_digest_do_not_count() {
     harness.peers.unreachable = vec![];
     harness.receive(B, hint(&harness, 3, &written(7, Some("v1"))));
     harness.run_disk();
-    let owners = harness.view.slot(Slot::of_key(&key())).read_set().to_vec();
+    let replicas = harness.view.slot(Slot::of_key(&key())).read_set().to_vec();
     let request = run_replay(&mut harness, REPLAY_EVERY)[0].1;
     // The members stay the same, but their generations change, as if they had lost their disks.
     let members: Vec<NodeId> = harness.view.ring().members().iter().map(|member| member.node).collect();
     harness.change_ring(&members);
     harness.tick_hints(REPLAY_EVERY);
-    owners.iter().for_each(|owner| acknowledge(&mut harness, *owner, request));
+    replicas.iter().for_each(|replica| acknowledge(&mut harness, *replica, request));
     assert!(!harness.disk_requests.iter().any(|(_, request)| matches!(request, DiskRequest::Remove { .. })));
     let again = replays(&harness.run_disk());
-    assert_eq!(again.len(), owners.len(), "the hint is resent to all replicas");
-    owners.iter().for_each(|owner| acknowledge(&mut harness, *owner, again[0].1));
+    assert_eq!(again.len(), replicas.len(), "the hint is resent to all replicas");
+    replicas.iter().for_each(|replica| acknowledge(&mut harness, *replica, again[0].1));
     assert!(harness.disk_requests.iter().any(|(_, request)| matches!(request, DiskRequest::Remove { .. })));
 }
 
@@ -442,7 +442,7 @@ fn replay_continues_where_it_stopped_after_a_tick_without_budget() {
     harness.hint_config.replay_batch = 1;
     for (request, key) in [(3, "a"), (4, "b")] {
         let (request, digest) = (RequestId(request), harness.view.slot(Slot::of_key(key.as_bytes())).digest);
-        let (epoch, key, record) = (ReapEpoch(0), key.into(), written(7, Some("v1")));
+        let (epoch, key, record) = (GcEpoch(0), key.into(), written(7, Some("v1")));
         harness.receive(B, PeerMessage::Hint { request, digest, epoch, target: STRANGER, key, record });
     }
     harness.run_disk();

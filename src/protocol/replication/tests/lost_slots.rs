@@ -14,11 +14,11 @@ use starling_core::wire::ring::{OfferedRecord, RingMessage};
 use crate::output::{Destination, Output};
 use crate::replication::harness::*;
 
-const OWNERS: [NodeId; 3] = [B, C, STRANGER];
+const REPLICAS: [NodeId; 3] = [B, C, STRANGER];
 
 /// A node that has left the ring with one leftover record.
-fn former_owner() -> Harness {
-    let mut harness = Harness::after_ring_change(&[OWN, B, C], &OWNERS);
+fn former_replica() -> Harness {
+    let mut harness = Harness::after_ring_change(&[OWN, B, C], &REPLICAS);
     harness.records.insert(key(), written(7, Some("v1")));
     harness.restart_hints();
     harness
@@ -62,12 +62,12 @@ fn replays(out: &[Output]) -> Vec<RequestId> {
 
 #[test]
 fn record_that_all_replicas_have_is_removed_and_never_sent() {
-    let mut harness = former_owner();
+    let mut harness = former_replica();
     let offers = offers(&mut harness);
-    assert_eq!(offers.iter().map(|(owner, _)| *owner).collect::<Vec<_>>(), OWNERS);
-    for (owner, request) in offers {
+    assert_eq!(offers.iter().map(|(replica, _)| *replica).collect::<Vec<_>>(), REPLICAS);
+    for (replica, request) in offers {
         assert!(harness.records.len() == 1 && !harness.hints.has_none());
-        assert_eq!(answer(&mut harness, owner, request, Held), []);
+        assert_eq!(answer(&mut harness, replica, request, Held), []);
         assert_eq!(harness.run_disk(), []);
     }
     assert!(harness.records.is_empty() && !harness.hints.has_none(), "the removal is not durable yet");
@@ -77,16 +77,16 @@ fn record_that_all_replicas_have_is_removed_and_never_sent() {
 
 #[test]
 fn record_missing_from_one_replica_is_sent_until_all_have_it() {
-    let mut harness = former_owner();
-    for (owner, request) in offers(&mut harness) {
-        answer(&mut harness, owner, request, if owner == C { Lacking } else { Held });
+    let mut harness = former_replica();
+    for (replica, request) in offers(&mut harness) {
+        answer(&mut harness, replica, request, if replica == C { Lacking } else { Held });
     }
     harness.run_disk();
     harness.tick_hints(Duration::from_millis(100));
     let replays = replays(&harness.run_disk());
-    assert_eq!((replays.len(), harness.records.len()), (OWNERS.len(), 1));
-    for (owner, request) in OWNERS.into_iter().zip(replays) {
-        harness.receive(owner, stored(request, Timestamp(0)));
+    assert_eq!((replays.len(), harness.records.len()), (REPLICAS.len(), 1));
+    for (replica, request) in REPLICAS.into_iter().zip(replays) {
+        harness.receive(replica, stored(request, Timestamp(0)));
     }
     harness.run_disk();
     harness.sync_disk();
@@ -96,10 +96,10 @@ fn record_missing_from_one_replica_is_sent_until_all_have_it() {
 #[test]
 fn record_is_kept_and_offered_again_if_a_replica_is_undecided_or_silent() {
     for third in [Some(Unknown), None] {
-        let mut harness = former_owner();
+        let mut harness = former_replica();
         let first = offers(&mut harness);
-        for ((owner, request), said) in first.iter().zip([Some(Held), Some(Held), third]) {
-            said.map(|said| answer(&mut harness, *owner, *request, said));
+        for ((replica, request), said) in first.iter().zip([Some(Held), Some(Held), third]) {
+            said.map(|said| answer(&mut harness, *replica, *request, said));
         }
         harness.tick_hints(Duration::from_secs(5));
         harness.run_disk();
@@ -109,12 +109,12 @@ fn record_is_kept_and_offered_again_if_a_replica_is_undecided_or_silent() {
         assert_eq!(harness.receive(B, ask), [], "it must not report that it has no hints for the slot");
         harness.tick_hints(Duration::from_secs(1));
         let again = offers(&mut harness);
-        assert_eq!(again.len(), OWNERS.len());
+        assert_eq!(again.len(), REPLICAS.len());
         // Late replies to the first offer do not count for the second.
-        first.iter().for_each(|(owner, request)| drop(answer(&mut harness, *owner, *request, Held)));
+        first.iter().for_each(|(replica, request)| drop(answer(&mut harness, *replica, *request, Held)));
         harness.run_disk();
         assert_eq!(harness.records.len(), 1);
-        again.iter().for_each(|(owner, request)| drop(answer(&mut harness, *owner, *request, Held)));
+        again.iter().for_each(|(replica, request)| drop(answer(&mut harness, *replica, *request, Held)));
         harness.run_disk();
         assert!(harness.records.is_empty());
     }
@@ -122,11 +122,11 @@ fn record_is_kept_and_offered_again_if_a_replica_is_undecided_or_silent() {
 
 #[test]
 fn record_waits_for_a_replica_that_cannot_be_reached() {
-    let mut harness = former_owner();
+    let mut harness = former_replica();
     harness.peers.unreachable = vec![C];
-    for (owner, request) in offers(&mut harness) {
-        assert_ne!(owner, C);
-        answer(&mut harness, owner, request, Held);
+    for (replica, request) in offers(&mut harness) {
+        assert_ne!(replica, C);
+        answer(&mut harness, replica, request, Held);
     }
     for _ in 0..9 {
         harness.tick_hints(Duration::from_secs(1));
@@ -135,7 +135,7 @@ fn record_waits_for_a_replica_that_cannot_be_reached() {
     assert_eq!(harness.records.len(), 1);
     harness.peers.unreachable.clear();
     harness.tick_hints(Duration::from_secs(1));
-    assert_eq!(offers(&mut harness).len(), OWNERS.len());
+    assert_eq!(offers(&mut harness).len(), REPLICAS.len());
 }
 
 #[test]

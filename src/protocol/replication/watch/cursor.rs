@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use starling_core::causality::OPERATION_LIFETIME;
 use starling_core::id::{Incarnation, Lsn, NodeId};
-use starling_core::ring::owner_sets::RingQuorum;
+use starling_core::ring::replica_sets::RingQuorum;
 use starling_core::ring::view::RingView;
 use starling_core::time::WallTime;
 use starling_core::wire::changes::{LogCursor, WatchCursor};
@@ -52,7 +52,7 @@ pub(super) fn advance(
     };
     let logs: BTreeMap<NodeId, LogCursor> = view.members().map(|member| (member, log(member))).collect();
     let is_whole = |member| logs.get(&member).is_some_and(|log| log.gap_at.is_none());
-    let quorum = RingQuorum::new(view.owner_sets());
+    let quorum = RingQuorum::new(view.replica_sets());
     if old.cluster != view.cluster() || !quorum.is_possible(is_whole) {
         return None;
     }
@@ -65,7 +65,7 @@ pub(super) fn advance(
         !is_whole(**member) || (was.directory.is_some() && was.directory != logs[*member].directory)
     };
     if is_long_ago(old.caught_up_at)
-        && old.logs.iter().filter(is_unreadable).count() > view.fewest_owners() / 2
+        && old.logs.iter().filter(is_unreadable).count() > view.fewest_replicas() / 2
     {
         return None;
     }

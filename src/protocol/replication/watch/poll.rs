@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
-use starling_core::ring::owner_sets::RingQuorum;
+use starling_core::ring::replica_sets::RingQuorum;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::stored_value::StoredValue;
@@ -97,7 +97,7 @@ impl Poll {
             deadline,
             started: env.node.node_time(),
             open: view.members().map(query_of).collect(),
-            quorum: RingQuorum::new(view.owner_sets()),
+            quorum: RingQuorum::new(view.replica_sets()),
             view,
             cursor,
             resend_at: Moment::NEVER,
@@ -166,7 +166,7 @@ impl Poll {
             self.pages.get(&member).is_some_and(|(_, page)| page.through == page.end && !page.has_gap)
                 && self.cursor.iter().all(|cursor| cursor::of_member(cursor, member).gap_at.is_none())
         };
-        if !RingQuorum::new(self.view.owner_sets()).is_possible(is_complete) {
+        if !RingQuorum::new(self.view.replica_sets()).is_possible(is_complete) {
             align(&mut self.pages);
         }
         let advance = |old| cursor::advance(old, &self.view, &self.pages, self.started);
@@ -184,8 +184,8 @@ impl Poll {
         };
         for (member, (_, page)) in &mut self.pages {
             // Ignore removals by non-replicas, which delete records after handing them over.
-            let is_owner = |key: &Bytes| self.view.ring().owners(Slot::of_key(key)).contains(member);
-            self.collected.extend(page.collected.drain(..).filter(is_owner));
+            let is_replica = |key: &Bytes| self.view.ring().replicas_of(Slot::of_key(key)).contains(member);
+            self.collected.extend(page.collected.drain(..).filter(is_replica));
             for (_, key, value) in page.changes.drain(..) {
                 let record = value.open(&key);
                 // Tombstone GC removes a deleted register in two steps. It first *closes* the register, which
@@ -212,11 +212,11 @@ impl Poll {
     fn prepare_snapshots(&mut self) {
         let mut keys_of: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
         for key in self.keys.keys() {
-            for owner in self.view.ring().owners(Slot::of_key(key)) {
-                keys_of.entry(*owner).or_default().push(key.clone());
+            for replica in self.view.ring().replicas_of(Slot::of_key(key)) {
+                keys_of.entry(*replica).or_default().push(key.clone());
             }
         }
-        self.quorum = RingQuorum::new(self.view.owner_sets());
+        self.quorum = RingQuorum::new(self.view.replica_sets());
         self.open.clear();
         for (member, (directory, page)) in &self.pages {
             if let Some(keys) = keys_of.remove(member) {
@@ -229,16 +229,16 @@ impl Poll {
     }
 
     fn report(&mut self, cursor: WatchCursor, env: &mut ReplicationEnv<'_>) -> Progress {
-        let has_gap = |owner| {
+        let has_gap = |replica| {
             self.cursor
                 .iter()
                 .chain([&cursor])
-                .any(|cursor| cursor::of_member(cursor, owner).gap_at.is_some())
+                .any(|cursor| cursor::of_member(cursor, replica).gap_at.is_some())
         };
         let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (key, versions) in std::mem::take(&mut self.keys) {
             let mut report =
-                versions.report(self.view.ring().owners(Slot::of_key(&key)), has_gap, self.started);
+                versions.report(self.view.ring().replicas_of(Slot::of_key(&key)), has_gap, self.started);
             let mut at = Timestamp::default();
             for state in report.states {
                 bytes += key.len() as u64 + state.encoded_len();

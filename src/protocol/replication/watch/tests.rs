@@ -2,7 +2,7 @@ use starling_core::causality::{
     Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, Record,
 };
 use starling_core::consensus::Ballot;
-use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::time::{Timestamp, WallTime};
 
 use super::super::harness::{B, C, OWN};
@@ -41,12 +41,12 @@ fn swap(old: &Record, round: u64) -> Record {
 /// Renders the reported states, followed by `?` if the key is undecided. `before` has the records of `OWN`,
 /// `B` and `C` in that order; a shorter list means that the rest did not reply.
 fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
-    let owners = [OWN, B, C];
+    let replicas = [OWN, B, C];
     let versions = KeyVersions {
-        before: owners.into_iter().zip(before.iter().copied().cloned()).collect(),
+        before: replicas.into_iter().zip(before.iter().copied().cloned()).collect(),
         logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
     };
-    let report = versions.report(&owners, |_| false, WallTime(0));
+    let report = versions.report(&replicas, |_| false, WallTime(0));
     let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());
     states.chain(report.is_undecided.then(|| "?".to_owned())).collect::<Vec<_>>().join(" ")
 }
@@ -70,7 +70,7 @@ fn only_chosen_states_of_a_register_are_reported() {
     let first = &swap(&Record::default(), 1);
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));
     let fourth = &swap(third, 4);
-    let late_vote = &dropped.merged(&Record::promise(ballot(3), ReapEpoch::default()));
+    let late_vote = &dropped.merged(&Record::promise(ballot(3), GcEpoch::default()));
     assert_eq!(report(&[first; 3], &[(OWN, dropped)]), "");
     assert_eq!(
         report(&[third, third, first], &[(C, third)]),
@@ -97,8 +97,7 @@ fn register_that_was_collected_before_a_majority_showed_its_deletion_is_undecide
     let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
     let last = &swap(first, 2);
     let (certified, marks_before) = (last.hash(b"k"), WallTime(9));
-    let close =
-        Change::Compact(Compact { certified, epoch: ReapEpoch(1), writing: Vec::new(), marks_before });
+    let close = Change::Compact(Compact { certified, epoch: GcEpoch(1), writing: Vec::new(), marks_before });
     let Applied::Changed { record: closed, .. } = Record::apply(&close, Some(last)) else { panic!() };
     assert_eq!(report(&[first, none, none], &[(OWN, last), (OWN, &closed)]), "?");
     assert_eq!(report(&[last, last, none], &[(OWN, &closed)]), "");

@@ -35,19 +35,19 @@ impl KeyVersions {
     /// has, the client might never have seen the record that this replica held at the cursor.
     pub(super) fn report(
         mut self,
-        owners: &[NodeId],
+        replicas: &[NodeId],
         has_gap: impl Fn(NodeId) -> bool,
         now: WallTime,
     ) -> Report {
-        let majority = owners.len() / 2 + 1;
+        let majority = replicas.len() / 2 + 1;
         if self.before.len() < majority {
             return Report { states: Vec::new(), is_undecided: true };
         }
-        if self.before.keys().filter(|owner| !has_gap(**owner)).count() >= majority {
-            self.before.retain(|owner, _| !has_gap(*owner));
+        if self.before.keys().filter(|replica| !has_gap(**replica)).count() >= majority {
+            self.before.retain(|replica, _| !has_gap(*replica));
         }
         let held_before = |holds: &dyn Fn(&Record) -> bool| {
-            self.before.iter().filter(|(owner, held)| !has_gap(**owner) && holds(held)).count()
+            self.before.iter().filter(|(replica, held)| !has_gap(**replica) && holds(held)).count()
         };
         let is_news = |record: &&Record| match record.accepted() {
             // If only a minority had the record at the cursor, the client may not have seen it: those replicas
@@ -58,20 +58,21 @@ impl KeyVersions {
             // report it.
             ballot => {
                 held_before(&|held| held.accepted() > ballot) < majority
-                    && held_before(&|held| covers(held, record)) < owners.len()
+                    && held_before(&|held| covers(held, record)) < replicas.len()
             }
         };
         // Records logged by hint holders or former replicas may predate a tombstone that the replicas have
         // garbage-collected.
-        let is_at_owners = |record: &&Record| self.of_owners(owners).any(|(_, held)| covers(held, record));
+        let is_at_replicas =
+            |record: &&Record| self.of_replicas(replicas).any(|(_, held)| covers(held, record));
         let (mut news, elsewhere): (Vec<&Record>, Vec<&Record>) =
-            self.logged.iter().map(|(_, record)| record).filter(is_news).partition(is_at_owners);
+            self.logged.iter().map(|(_, record)| record).filter(is_news).partition(is_at_replicas);
         // Sort into causal order: a context that dominates another has a greater sum of timestamps.
         news.sort_by_cached_key(|record| {
             (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
         });
-        let mut report = if self.of_owners(owners).any(|(_, record)| record.accepted().is_some()) {
-            self.of_register(news, owners)
+        let mut report = if self.of_replicas(replicas).any(|(_, record)| record.accepted().is_some()) {
+            self.of_register(news, replicas)
         } else {
             Report { states: self.merged(&news), is_undecided: false }
         };
@@ -96,9 +97,9 @@ impl KeyVersions {
     }
 
     /// All records returned by the key's replicas.
-    fn of_owners(&self, owners: &[NodeId]) -> impl Iterator<Item = (&NodeId, &Record)> {
+    fn of_replicas(&self, replicas: &[NodeId]) -> impl Iterator<Item = (&NodeId, &Record)> {
         let logged = self.logged.iter().rev().map(|(node, record)| (node, record));
-        logged.chain(&self.before).filter(|(node, _)| owners.contains(node))
+        logged.chain(&self.before).filter(|(node, _)| replicas.contains(node))
     }
 
     /// The successive states that result from merging `news`, one record at a time, into the records at the
@@ -119,21 +120,21 @@ impl KeyVersions {
     /// Whether a replica accepted this ballot without having promised a higher one. The first register record
     /// on a new or rebuilt replica does not count: it may be a copy of a proposal that was discarded long
     /// ago.
-    fn has_voted(&self, owner: NodeId, ballot: Option<Ballot>) -> bool {
+    fn has_voted(&self, replica: NodeId, ballot: Option<Ballot>) -> bool {
         let is_vote = |record: &Record| record.accepted() == ballot && record.is_settled();
-        let before = self.before.get(&owner);
-        let logged = self.logged.iter().filter(|(node, _)| *node == owner).map(|(_, record)| record);
+        let before = self.before.get(&replica);
+        let logged = self.logged.iter().filter(|(node, _)| *node == replica).map(|(_, record)| record);
         let mut after_first = before.into_iter().chain(logged).filter(|record| record.is_register()).skip(1);
         before.is_some_and(is_vote) || after_first.any(is_vote)
     }
 
     /// Builds the report for a register. Only chosen states are reported, because any other proposal may
     /// still be discarded.
-    fn of_register(&self, news: Vec<&Record>, owners: &[NodeId]) -> Report {
-        let majority = owners.len() / 2 + 1;
-        let owners_with = |holds: &dyn Fn(&Record) -> bool| {
-            let holders = self.of_owners(owners).filter(|(_, record)| holds(record));
-            holders.map(|(owner, _)| owner).collect::<BTreeSet<_>>().len()
+    fn of_register(&self, news: Vec<&Record>, replicas: &[NodeId]) -> Report {
+        let majority = replicas.len() / 2 + 1;
+        let replicas_with = |holds: &dyn Fn(&Record) -> bool| {
+            let holders = self.of_replicas(replicas).filter(|(_, record)| holds(record));
+            holders.map(|(replica, _)| replica).collect::<BTreeSet<_>>().len()
         };
         let (mut voted, mut plain): (Vec<&Record>, Vec<&Record>) =
             news.into_iter().partition(|record| record.accepted().is_some());
@@ -144,15 +145,15 @@ impl KeyVersions {
         let mut chosen: Vec<&Record> = Vec::new();
         for state in voted {
             let ballot = state.accepted();
-            let votes = owners.iter().filter(|owner| self.has_voted(**owner, ballot)).count();
-            let is_discarded = self.of_owners(owners).any(|(_, held)| discards(held, state));
+            let votes = replicas.iter().filter(|replica| self.has_voted(**replica, ballot)).count();
+            let is_discarded = self.of_replicas(replicas).any(|(_, held)| discards(held, state));
             let is_chosen = votes >= majority && !is_discarded;
             planted!(WatchShowsProposals => let is_chosen = true);
             if is_chosen || chosen.last().is_some_and(|later| descends_from(later, state)) {
                 chosen.push(state);
             } else if chosen.is_empty() {
-                let silent = owners.len() - self.before.len();
-                is_undecided |= owners_with(&|held| held.accepted() >= ballot) + silent >= majority;
+                let silent = replicas.len() - self.before.len();
+                is_undecided |= replicas_with(&|held| held.accepted() >= ballot) + silent >= majority;
             }
         }
         // Report plain writes only if they happened before the key became a register. A replica that missed the
@@ -160,7 +161,8 @@ impl KeyVersions {
         let was_plain = self.before.values().all(|held| held.accepted().is_none());
         // Timestamps cannot show that, because they come from different clocks.
         let predates_register = |record: &Record| {
-            self.of_owners(owners).any(|(_, held)| held.accepted().is_some() && descends_from(held, record))
+            self.of_replicas(replicas)
+                .any(|(_, held)| held.accepted().is_some() && descends_from(held, record))
         };
         plain.retain(|record| was_plain && predates_register(record));
         let mut states = self.merged(&plain);

@@ -2,7 +2,7 @@ use super::*;
 
 const STAGES: [RecoveryStage; 5] = [
     RecoveryStage::Intact,
-    RecoveryStage::Damaged,
+    RecoveryStage::Corrupt,
     RecoveryStage::Announced,
     RecoveryStage::CorruptDropped,
     RecoveryStage::Rebuilding,
@@ -39,7 +39,7 @@ fn table_with(state: SlotState) -> SlotTable {
     let slots = || [slot(5)].into_iter().collect();
     match state.stage {
         RecoveryStage::Intact => {}
-        RecoveryStage::Damaged => table.damaged = slots(),
+        RecoveryStage::Corrupt => table.corrupt = slots(),
         RecoveryStage::Announced => table.announced = slots(),
         RecoveryStage::CorruptDropped => table.corrupt_dropped = slots(),
         RecoveryStage::Rebuilding => table.rebuilding = slots(),
@@ -55,15 +55,15 @@ fn table_with(state: SlotState) -> SlotTable {
 
 #[test]
 fn transitions_match_the_state_table() {
-    use RecoveryStage::{Announced, CorruptDropped, Damaged, Intact, Rebuilding};
+    use RecoveryStage::{Announced, Corrupt, CorruptDropped, Intact, Rebuilding};
     // The stage after each event, for each starting stage in `STAGES`.
     let table = [
-        (SlotEvent::DamageFound, [Damaged, Damaged, Announced, Damaged, Damaged]),
+        (SlotEvent::CorruptionFound, [Corrupt, Corrupt, Announced, Corrupt, Corrupt]),
         (SlotEvent::GenerationDurable, [Intact, Announced, Announced, CorruptDropped, Rebuilding]),
-        (SlotEvent::DropLogged, [Intact, Damaged, CorruptDropped, CorruptDropped, Rebuilding]),
-        (SlotEvent::DropDurable, [Intact, Damaged, Announced, Rebuilding, Rebuilding]),
-        (SlotEvent::Rebuilt, [Intact, Damaged, Announced, CorruptDropped, Intact]),
-        (SlotEvent::NotOwned, [Intact, Damaged, Announced, CorruptDropped, Intact]),
+        (SlotEvent::DropLogged, [Intact, Corrupt, CorruptDropped, CorruptDropped, Rebuilding]),
+        (SlotEvent::DropDurable, [Intact, Corrupt, Announced, Rebuilding, Rebuilding]),
+        (SlotEvent::Rebuilt, [Intact, Corrupt, Announced, CorruptDropped, Intact]),
+        (SlotEvent::NotReplicated, [Intact, Corrupt, Announced, CorruptDropped, Intact]),
         (SlotEvent::Fenced, STAGES),
         (SlotEvent::Confirmed, STAGES),
     ];
@@ -76,7 +76,7 @@ fn transitions_match_the_state_table() {
                 stage,
                 is_unfenced: before.is_unfenced && event != SlotEvent::Fenced && stage != Intact,
                 is_unconfirmed: before.is_unconfirmed
-                    && ![SlotEvent::Confirmed, SlotEvent::NotOwned].contains(&event),
+                    && ![SlotEvent::Confirmed, SlotEvent::NotReplicated].contains(&event),
             };
             assert_eq!(before.after(event), expected, "{event:?} in {before:?}");
 
@@ -91,10 +91,10 @@ fn transitions_match_the_state_table() {
             singly.apply(slot(6), event);
             assert_eq!(together, singly, "{event:?} in {before:?}");
             let is_saved = slots.is_unsaved;
-            let is_damaged_anew = stage == Damaged && before.stage != Damaged;
+            let is_newly_corrupt = stage == Corrupt && before.stage != Corrupt;
             assert_eq!(
                 is_saved,
-                is_damaged_anew || expected.durable() != before.durable(),
+                is_newly_corrupt || expected.durable() != before.durable(),
                 "{event:?} in {before:?}"
             );
         }
@@ -132,14 +132,18 @@ fn slot_sets_are_derived_from_the_states() {
 fn slot_is_corrupt_again_after_a_crash_unless_dropping_its_records_was_durable() {
     for corrupt_dropped in [&[][..], &[SlotEvent::DropLogged][..]] {
         let mut table = SlotTable::default();
-        apply_all(&mut table, slot(1), &[SlotEvent::DamageFound, SlotEvent::GenerationDurable]);
+        apply_all(&mut table, slot(1), &[SlotEvent::CorruptionFound, SlotEvent::GenerationDurable]);
         apply_all(&mut table, slot(1), corrupt_dropped);
-        assert!(table.damaged().is_empty());
-        assert!(restarted(&mut table).damaged().contains(slot(1)));
+        assert!(table.corrupt().is_empty());
+        assert!(restarted(&mut table).corrupt().contains(slot(1)));
     }
     let mut table = SlotTable::default();
-    let events =
-        [SlotEvent::DamageFound, SlotEvent::GenerationDurable, SlotEvent::DropLogged, SlotEvent::DropDurable];
+    let events = [
+        SlotEvent::CorruptionFound,
+        SlotEvent::GenerationDurable,
+        SlotEvent::DropLogged,
+        SlotEvent::DropDurable,
+    ];
     apply_all(&mut table, slot(1), &events);
     let mut again = restarted(&mut table);
     assert_eq!(again.status(slot(1)), SlotStatus::Rebuilding);
@@ -151,8 +155,8 @@ fn slot_is_corrupt_again_after_a_crash_unless_dropping_its_records_was_durable()
 #[test]
 fn after_a_disk_loss_slots_refuse_requests_until_the_old_process_is_fenced() {
     let mut table = SlotTable::lost();
-    assert!(table.damaged().is_empty(), "the node already restarts with a new amnesia generation");
-    table.release_unowned(&(0..2).map(slot).collect());
+    assert!(table.corrupt().is_empty(), "the node already restarts with a new amnesia generation");
+    table.release_unreplicated(&(0..2).map(slot).collect());
     assert_eq!((table.incomplete().len(), table.unfenced().len()), (2, 2));
     assert_eq!(table.status(slot(0)), SlotStatus::Closed);
     assert_eq!(table.rebuildable(), [slot(0), slot(1)].into_iter().collect());
@@ -178,9 +182,9 @@ fn slots_refuse_requests_until_peers_confirm_the_data_directory_is_not_stale() {
 #[test]
 fn the_stored_bytes_match_the_pinned_format() {
     let mut table = SlotTable::lost();
-    table.release_unowned(&(16..=20).map(slot).collect());
+    table.release_unreplicated(&(16..=20).map(slot).collect());
     table.apply(slot(17), SlotEvent::Fenced);
-    table.apply(slot(258), SlotEvent::DamageFound);
+    table.apply(slot(258), SlotEvent::CorruptionFound);
     let bytes = table.save().flatten().unwrap();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let pinned = "01\
@@ -194,6 +198,6 @@ fn the_stored_bytes_match_the_pinned_format() {
                   12001400";
     assert_eq!(hex, pinned);
     assert_eq!(SlotTable::recover(Some(&Bytes::from_static(&[9]))), Err(SlotTableError::Version(Some(9))));
-    let damaged = SlotTable::recover(Some(&Bytes::from_static(&[1, 2])));
-    assert!(matches!(damaged, Err(SlotTableError::Damaged(_))));
+    let corrupt = SlotTable::recover(Some(&Bytes::from_static(&[1, 2])));
+    assert!(matches!(corrupt, Err(SlotTableError::Corrupt(_))));
 }

@@ -9,7 +9,7 @@ use starling_core::ring::slot::Slot;
 
 use super::super::key_filter::fingerprint;
 use super::super::log::Entry;
-use super::super::op::DamageKind;
+use super::super::op::CorruptionKind;
 use super::super::record_map::KeyValue;
 use super::super::store::{Store, StoreError};
 use super::super::sums::{SlotSum, Sums};
@@ -32,7 +32,7 @@ struct Contents {
     /// Key filter fingerprints of the intact records.
     fingerprints: Vec<u16>,
     /// The keys of the corrupt records.
-    damaged: Vec<Bytes>,
+    corrupt: Vec<Bytes>,
 }
 
 impl Contents {
@@ -41,11 +41,11 @@ impl Contents {
         self.fingerprints.push(fingerprint(key));
     }
 
-    fn damage(&self, expected: SlotSum) -> Option<DamageKind> {
-        if self.damaged.is_empty() {
-            (self.sum != expected).then_some(DamageKind::Mismatch)
+    fn corruption(&self, expected: SlotSum) -> Option<CorruptionKind> {
+        if self.corrupt.is_empty() {
+            (self.sum != expected).then_some(CorruptionKind::Mismatch)
         } else {
-            Some(DamageKind::Damaged)
+            Some(CorruptionKind::Corrupt)
         }
     }
 }
@@ -59,7 +59,7 @@ impl<S: Store> Engine<S> {
     ///
     /// It is safe to call at any time, even during a flush or replay: anything the store may be missing is in
     /// the memtable, which takes precedence.
-    pub fn verify(&mut self, slot: Slot) -> Result<Option<DamageKind>, StoreError> {
+    pub fn verify(&mut self, slot: Slot) -> Result<Option<CorruptionKind>, StoreError> {
         if !self.verified.insert(slot) {
             return Ok(None);
         }
@@ -67,17 +67,21 @@ impl<S: Store> Engine<S> {
         // Eviction leaves a little room even in a full cache.
         let is_cache_warm = self.cache.bytes() >= self.cache_bytes_max() / 10 * 9;
         let contents = self.contents(slot, if is_cache_warm { Depth::Hashes } else { Depth::Values })?;
-        let damage = contents.damage(self.sums.get(slot));
-        match damage {
+        let corruption = contents.corruption(self.sums.get(slot));
+        match corruption {
             None => self.key_filter.set_slot(slot, contents.fingerprints),
             Some(_) => self.cache.remove_slot(slot),
         }
-        Ok(damage)
+        Ok(corruption)
     }
 
     /// Checks a slot's records against its checksum, however often it has been checked before.
-    pub fn find_damage(&mut self, slot: Slot, depth: Depth) -> Result<Option<DamageKind>, StoreError> {
-        Ok(self.contents(slot, depth)?.damage(self.sums.get(slot)))
+    pub fn find_corruption(
+        &mut self,
+        slot: Slot,
+        depth: Depth,
+    ) -> Result<Option<CorruptionKind>, StoreError> {
+        Ok(self.contents(slot, depth)?.corruption(self.sums.get(slot)))
     }
 
     /// Scans a slot, preferring the memtable to the store. Fills spare cache capacity on the way, so that a
@@ -96,7 +100,7 @@ impl<S: Store> Engine<S> {
                     return;
                 }
                 let Ok(hash) = value.check(key) else {
-                    return contents.damaged.push(Bytes::copy_from_slice(key));
+                    return contents.corrupt.push(Bytes::copy_from_slice(key));
                 };
                 contents.add(key, hash);
                 if self.cache.bytes() < cache_bytes_max {
@@ -130,9 +134,9 @@ impl<S: Store> Engine<S> {
             stored.insert(Bytes::copy_from_slice(key), value.check(key).ok());
         })?;
         self.memtable.correct_old(slot, &stored);
-        let Contents { sum, damaged, .. } = self.contents(slot, Depth::Values)?;
-        let dropped = damaged.len() as u64;
-        for key in damaged {
+        let Contents { sum, corrupt, .. } = self.contents(slot, Depth::Values)?;
+        let dropped = corrupt.len() as u64;
+        for key in corrupt {
             // A corrupt value was not counted above, whatever hash it claims.
             let old = RecordHash(0);
             let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old });

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
-use starling_core::stored_value::{Damaged, PREFIX, StoredValue, claimed_hash};
+use starling_core::stored_value::{Corrupt, PREFIX, StoredValue, claimed_hash};
 
 use super::super::cache::RecordCache;
 use super::super::op::{DiskRequest, HashedRecord, Stored};
@@ -24,11 +24,11 @@ pub(super) struct Current {
 }
 
 impl Current {
-    fn new(lsn: Lsn, opened: Option<(RecordHash, Result<Record, Damaged>)>) -> Current {
+    fn new(lsn: Lsn, opened: Option<(RecordHash, Result<Record, Corrupt>)>) -> Current {
         let (hash, stored) = match opened {
             None => (RecordHash(0), Stored::Absent),
             Some((hash, Ok(record))) => (hash, Stored::Present(record)),
-            Some((hash, Err(Damaged))) => (hash, Stored::Lost),
+            Some((hash, Err(Corrupt))) => (hash, Stored::Lost),
         };
         Current { lsn, hash, stored }
     }

@@ -111,7 +111,7 @@ fn compare_matches_only_the_current_intact_record_in_memtable_cache_or_store() {
     }
     assert_eq!(compare(&mut engine, &other), unequal);
     engine.clear_cache();
-    assert!(engine.store_mut().damage(slot, &key));
+    assert!(engine.store_mut().corrupt(slot, &key));
     assert_eq!(compare(&mut engine, &held), unequal, "a corrupt record must not match its stored hash");
 }
 
@@ -203,7 +203,7 @@ fn corrupt_record_is_reported_lost_and_not_overwritten() {
     update(&mut engine, b"k", put(1, Some(b"v")));
     sync(&mut engine);
     flush_batch(&mut engine);
-    assert!(engine.store_mut().damage(slot(1), b"k"));
+    assert!(engine.store_mut().corrupt(slot(1), b"k"));
     assert_eq!(read(&mut engine, b"k"), (Lsn(0), Stored::Lost));
     assert_eq!(update(&mut engine, b"k", put(2, Some(b"w"))).1, Applied::Refused(Refusal::Lost));
     assert_eq!(update(&mut engine, b"k", merge(record(3, b"x"))).1, Applied::Refused(Refusal::Lost));
@@ -264,7 +264,7 @@ fn only_corrupt_records_are_dropped() {
     sync(&mut engine);
     flush_batch(&mut engine);
     assert!(is_right(&engine));
-    assert!(engine.store_mut().damage(slot(1), b"b"));
+    assert!(engine.store_mut().corrupt(slot(1), b"b"));
     assert_eq!(read(&mut engine, b"b").1, Stored::Lost);
     assert!(!is_right(&engine));
     assert_eq!(drop_corrupt(&mut engine), (Lsn(4), 1));
@@ -324,9 +324,9 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
     engine.checkpoint(engine.flushed_through());
     write(&mut engine, &mut entries);
     for key in [b"b", b"c"] {
-        engine.store_mut().damage(slot(1), key);
+        engine.store_mut().corrupt(slot(1), key);
     }
-    let damaged = engine.store().clone();
+    let corrupt = engine.store().clone();
     let before = entries.len();
     assert_eq!(drop_corrupt(&mut engine).1, 2);
     update(&mut engine, b"a", put(9, Some(b"w")));
@@ -345,7 +345,7 @@ fn crash_during_repair_leaves_a_checksum_mismatch() {
             synced: Lsn(0),
             tail: scan.tail,
         };
-        let mut again = Engine::recover(damaged.clone(), cut).unwrap();
+        let mut again = Engine::recover(corrupt.clone(), cut).unwrap();
         flush_batch(&mut again);
         if is_right(&again) {
             whole += 1;

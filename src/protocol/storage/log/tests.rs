@@ -139,7 +139,7 @@ fn flipped_bit_makes_log_untrusted_unless_in_last_group() {
             Ok(found) => assert_eq!((found.end, bytes[at]), (Lsn(5), 0)),
             Err(error) => {
                 assert!(at < last);
-                assert!(matches!(error, Untrusted::Damaged { generation: 1, .. }), "{error}");
+                assert!(matches!(error, Untrusted::Corrupt { generation: 1, .. }), "{error}");
             }
         }
     }
@@ -158,7 +158,7 @@ fn closing_the_log_makes_corruption_in_the_last_group_detectable() {
         "the group header says that five entries were synced"
     );
     bytes.extend(written(1, 3, &[0]));
-    assert!(matches!(scan(&[(1, &bytes)]), Err(Untrusted::Damaged { after: Lsn(0), .. })));
+    assert!(matches!(scan(&[(1, &bytes)]), Err(Untrusted::Corrupt { after: Lsn(0), .. })));
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use starling_core::causality::{Change, Dot, OperationId, Put, Record, RecordAge};
 use starling_core::config::Limits;
 use starling_core::id::Actor;
-use starling_core::stored_value::Damaged;
+use starling_core::stored_value::Corrupt;
 use starling_core::time::{Timestamp, WallTime};
 
 use super::*;
@@ -65,7 +65,7 @@ pub fn check<S: Store>(open: impl Fn() -> S) {
     slots_do_not_run_into_each_other(open());
     through_only_rises(open());
     large_values_and_strange_keys_are_kept(open());
-    damage_is_told_from_absence(open());
+    corruption_is_told_from_absence(open());
     sums_are_those_of_the_contents(open());
     keys_are_indexed_over_all_slots(open());
 }
@@ -169,24 +169,24 @@ fn large_values_and_strange_keys_are_kept(mut store: impl Store) {
     assert_eq!(store.get(slot(16_383), b"").unwrap(), holds(16_383, b"", 2).value);
 }
 
-fn damage_is_told_from_absence(mut store: impl Store) {
+fn corruption_is_told_from_absence(mut store: impl Store) {
     let good = StoredValue::encode(b"k", &record(1, b"v"));
     assert_eq!(good.open(b"k"), Ok(record(1, b"v")));
-    assert_eq!(good.open(b"another key"), Err(Damaged));
+    assert_eq!(good.open(b"another key"), Err(Corrupt));
     for at in 0..good.as_bytes().len() {
         let mut bytes = good.as_bytes().to_vec();
         bytes[at] ^= 0x20;
         let bad = Replacement::new(slot(1), Bytes::from_static(b"k"), Some(Bytes::from(bytes).into()));
         store.replace(&[bad], Lsn(1)).unwrap();
         let found = store.get(slot(1), b"k").unwrap();
-        assert_eq!(found.map(|value| value.open(b"k")), Some(Err(Damaged)), "byte {at}");
+        assert_eq!(found.map(|value| value.open(b"k")), Some(Err(Corrupt)), "byte {at}");
     }
     for length in 0..good.as_bytes().len() {
         let cut = Some(good.as_bytes().slice(..length).into());
         let bad = Replacement::new(slot(1), Bytes::from_static(b"k"), cut);
         store.replace(&[bad], Lsn(1)).unwrap();
         let found = store.get(slot(1), b"k").unwrap();
-        assert_eq!(found.map(|value| value.open(b"k")), Some(Err(Damaged)), "truncated at {length}");
+        assert_eq!(found.map(|value| value.open(b"k")), Some(Err(Corrupt)), "truncated at {length}");
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 200,
     },
     Entry {
-        bug: Planted::NewOwnersUnsynchronised,
+        bug: Planted::NewReplicasUnsynchronised,
         number: "22",
         name: "reads move to a joining node before it has synchronised",
         seen_in: OWN,
@@ -28,7 +28,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 100,
     },
     Entry {
-        bug: Planted::JointQuorumOfNewOwners,
+        bug: Planted::JointQuorumOfNewReplicas,
         number: "23",
         name: "a write needs a quorum only in the new ring",
         seen_in: OWN,
@@ -37,7 +37,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 100,
     },
     Entry {
-        bug: Planted::SilentOwnersHold,
+        bug: Planted::SilentReplicasHold,
         number: "own 26",
         name: "a former replica removes a record before every current replica has confirmed it",
         seen_in: OWN,
@@ -46,7 +46,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 50,
     },
     Entry {
-        bug: Planted::JointWritesAskOldOwners,
+        bug: Planted::JointWritesAskOldReplicas,
         number: "own 27",
         name: "in the joint stage, a write uses only the old replicas",
         seen_in: OWN,
@@ -55,7 +55,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 200,
     },
     Entry {
-        bug: Planted::JointReadsAskOldOwners,
+        bug: Planted::JointReadsAskOldReplicas,
         number: "own 28",
         name: "in the joint stage, a read uses only the old replicas",
         seen_in: OWN,
@@ -82,7 +82,7 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 400,
     },
     Entry {
-        bug: Planted::OneSynchronisedOwner,
+        bug: Planted::OneSynchronisedReplica,
         number: "own 31",
         name: "a ring change finishes once a single replica of each slot has synchronised",
         seen_in: OWN,
@@ -109,11 +109,11 @@ pub(super) const RING_CHANGES: &[Entry] = &[
         budget: 400,
     },
     Entry {
-        bug: Planted::ReapsDuringChanges,
+        bug: Planted::GcDuringChanges,
         number: "own 34",
         name: "tombstones are garbage-collected during a ring change",
         seen_in: OWN,
-        profile: profiles::RING_REAPS,
+        profile: profiles::RING_GC,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
     },

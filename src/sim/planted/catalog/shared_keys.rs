@@ -7,16 +7,16 @@ use crate::planted::{Planted, profiles};
 
 pub(super) const SHARED_KEYS: &[Entry] = &[
     Entry {
-        bug: Planted::LargerSubtotalWins,
+        bug: Planted::LargerPartialSumWins,
         number: "own 69",
         name: "a merge keeps the larger partial sum of a counter, and so loses decrements",
         seen_in: OWN,
-        profile: profiles::ADDITIONS,
+        profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 100,
     },
     Entry {
-        bug: Planted::ReapedWithExpiredSibling,
+        bug: Planted::CollectedWithExpiredSibling,
         number: "own 70",
         name: "tombstone GC removes a permanent value together with its expired sibling",
         seen_in: OWN,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{
-    CRASHES, FaultKind, LOST_DISKS, Profile, REAPS, RING_SCHEDULES, SWARM, Swarm, calm, single_faults,
+    CRASHES, FaultKind, GC_ROUNDS, LOST_DISKS, Profile, RING_SCHEDULES, SWARM, Swarm, calm, single_faults,
 };
 use crate::workload::Profile as Clients;
 
@@ -123,14 +123,14 @@ pub(in super::super) const EXPIRATIONS: Profile = Profile {
     description: "crashes and partitions; values that expire after 2 to 20 s, with tombstone GC a second \
                   later",
     clients: |clients| {
-        (REAPS.clients)(clients);
+        (GC_ROUNDS.clients)(clients);
         clients.expirer = true;
     },
-    ..REAPS
+    ..GC_ROUNDS
 };
 
 /// Nodes restart or fail to reply during increments.
-pub(in super::super) const ADDITIONS: Profile = Profile {
+pub(in super::super) const INCREMENTS: Profile = Profile {
     description: "crashes, many right after a write is applied; slow syncs; counters",
     clients: |clients| {
         calm(clients);
@@ -140,14 +140,14 @@ pub(in super::super) const ADDITIONS: Profile = Profile {
 };
 
 /// Replicas learn late that a counter was deleted.
-pub(in super::super) const ADDITIONS_TO_LATE_OWNERS: Profile = Profile {
+pub(in super::super) const INCREMENTS_TO_LATE_REPLICAS: Profile = Profile {
     description: "4 nodes; counters that are occasionally deleted; 30% message loss",
     nodes: Some(4),
     faults: |swarm| {
         *swarm = Swarm::calm();
         swarm.conditions.loss_per_mille = 300;
     },
-    clients: ADDITIONS.clients,
+    clients: INCREMENTS.clients,
     ..SWARM
 };
 
@@ -163,13 +163,13 @@ pub(in super::super) const REGISTERS: Profile = Profile {
 };
 
 /// Registers are deleted, garbage-collected and written again.
-pub(in super::super) const REAPED_REGISTERS: Profile = Profile {
+pub(in super::super) const COLLECTED_REGISTERS: Profile = Profile {
     description: "crashes and partitions; registers garbage-collected a second after they are deleted",
     clients: |clients| {
-        (REAPS.clients)(clients);
+        (GC_ROUNDS.clients)(clients);
         clients.swappers = true;
     },
-    ..REAPS
+    ..GC_ROUNDS
 };
 
 /// A key's first plain write races with conditional writes.
@@ -217,7 +217,7 @@ pub(in super::super) const SHARED_KEYS: Profile = Profile {
         swarm.conditions.delay_spread = Duration::from_millis(30);
     },
     clients: |clients| {
-        (REAPS.clients)(clients);
+        (GC_ROUNDS.clients)(clients);
         clients.think_max = Duration::from_secs(10);
         (clients.sharers, clients.lister) = (true, true);
     },

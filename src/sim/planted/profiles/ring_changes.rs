@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{FaultKind, LOST_DISKS, OVERLAPPING_LOSSES, Profile, REAPS, single_faults};
+use super::{FaultKind, GC_ROUNDS, LOST_DISKS, OVERLAPPING_LOSSES, Profile, single_faults};
 
 /// Members leave during partitions, so that some of their writes exist on no other node.
 pub(in super::super) const DEPARTURES: Profile = Profile {
@@ -67,14 +67,14 @@ pub(in super::super) const RING_COPIES: Profile = Profile {
 };
 
 /// Tombstone GC runs while members join and leave.
-pub(in super::super) const RING_REAPS: Profile = Profile {
+pub(in super::super) const RING_GC: Profile = Profile {
     description: "7 nodes, 8 keys; many deletes, with tombstone GC after a second; members join and leave; \
                   crashes and partitions",
     keys: Some(8),
     faults: |swarm| {
         *swarm = single_faults(&[FaultKind::Ring, FaultKind::Crash, FaultKind::Partition], 700, 5_000);
     },
-    clients: REAPS.clients,
+    clients: GC_ROUNDS.clients,
     ..RING_CHANGES
 };
 

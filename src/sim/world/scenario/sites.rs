@@ -79,9 +79,9 @@ impl Sites {
                 (took, if r == Level::One { 0 } else { NEAREST[via % 3] })
             }
             Kind::CompareAndSet => {
-                let owners = self.target.owners(&key);
-                let owners = self.target.world.cluster.hosts.indexes_of(&owners);
-                let coordinator = if owners.contains(&via) { via } else { owners[0] };
+                let replicas = self.target.replicas_of(&key);
+                let replicas = self.target.world.cluster.hosts.indexes_of(&replicas);
+                let coordinator = if replicas.contains(&via) { via } else { replicas[0] };
                 let put_if = |condition, value| write(Mutation::PutIf { condition, value, ttl: None });
                 self.time(via, put_if(Condition::Absent, value.clone()));
                 let took = self.time(via, put_if(Condition::Value(value), "new".into()));

@@ -4,7 +4,7 @@ use super::*;
 use crate::causality::{Compact, Session};
 use crate::codec;
 use crate::consensus::Ballot;
-use crate::id::ReapEpoch;
+use crate::id::GcEpoch;
 use crate::rng::Rng;
 
 const NOW: WallTime = WallTime(1_000);
@@ -21,7 +21,7 @@ fn write(condition: Condition, value: &str, number: u64) -> ConditionalWrite {
 
 /// Runs one ballot against a majority that holds `record`.
 fn decide(record: &Record, round: u64, write: &ConditionalWrite) -> (Record, Decision) {
-    let promised = record.merged(&Record::promise(ballot(round), ReapEpoch::default()));
+    let promised = record.merged(&Record::promise(ballot(round), GcEpoch::default()));
     let (state, decision) = promised.next_state(ballot(round), Some(write), NOW);
     (promised.merged(&state), decision.unwrap())
 }
@@ -150,7 +150,7 @@ fn garbage_collected_register_accepts_plain_values_again() {
     assert_eq!(deleted.gone_from(), Some(WallTime::default()));
     let round = Compact {
         certified: deleted.hash(b"k"),
-        epoch: ReapEpoch(1),
+        epoch: GcEpoch(1),
         writing: Vec::new(),
         marks_before: WallTime::default(),
     };
@@ -178,7 +178,7 @@ fn records(seed: u64) -> Vec<Record> {
         let at = rng.index(voters.len());
         let record = match rng.below(4) {
             0 => after(&absent(), put(&[], dot_a(round), "plain")),
-            1 => Record::promise(ballot(round), ReapEpoch(rng.below(2))),
+            1 => Record::promise(ballot(round), GcEpoch(rng.below(2))),
             2 => decide(&voters[at], round, &write(Condition::Absent, "state", round)).0,
             _ => voters[rng.index(3)].clone(),
         };

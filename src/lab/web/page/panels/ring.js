@@ -1,7 +1,7 @@
 // The ring in detail: the way from a key to its replicas, the slots around it, and what a ring change moves.
 
 import { abridged, grouped, headRow, html, row, update } from "../dom.js";
-import { fingerprint, gainers, lastChange, ownersIn, placements, SLOTS, slotsOwned } from "../placement.js";
+import { fingerprint, gainers, lastChange, replicasIn, placements, SLOTS, slotsOwned } from "../placement.js";
 import { badge, prose, value } from "../prose.js";
 import { followedKey, hue, shownPanel, state, subscribe } from "../store.js";
 
@@ -13,7 +13,7 @@ function drawSlots([before, after], chosen) {
   const slots = Array.from({ length: 2 * NEIGHBOURS + 1 }, (_, index) => (chosen + index - NEIGHBOURS + SLOTS) % SLOTS);
   /** @param {number} slot */
   const cell = (slot) => {
-    const [old, now] = [ownersIn(before, slot), ownersIn(after, slot)];
+    const [old, now] = [replicasIn(before, slot), replicasIn(after, slot)];
     const gone = old.filter((name) => !now.includes(name));
     const parts = now.map((name) => html("div", {}, !old.includes(name) && html("s", {}, gone.shift()), badge(name)));
     return html("div", { class: slot === chosen ? "slot chosen" : "slot" }, parts);
@@ -60,7 +60,7 @@ subscribe(() => {
     key && [
       value(abridged(key.name, 30)),
       ...prose(
-        ` hashes to slot ${key.slot} of ${grouped(SLOTS)}, whose replicas are ${ownersIn(shown[1], key.slot).join(", ")}.`,
+        ` hashes to slot ${key.slot} of ${grouped(SLOTS)}, whose replicas are ${replicasIn(shown[1], key.slot).join(", ")}.`,
       ),
     ],
   ]);

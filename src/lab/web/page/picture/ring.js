@@ -1,7 +1,7 @@
 // The ring of slots, with one band per replica, and the followed key's place on it.
 
 import { abridged, byId, svg, update } from "../dom.js";
-import { fingerprint, gainers, lastChange, nextOwners, SLOTS } from "../placement.js";
+import { fingerprint, gainers, lastChange, nextReplicasOf, SLOTS } from "../placement.js";
 import { followedKey, hue, shownPanel, state, subscribe } from "../store.js";
 import { path, polar } from "./geometry.js";
 import { RING_INNER, RING_OUTER } from "./layout.js";
@@ -18,10 +18,10 @@ function drawRing() {
   const change = shownChange();
   /** @type {Map<string, string>} */
   const paths = new Map();
-  const width = (RING_OUTER - RING_INNER) / nextOwners(0).length;
+  const width = (RING_OUTER - RING_INNER) / nextReplicasOf(0).length;
   for (let segment = 0; segment < SEGMENTS; segment++) {
     const slot = (segment * SLOTS) / SEGMENTS;
-    nextOwners(slot).forEach((name, rank) => {
+    nextReplicasOf(slot).forEach((name, rank) => {
       const isStrong = state.selected.length
         ? state.selected.includes(name)
         : change.length
@@ -45,15 +45,15 @@ function drawKey() {
   const [turn, radius] = [key.slot / SLOTS, (RING_INNER + RING_OUTER) / 2];
   const [point, text] = [polar(turn, radius), abridged(key.name, 5)];
   const width = 10 * [...text].length + 14;
-  const owners = nextOwners(key.slot);
-  const tip = `The ring has 16,384 slots, coloured by their replicas. This key hashes to slot ${key.slot}, which is stored on ${owners.join(", ")}.`;
+  const replicas = nextReplicasOf(key.slot);
+  const tip = `The ring has 16,384 slots, coloured by their replicas. This key hashes to slot ${key.slot}, which is stored on ${replicas.join(", ")}.`;
   // The label covers more of the ring at the top and bottom than at the sides.
   const covered = 14 + (width / 2 - 14) * Math.abs(Math.cos(2 * Math.PI * turn));
   const replica = (/** @type {string} */ name, /** @type {number} */ rank) => {
     const { x, y } = polar(turn + (covered + 16 + 28 * rank) / (2 * Math.PI * radius), radius);
     return svg(
       "g",
-      { class: "owner", "--hue": hue(name) },
+      { class: "key-replica", "--hue": hue(name) },
       svg("circle", { cx: x, cy: y, r: 14 }),
       svg("text", { x, y }, abridged(name, 3)),
     );
@@ -64,7 +64,7 @@ function drawKey() {
       { "data-tip": tip, class: "pin" },
       svg("rect", { x: point.x - width / 2, y: point.y - 14, width, height: 28, rx: 14 }),
       svg("text", point, text),
-      owners.map(replica),
+      replicas.map(replica),
     ),
   ];
 }

@@ -4,10 +4,10 @@ use super::*;
 
 /// Tells a new node about the cluster, then answers its name check.
 fn announce_cluster_and_names(newcomer: &mut Membership) -> Vec<Effect> {
-    let effects = deliver_from(newcomer, PEER, Some(ClusterId(77)), Body::Founded(cluster()));
+    let effects = deliver_from(newcomer, PEER, Some(ClusterId(77)), Body::Bootstrapped(cluster()));
     let all = Body::Listing { low: NodeId(0), high: NodeId(u64::MAX), members: Vec::new() };
-    let founders = Body::Request { members: vec![NodeId(1), NodeId(2), NodeId(3)] };
-    let asked = [all, founders].map(|body| Effect::Send {
+    let initial_members = Body::Request { members: vec![NodeId(1), NodeId(2), NodeId(3)] };
+    let asked = [all, initial_members].map(|body| Effect::Send {
         to: Destination::Node { id: PEER, address: None },
         message: Gossip { cluster: Some(ClusterId(77)), body },
     });
@@ -27,22 +27,22 @@ fn joining_node_serves_once_it_knows_all_initial_members() {
 
     let effects = announce_cluster_and_names(&mut learner);
     let (token, keys) = persists(&effects).remove(0);
-    assert_eq!(keys, [MetaKey::Cluster, MetaKey::Founding, MetaKey::Member(NodeId(9)), MetaKey::Newcomer]);
+    assert_eq!(keys, [MetaKey::Cluster, MetaKey::Bootstrap, MetaKey::Member(NodeId(9)), MetaKey::Newcomer]);
     assert!(learner.cluster().is_none());
     let mut out = Vec::new();
     learner.persisted(now(20), token, &mut out);
     assert_eq!(learner.cluster(), Some(&cluster()));
     assert_eq!(learner.own().phase.stage, Stage::Learning);
-    assert!(!out.contains(&Effect::Founded) && !out.contains(&Effect::Changed));
+    assert!(!out.contains(&Effect::Bootstrapped) && !out.contains(&Effect::Changed));
     assert_eq!(learner.ring_members().count(), 0);
     assert!(learner.waiting_for().unwrap().contains("0 of 3"));
 
-    let founders = vec![update(1, Health::Alive), update(2, Health::Alive), update(3, Health::Down)];
-    let effects = deliver(&mut learner, Body::Items { updates: founders });
+    let initial_members = vec![update(1, Health::Alive), update(2, Health::Alive), update(3, Health::Down)];
+    let effects = deliver(&mut learner, Body::Items { updates: initial_members });
     let (token, _) = persists(&effects).remove(0);
     let mut out = Vec::new();
     learner.persisted(now(30), token, &mut out);
-    assert!(out.contains(&Effect::Founded));
+    assert!(out.contains(&Effect::Bootstrapped));
     assert_eq!(learner.ring_members().count(), 3);
     assert_eq!(learner.waiting_for(), None);
 }

@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    fn reap(&mut self, key: usize) {
+    fn gc(&mut self, key: usize) {
         let (slot, key) = self.keys[key].clone();
         let record = self.model.record(slot, &key).and_then(|(_, record)| record).cloned();
         let certified = record.map_or(RecordHash(0), |record| record.hash(&key));
@@ -351,7 +351,7 @@ impl World {
                 let change = self.change(key);
                 self.submit(change, key);
             }
-            30..38 => self.reap(key),
+            30..38 => self.gc(key),
             38..45 => self.read(key),
             45..50 => self.replace_meta(),
             50..62 => self.write(),

@@ -1,4 +1,4 @@
-//! Health checks over the *owners*: the members that store replicas of slots. Other members are ignored,
+//! Health checks of the replicas: the members that store slots. Other members are ignored,
 //! because they hold no data and may be gone for good.
 
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
@@ -7,39 +7,39 @@ use super::status::{Answers, ask_nodes, counter, is_well, state};
 use crate::output::node_names::natural_order;
 
 /// The members that own slots, sorted by name.
-pub(crate) struct Owners(pub(crate) Vec<Owner>);
+pub(crate) struct ReplicaStates(pub(crate) Vec<ReplicaState>);
 
-pub(crate) struct Owner {
+pub(crate) struct ReplicaState {
     pub(crate) id: NodeId,
     pub(crate) name: Name,
     /// `None` if the node did not reply.
     pub(crate) status: Option<Status>,
 }
 
-fn owners_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
+fn replicas_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
     topology.members.iter().filter(|member| member.entry.phase.stage == Stage::Active)
 }
 
-impl Owners {
-    /// Queries every owner for its status.
-    pub(crate) fn ask(client: &Client, topology: &Topology) -> Owners {
-        let names = owners_in(topology).map(|member| member.entry.name.clone()).collect();
-        Owners::of(topology, &ask_nodes(client, names))
+impl ReplicaStates {
+    /// Queries every replica for its status.
+    pub(crate) fn ask(client: &Client, topology: &Topology) -> ReplicaStates {
+        let names = replicas_in(topology).map(|member| member.entry.name.clone()).collect();
+        ReplicaStates::of(topology, &ask_nodes(client, names))
     }
 
-    pub(crate) fn of(topology: &Topology, answers: &Answers) -> Owners {
+    pub(crate) fn of(topology: &Topology, answers: &Answers) -> ReplicaStates {
         let statuses = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-        let owners = owners_in(topology).map(|MemberView { entry, .. }| Owner {
+        let replicas = replicas_in(topology).map(|MemberView { entry, .. }| ReplicaState {
             id: entry.id,
             name: entry.name.clone(),
             status: statuses().find(|status| status.node == entry.id).cloned(),
         });
-        let mut owners: Vec<Owner> = owners.collect();
-        owners.sort_by_key(|owner| natural_order(owner.name.as_str()));
-        Owners(owners)
+        let mut replicas: Vec<ReplicaState> = replicas.collect();
+        replicas.sort_by_key(|replica| natural_order(replica.name.as_str()));
+        ReplicaStates(replicas)
     }
 
-    /// Checks that all owners are ready, reach each other, and have caught up.
+    /// Checks that all replicas are ready, reach each other, and have caught up.
     pub(crate) fn check_caught_up(&self) -> Result<(), String> {
         if self.0.is_empty() {
             return Err("the cluster has not been bootstrapped".to_owned());
@@ -50,38 +50,43 @@ impl Owners {
     /// Checks that no slot would lose its quorum if `node` stopped. A node that is down or isolated counts
     /// towards no quorum, so it may always be stopped: a restart may be just what it needs.
     pub(crate) fn check_ok_to_stop(&self, node: &Name) -> Result<(), String> {
-        let Some(owner) = self.0.iter().find(|owner| owner.name == *node) else { return Ok(()) };
-        let others = self.statuses().filter(|status| status.node != owner.id);
-        let is_reached: Vec<bool> = others.map(|status| !status.unreachable.contains(&owner.id)).collect();
-        let is_out_of_service = match &owner.status {
+        let Some(replica) = self.0.iter().find(|replica| replica.name == *node) else { return Ok(()) };
+        let others = self.statuses().filter(|status| status.node != replica.id);
+        let is_reached: Vec<bool> = others.map(|status| !status.unreachable.contains(&replica.id)).collect();
+        let is_out_of_service = match &replica.status {
             Some(status) => status.waiting_for.is_some() || status.unreachable.len() + 1 >= self.0.len(),
             None => !is_reached.is_empty() && !is_reached.contains(&true),
         };
         if is_out_of_service {
             return Ok(());
         }
-        first(self.outages(Some(owner.id)))?;
+        first(self.outages(Some(replica.id)))?;
         // If the node to stop is itself faulty, do not wait for anti-entropy, which may never finish with
         // that node.
-        let is_faulty = is_reached.contains(&false) || self.outage(owner, None).is_some();
+        let is_faulty = is_reached.contains(&false) || self.outage(replica, None).is_some();
         if is_faulty { Ok(()) } else { first(self.pending_work()) }
     }
 
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &Status> {
-        self.0.iter().filter_map(|owner| owner.status.as_ref())
+        self.0.iter().filter_map(|replica| replica.status.as_ref())
     }
 
-    /// Lists the problems that keep owners out of quorums, leaving out the owner `ignored`. Nodes that are
+    /// Lists the problems that keep replicas out of quorums, leaving out the replica `ignored`. Nodes that are
     /// down come first.
     pub(crate) fn outages(&self, ignored: Option<NodeId>) -> Vec<String> {
-        let mut owners: Vec<&Owner> = self.0.iter().filter(|owner| Some(owner.id) != ignored).collect();
-        owners.sort_by_key(|owner| owner.status.is_some());
-        owners.into_iter().filter_map(|owner| self.outage(owner, ignored)).collect()
+        let mut replicas: Vec<&ReplicaState> =
+            self.0.iter().filter(|replica| Some(replica.id) != ignored).collect();
+        replicas.sort_by_key(|replica| replica.status.is_some());
+        replicas.into_iter().filter_map(|replica| self.outage(replica, ignored)).collect()
     }
 
-    fn outage(&self, Owner { name, status, .. }: &Owner, ignored: Option<NodeId>) -> Option<String> {
+    fn outage(
+        &self,
+        ReplicaState { name, status, .. }: &ReplicaState,
+        ignored: Option<NodeId>,
+    ) -> Option<String> {
         let Some(status) = status else { return Some(format!("{name} is not responding")) };
-        // An owner that does not reply is reported once, not once for every node that cannot reach it.
+        // A replica that does not reply is reported once, not once for every node that cannot reach it.
         let mut others = self.0.iter().filter(|other| Some(other.id) != ignored && other.status.is_some());
         if !is_well(status) {
             Some(format!("{name} is not ready: {}", state(status)))
@@ -125,8 +130,8 @@ pub(crate) mod tests {
         Name::new(format!("n{id}")).unwrap()
     }
 
-    /// Healthy owners n1, n2 and so on.
-    pub(crate) fn healthy(count: u64) -> Owners {
+    /// Healthy replicas n1, n2 and so on.
+    pub(crate) fn healthy(count: u64) -> ReplicaStates {
         let status = |id| Status {
             node: NodeId(id),
             name: name(id),
@@ -142,29 +147,29 @@ pub(crate) mod tests {
             dirty: Vec::new(),
             unreachable: Vec::new(),
         };
-        Owners(
+        ReplicaStates(
             (1..=count)
-                .map(|id| Owner { id: NodeId(id), name: name(id), status: Some(status(id)) })
+                .map(|id| ReplicaState { id: NodeId(id), name: name(id), status: Some(status(id)) })
                 .collect(),
         )
     }
 
-    impl Owners {
-        pub(crate) fn with(mut self, id: usize, change: impl FnOnce(&mut Status)) -> Owners {
+    impl ReplicaStates {
+        pub(crate) fn with(mut self, id: usize, change: impl FnOnce(&mut Status)) -> ReplicaStates {
             change(self.0[id - 1].status.as_mut().unwrap());
             self
         }
 
-        pub(crate) fn with_count(self, id: usize, count: &str, value: u64) -> Owners {
+        pub(crate) fn with_count(self, id: usize, count: &str, value: u64) -> ReplicaStates {
             self.with(id, |status| status.counts.push((count.to_owned(), value)))
         }
 
-        pub(crate) fn silent(mut self, id: usize) -> Owners {
+        pub(crate) fn silent(mut self, id: usize) -> ReplicaStates {
             self.0[id - 1].status = None;
             self
         }
 
-        fn cut(self, one: usize, other: usize) -> Owners {
+        fn cut(self, one: usize, other: usize) -> ReplicaStates {
             let missing = |id: usize| move |status: &mut Status| status.unreachable.push(NodeId(id as u64));
             self.with(one, missing(other)).with(other, missing(one))
         }

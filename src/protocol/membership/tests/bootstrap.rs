@@ -23,7 +23,7 @@ fn clusters(network: &Network) -> BTreeSet<ClusterId> {
 
 #[test]
 fn three_nodes_bootstrap_a_cluster_and_agree() {
-    let network = Network::founded(3, 1);
+    let network = Network::bootstrapped(3, 1);
     assert_eq!(clusters(&network).len(), 1);
     assert!(network.running().all(|(_, node)| node.ring_members().count() == 3));
     assert!(network.running().all(|(_, node)| node.waiting_for().is_none()));
@@ -33,8 +33,8 @@ fn three_nodes_bootstrap_a_cluster_and_agree() {
 fn any_number_of_nodes_can_bootstrap_a_cluster() {
     for size in [1, 2, 5, 7, 20, 50] {
         let mut network = candidates(size, u64::from(size), 2);
-        let founded = network.run_until(20, Network::all_serve);
-        println!("{size} nodes bootstrapped a cluster in {founded} ms");
+        let bootstrapped = network.run_until(20, Network::all_serve);
+        println!("{size} nodes bootstrapped a cluster in {bootstrapped} ms");
         network.run_until(10, Network::all_agree);
         assert_eq!(clusters(&network).len(), 1);
     }
@@ -53,7 +53,7 @@ fn node_without_seeds_or_cluster_size_bootstraps_alone() {
 #[test]
 fn crash_at_any_step_only_delays_bootstrap() {
     let steps = {
-        let network = Network::founded(3, 4);
+        let network = Network::bootstrapped(3, 4);
         network.steps
     };
     assert!(steps > 30);
@@ -150,7 +150,7 @@ fn a_candidate_that_fails_before_confirming_is_replaced() {
     network.add(4, Network::config(4, Some(3), &[1, 2]));
     network.run_until(60, Network::all_serve);
     let cluster = network.at(Network::id(1)).cluster().unwrap();
-    assert!(cluster.founders.ids().eq(ids([1, 2, 4])));
+    assert!(cluster.initial_members.ids().eq(ids([1, 2, 4])));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn waiting_message_lists_the_candidates_present() {
 #[test]
 fn new_node_with_a_duplicate_name_exits_and_leaves_no_trace() {
     for found in [None, Some(3)] {
-        let mut network = Network::founded(3, 13);
+        let mut network = Network::bootstrapped(3, 13);
         network.crash(Network::id(3));
         network.loss_per_mille = 200;
         let mut config = Network::config(4, found, &[1, 2]);
@@ -240,7 +240,7 @@ fn new_node_with_a_duplicate_name_exits_and_leaves_no_trace() {
         assert!(network.running().all(|(_, node)| node.members().len() == 3), "{}", network.describe());
     }
     // With a unique name, it can join.
-    let mut network = Network::founded(3, 14);
+    let mut network = Network::bootstrapped(3, 14);
     network.add(4, Network::config(4, None, &[1, 2]));
     network.run_until(10, |network| network.all_serve() && network.all_agree());
 }
@@ -249,7 +249,7 @@ fn new_node_with_a_duplicate_name_exits_and_leaves_no_trace() {
 /// bootstrap.
 #[test]
 fn restart_with_different_settings_keeps_the_existing_cluster() {
-    let mut network = Network::founded(3, 10);
+    let mut network = Network::bootstrapped(3, 10);
     let id = Network::id(2);
     let cluster = network.at(id).cluster().cloned();
     let host = network.hosts.get_mut(&id).unwrap();

@@ -10,7 +10,7 @@ use crate::id::NodeId;
 
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct OwnerLists {
+pub(super) struct ReplicaLists {
     /// The length of each list.
     length: usize,
     /// The distinct lists, concatenated in order of first appearance.
@@ -19,21 +19,21 @@ pub(super) struct OwnerLists {
     numbers: Vec<u16>,
 }
 
-impl OwnerLists {
+impl ReplicaLists {
     /// Builds the table from the concatenated replica lists of all slots.
-    pub(super) fn new(owners: &[NodeId]) -> OwnerLists {
-        let length = owners.len() / usize::from(SLOTS);
+    pub(super) fn new(replicas: &[NodeId]) -> ReplicaLists {
+        let length = replicas.len() / usize::from(SLOTS);
         let (mut known, mut lists) = (BTreeMap::new(), Vec::new());
         let number_of = |slot: Slot| {
             // There are no more lists than slots.
-            let (list, next) = (&owners[slot.index() * length..][..length], known.len() as u16);
+            let (list, next) = (&replicas[slot.index() * length..][..length], known.len() as u16);
             *known.entry(list).or_insert_with(|| {
                 lists.extend(list);
                 next
             })
         };
         let numbers = Slot::all().map(number_of).collect();
-        OwnerLists { length, lists, numbers }
+        ReplicaLists { length, lists, numbers }
     }
 
     /// The replicas of a slot.
@@ -42,7 +42,7 @@ impl OwnerLists {
         &self.lists[self.number_of(slot) * self.length..][..self.length]
     }
 
-    /// The index of a slot's list among the [distinct](OwnerLists::distinct) lists.
+    /// The index of a slot's list among the [distinct](ReplicaLists::distinct) lists.
     #[inline]
     pub(super) fn number_of(&self, slot: Slot) -> usize {
         usize::from(self.numbers[slot.index()])
@@ -63,7 +63,7 @@ mod tests {
         for (length, distinct) in [(0, 1), (1, 1), (3, 6), (2, u64::from(SLOTS))] {
             let list =
                 |slot: Slot| Vec::from_iter((0..length).map(|n| NodeId(slot.index() as u64 % distinct + n)));
-            let lists = OwnerLists::new(&Vec::from_iter(Slot::all().flat_map(list)));
+            let lists = ReplicaLists::new(&Vec::from_iter(Slot::all().flat_map(list)));
             let all = Vec::from_iter(lists.distinct());
             assert_eq!(all.len() as u64, distinct);
             assert!(

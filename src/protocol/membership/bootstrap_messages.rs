@@ -103,6 +103,6 @@ pub(super) fn no_cluster(seeds: &[SocketAddr]) -> String {
     format!("no cluster to join: none of the seeds ({}) belongs to a cluster yet", seeds.join(", "))
 }
 
-pub(super) fn missing_entries(known: usize, founders: usize) -> String {
-    format!("discovering the initial members: {known} of {founders} are known")
+pub(super) fn missing_entries(known: usize, initial_members: usize) -> String {
+    format!("discovering the initial members: {known} of {initial_members} are known")
 }

@@ -8,16 +8,16 @@ use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{Level, Mutation, Read, Request, Write};
+use starling_core::wire::gc::{GcMessage, GcState, GcWait, Obstacle};
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::{Obstacle, Reap, ReapState, ReapWait};
 
 use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
+use crate::gc::{Collector, Effect, GcEnv};
 use crate::membership::TimeSource;
 use crate::output::{Notice, Output};
-use crate::reaper::{Effect, Reaper, ReaperEnv};
 use crate::replication::coordinator::Event;
-use crate::replication::env::{DrivenReapRounds, Origin};
+use crate::replication::env::{DrivenGcRounds, Origin};
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskReply, Stored};
 
@@ -27,41 +27,47 @@ const HOLDERS_NAMED_MAX: usize = 8;
 /// The timeout of the requests that tombstone GC makes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl DrivenReapRounds for Reaper {
-    fn wait(&self, slot: Slot, now: Moment) -> ReapWait {
-        Reaper::wait(self, slot, now)
+impl DrivenGcRounds for Collector {
+    fn wait(&self, slot: Slot, now: Moment) -> GcWait {
+        Collector::wait(self, slot, now)
     }
 }
 
 impl Node {
     /// When tombstone GC next needs a tick; never while the node is not serving.
-    pub(super) fn reaper_deadline(&self) -> Moment {
-        if self.is_serving() { self.reaper.next_deadline() } else { Moment::NEVER }
+    pub(super) fn gc_deadline(&self) -> Moment {
+        if self.is_serving() { self.collector.next_deadline() } else { Moment::NEVER }
     }
 
-    pub(super) fn on_reap(&mut self, now: Now, from: NodeId, message: Reap, out: &mut Vec<Output>) {
+    pub(super) fn on_gc_message(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        message: GcMessage,
+        out: &mut Vec<Output>,
+    ) {
         if self.run_state != RunState::Running {
             return;
         }
-        if let Reap::Declined { why: Obstacle::OtherRing(entries), .. } = &message {
+        if let GcMessage::Declined { why: Obstacle::OtherRing(entries), .. } = &message {
             self.with_membership(now, out, |membership, effects| {
                 membership.merge_entries(now, entries.clone(), effects);
             });
         }
         match message {
-            Reap::Ask { request, slot } => {
-                let wait = self.reaper.wait(slot, now.monotonic);
-                self.send(from, PeerMessage::Reap(Reap::Told { request, wait }), out);
+            GcMessage::Ask { request, slot } => {
+                let wait = self.collector.wait(slot, now.monotonic);
+                self.send(from, PeerMessage::Gc(GcMessage::Told { request, wait }), out);
             }
-            Reap::Told { request, wait } => {
-                self.notify_operation(now, request, Event::ReapWaitReceived { from, wait }, out);
+            GcMessage::Told { request, wait } => {
+                self.notify_operation(now, request, Event::GcWaitReceived { from, wait }, out);
             }
-            message => self.with_reaper(now, out, |reaper, env| reaper.handle(from, message, env)),
+            message => self.with_collector(now, out, |collector, env| collector.handle(from, message, env)),
         }
     }
 
     /// Charges a slot scan to the repair budget, and passes the disk's reply to tombstone GC.
-    pub(super) fn on_reap_reply(&mut self, now: Now, token: u64, reply: DiskReply, out: &mut Vec<Output>) {
+    pub(super) fn on_gc_reply(&mut self, now: Now, token: u64, reply: DiskReply, out: &mut Vec<Output>) {
         let budget = self.antientropy.budget_mut();
         match &reply {
             DiskReply::Listed { page: Some(page), .. } => {
@@ -77,29 +83,24 @@ impl Node {
             }
             _ => {}
         }
-        self.with_reaper(now, out, |reaper, env| reaper.on_disk(token, reply, env));
+        self.with_collector(now, out, |collector, env| collector.on_disk(token, reply, env));
     }
 
     /// Adopts another replica's GC epochs for the slots that this node is rebuilding or acquiring, because
     /// the records of those slots come from the other replicas too.
-    pub(super) fn adopt_reap_states(
-        &mut self,
-        now: Now,
-        states: &[(Slot, ReapState)],
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn adopt_gc_states(&mut self, now: Now, states: &[(Slot, GcState)], out: &mut Vec<Output>) {
         let incomplete = self.recovery.slots().incomplete();
         let is_copied = |slot: Slot| incomplete.contains(slot) || self.synchronisation.copies(slot);
         let adopted: Vec<_> = states.iter().filter(|(slot, _)| is_copied(*slot)).copied().collect();
-        self.with_reaper(now, out, |reaper, env| reaper.adopt(&adopted, env));
+        self.with_collector(now, out, |collector, env| collector.adopt(&adopted, env));
     }
 
     /// Calls into tombstone GC and executes its effects. Does nothing until there is a ring.
-    pub(super) fn with_reaper(
+    pub(super) fn with_collector(
         &mut self,
         now: Now,
         out: &mut Vec<Output>,
-        call: impl FnOnce(&mut Reaper, &mut ReaperEnv<'_>),
+        call: impl FnOnce(&mut Collector, &mut GcEnv<'_>),
     ) {
         let Some(view) = &self.view else { return };
         let mut effects = Vec::new();
@@ -107,7 +108,7 @@ impl Node {
         let (hint_holders, slots) = (&self.handoff.holders, self.recovery.slots());
         let time = self.membership.time(now);
         let obstacle = |slot: Slot| {
-            planted!(ReapsDuringChanges if view.is_changing() => return None);
+            planted!(GcDuringChanges if view.is_changing() => return None);
             if view.is_changing() || !time.is_known() {
                 return Some(Obstacle::Busy);
             }
@@ -117,29 +118,29 @@ impl Node {
             planted!(HintsAreNoObstacle => return None);
             let holders: Vec<NodeId> = hint_holders
                 .holders(slot)
-                .filter(|node| !view.slot(slot).is_owner(*node))
+                .filter(|node| !view.slot(slot).is_replica(*node))
                 .take(HOLDERS_NAMED_MAX)
                 .collect();
             (!holders.is_empty()).then_some(Obstacle::Hints(holders))
         };
-        let mut env = ReaperEnv {
+        let mut env = GcEnv {
             now: now.monotonic,
             node_time: time.now,
             clocks_agree: time.source == TimeSource::Majority,
             view,
-            epochs: &mut self.reap_table,
+            epochs: &mut self.gc_table,
             peers: &self.membership,
             writing: self.writes.dots.actor(),
             available_at,
             obstacle: &obstacle,
             out: &mut effects,
         };
-        call(&mut self.reaper, &mut env);
+        call(&mut self.collector, &mut env);
         for effect in effects {
             match effect {
-                Effect::Send { to, message } => self.send(to, PeerMessage::Reap(message), out),
+                Effect::Send { to, message } => self.send(to, PeerMessage::Gc(message), out),
                 Effect::Disk { token, request } => {
-                    self.disk_tracker.ask(DiskPurpose::Reap(token), request, out);
+                    self.disk_tracker.ask(DiskPurpose::Gc(token), request, out);
                 }
                 Effect::Delete { key, context } => self.delete_expired(now, key, &context, out),
                 Effect::Settle { key } => self.settle_register(now, key, out),

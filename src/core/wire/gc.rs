@@ -1,4 +1,4 @@
-//! Messages for tombstone GC ("reaping"), in which the replicas of a slot agree to remove tombstones.
+//! Messages for tombstone GC, in which the replicas of a slot agree to remove tombstones.
 //!
 //! ```text
 //! driver ──Propose──▶ every replica   raise the slot's GC epoch; do you hold exactly these tombstones?
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::causality::RecordHash;
-use crate::id::{Actor, NodeId, ReapEpoch, RequestId};
+use crate::id::{Actor, GcEpoch, NodeId, RequestId};
 use crate::ring::entry::Entry;
 use crate::ring::slot::Slot;
 use crate::ring::view::SlotDigest;
@@ -29,13 +29,13 @@ pub type CertifiedKey = (Bytes, RecordHash);
 
 /// A message in a tombstone GC round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reap {
+pub enum GcMessage {
     /// Asks the receiver to agree to a round.
     Propose {
         slot: Slot,
         /// The driver's hash of the slot's configuration. The receiver declines if its own differs.
         digest: SlotDigest,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// A random id that replies echo. A crash can make the driver forget a proposal, and late replies to
         /// that proposal must not be counted for a new one.
         proposal: u64,
@@ -46,7 +46,7 @@ pub enum Reap {
     /// so.
     Agreed {
         slot: Slot,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// As in `Propose`.
         proposal: u64,
         /// For each proposed key, whether the sender's record has the same hash.
@@ -57,7 +57,7 @@ pub enum Reap {
     /// The sender did not agree. Nothing was changed.
     Declined {
         slot: Slot,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// As in `Propose`.
         proposal: u64,
         why: Obstacle,
@@ -67,7 +67,7 @@ pub enum Reap {
         slot: Slot,
         /// As in `Propose`.
         digest: SlotDigest,
-        epoch: ReapEpoch,
+        epoch: GcEpoch,
         /// Tombstones to remove.
         removed: Vec<CertifiedKey>,
         /// Records whose contexts to compact.
@@ -79,18 +79,18 @@ pub enum Reap {
         marks_before: WallTime,
     },
     /// The commit is durable on the sender.
-    Done { slot: Slot, epoch: ReapEpoch },
+    Done { slot: Slot, epoch: GcEpoch },
     /// Asks a slot's driver why its tombstones have not been collected.
     Ask { request: RequestId, slot: Slot },
     /// Reply to `Ask`.
-    Told { request: RequestId, wait: ReapWait },
+    Told { request: RequestId, wait: GcWait },
 }
 
 /// Why a slot's tombstones have not been garbage-collected, and when the next attempt is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReapWait {
+pub struct GcWait {
     /// The reason why garbage collection is delayed.
-    pub cause: ReapCause,
+    pub cause: GcCause,
     /// Milliseconds until the next attempt.
     pub again_in_ms: u64,
 }
@@ -98,7 +98,7 @@ pub struct ReapWait {
 /// Why a slot's tombstones have not been garbage-collected yet. The *driver* is the replica that runs the
 /// slot's GC rounds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReapCause {
+pub enum GcCause {
     /// A GC round is in progress.
     UnderWay,
     /// The driver knows of nothing that blocks GC, and the next round is due.
@@ -125,7 +125,7 @@ pub enum Obstacle {
     OtherRing(Vec<Entry>),
     /// The replica has already agreed to the proposed epoch or a higher one. Carries the highest epoch that
     /// it has agreed to.
-    Raised(ReapEpoch),
+    Raised(GcEpoch),
     /// These nodes, and possibly others, may hold hints for the slot.
     Hints(Vec<NodeId>),
     /// The replica may have lost records in the slot.
@@ -136,12 +136,12 @@ pub enum Obstacle {
 
 /// The GC epochs of one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReapState {
+pub struct GcState {
     /// The latest round that this node has agreed to. Records read from the store are sent with this epoch.
-    pub raised: ReapEpoch,
+    pub raised: GcEpoch,
     /// The latest round whose removals this node has applied. If the node has no record of a key, it rejects
     /// incoming records of that key that were read under an earlier epoch.
-    pub committed: ReapEpoch,
+    pub committed: GcEpoch,
     /// If an operation started before this time (in node time), GC may have removed its key's record, and
     /// with it the operation's id. The node therefore cannot tell a retry of such an operation from a first
     /// attempt. It advances when the node agrees to a round, because the node may miss the commit.

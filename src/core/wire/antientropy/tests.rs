@@ -24,18 +24,18 @@ fn item() -> Item {
     };
     match Record::apply(&Change::Put(put), None) {
         Applied::Changed { record, .. } => {
-            Item { key: Bytes::from_static(b"key"), epoch: ReapEpoch(0), record }
+            Item { key: Bytes::from_static(b"key"), epoch: GcEpoch(0), record }
         }
         other => panic!("{other:?}"),
     }
 }
 
-fn one_of_each() -> Vec<Exchange> {
+fn one_of_each() -> Vec<AntiEntropyMessage> {
     let slot = Slot::new(258).unwrap();
     let (id, digest, salt) = (QuestionId(1), PairDigest(2), Salt(3));
     vec![
-        Exchange::Compare { id, digest, salt, ranges: vec![(HashRange::CIRCLE, ContentHash(4))] },
-        Exchange::Compared {
+        AntiEntropyMessage::Compare { id, digest, salt, ranges: vec![(HashRange::CIRCLE, ContentHash(4))] },
+        AntiEntropyMessage::Compared {
             id,
             differing: vec![Parts {
                 range: HashRange::of_slot(slot),
@@ -43,20 +43,29 @@ fn one_of_each() -> Vec<Exchange> {
             }],
             left: vec![HashRange::of_slot(slot)],
         },
-        Exchange::Offer { id, digest, salt, ranges: vec![(HashRange::of_slot(slot), vec![ShortHash(7)])] },
-        Exchange::Records { digest, items: vec![item()] },
-        Exchange::Answered { id, lacking: vec![ShortHash(8)], left: vec![HashRange::of_slot(slot)] },
-        Exchange::Refused { id, reason: ExchangeRefusal::OtherRing(Vec::new()) },
-        Exchange::Nudge { slots: vec![slot] },
-        Exchange::CompareSlots { id, digest, salt, slots: vec![(slot, ContentHash(9))] },
-        Exchange::SlotsCompared {
+        AntiEntropyMessage::Offer {
+            id,
+            digest,
+            salt,
+            ranges: vec![(HashRange::of_slot(slot), vec![ShortHash(7)])],
+        },
+        AntiEntropyMessage::Records { digest, items: vec![item()] },
+        AntiEntropyMessage::Answered {
+            id,
+            lacking: vec![ShortHash(8)],
+            left: vec![HashRange::of_slot(slot)],
+        },
+        AntiEntropyMessage::Refused { id, reason: SessionRefusal::OtherRing(Vec::new()) },
+        AntiEntropyMessage::Nudge { slots: vec![slot] },
+        AntiEntropyMessage::CompareSlots { id, digest, salt, slots: vec![(slot, ContentHash(9))] },
+        AntiEntropyMessage::SlotsCompared {
             id,
             differing: vec![slot],
             voteless: vec![slot, slot],
             closed: vec![],
             epochs: vec![(slot, Default::default())],
         },
-        Exchange::PullRecords {
+        AntiEntropyMessage::PullRecords {
             id,
             digest,
             salt,
@@ -64,19 +73,19 @@ fn one_of_each() -> Vec<Exchange> {
             after: Some(Bytes::from_static(b"k")),
             held: vec![ContentHash(1)],
         },
-        Exchange::PulledRecords { id, items: vec![item()], next: None, is_whole: true },
+        AntiEntropyMessage::PulledRecords { id, items: vec![item()], next: None, is_whole: true },
     ]
 }
 
 #[test]
 fn wire_bytes_equals_the_encoded_length() {
     for message in one_of_each() {
-        let bytes = PeerMessage::Exchange(message.clone()).to_bytes(V1).len() as u64;
-        let empty_list_of_entries = if let Exchange::Refused { .. } = message { 8 } else { 0 };
+        let bytes = PeerMessage::AntiEntropy(message.clone()).to_bytes(V1).len() as u64;
+        let empty_list_of_entries = if let AntiEntropyMessage::Refused { .. } = message { 8 } else { 0 };
         assert_eq!(message.wire_bytes() + empty_list_of_entries, bytes, "{message:?}");
     }
-    let busy = Exchange::Refused { id: QuestionId(1), reason: ExchangeRefusal::Busy };
-    assert_eq!(busy.wire_bytes(), PeerMessage::Exchange(busy).to_bytes(V1).len() as u64);
+    let busy = AntiEntropyMessage::Refused { id: QuestionId(1), reason: SessionRefusal::Busy };
+    assert_eq!(busy.wire_bytes(), PeerMessage::AntiEntropy(busy).to_bytes(V1).len() as u64);
 }
 
 /// Pins the wire format, which must stay compatible with released nodes. `STARLING_BLESS=1` rewrites the
@@ -86,7 +95,7 @@ fn the_bytes_match_the_pinned_format() {
     let mut text =
         String::from("# One exchange message of each kind, a line each, as it travels between nodes.\n");
     for message in one_of_each() {
-        PeerMessage::Exchange(message)
+        PeerMessage::AntiEntropy(message)
             .to_bytes(V1)
             .iter()
             .for_each(|byte| write!(text, "{byte:02x}").unwrap());
@@ -104,7 +113,7 @@ fn the_bytes_match_the_pinned_format() {
             (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect();
         assert_eq!(
             PeerMessage::decode(V1, &bytes),
-            Ok(ReceivedMessage::Known(PeerMessage::Exchange(message)))
+            Ok(ReceivedMessage::Known(PeerMessage::AntiEntropy(message)))
         );
     }
 }

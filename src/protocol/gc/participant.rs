@@ -1,9 +1,9 @@
 //! A replica's side of a GC round.
 
 use bytes::Bytes;
-use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
-use starling_core::wire::reap::{CertifiedKey, Reap};
+use starling_core::wire::gc::{CertifiedKey, GcMessage};
 
 use super::stored_hash;
 use crate::storage::op::Stored;
@@ -15,7 +15,7 @@ use crate::storage::op::Stored;
 #[derive(Debug)]
 pub(super) struct RoundParticipant {
     driver: NodeId,
-    epoch: ReapEpoch,
+    epoch: GcEpoch,
     proposal: u64,
     keys: Vec<CertifiedKey>,
     equal: Vec<bool>,
@@ -25,7 +25,7 @@ pub(super) struct RoundParticipant {
 impl RoundParticipant {
     pub(super) fn new(
         driver: NodeId,
-        (epoch, proposal): (ReapEpoch, u64),
+        (epoch, proposal): (GcEpoch, u64),
         keys: Vec<CertifiedKey>,
         writing: Actor,
     ) -> RoundParticipant {
@@ -33,7 +33,7 @@ impl RoundParticipant {
         RoundParticipant { driver, epoch, proposal, keys, equal, writing }
     }
 
-    pub(super) fn epoch(&self) -> ReapEpoch {
+    pub(super) fn epoch(&self) -> GcEpoch {
         self.epoch
     }
 
@@ -45,8 +45,8 @@ impl RoundParticipant {
     }
 
     /// Returns the driver and the reply to send it. Call it once the agreement is durable.
-    pub(super) fn agree(self, slot: Slot) -> (NodeId, Reap) {
+    pub(super) fn agree(self, slot: Slot) -> (NodeId, GcMessage) {
         let RoundParticipant { driver, epoch, proposal, equal, writing, .. } = self;
-        (driver, Reap::Agreed { slot, epoch, proposal, equal, writing })
+        (driver, GcMessage::Agreed { slot, epoch, proposal, equal, writing })
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_check::history::{ADDITIONS_MAX, Addition, Counter, Sum};
+use starling_check::history::{Counter, INCREMENTS_MAX, Increment, Sum};
 use starling_core::wire::client::{Level, Mutation};
 
 use super::{Phase, SimClient};
@@ -36,30 +36,30 @@ pub(super) async fn run(mut sim: SimClient) {
 async fn increment(sim: &SimClient, is_zero: bool) {
     let (index, key, place) = {
         let counters = &mut sim.history().counters;
-        if counters.last().is_none_or(|counter| counter.additions.len() == ADDITIONS_MAX) {
+        if counters.last().is_none_or(|counter| counter.increments.len() == INCREMENTS_MAX) {
             counters.push(Counter {
                 key: Bytes::from(format!("counter {}", counters.len())),
                 ..Counter::default()
             });
         }
         let index = counters.len() - 1;
-        let Counter { key, additions, .. } = &mut counters[index];
-        let place = (!is_zero).then_some(additions.len());
-        additions.extend(place.map(|_| Addition { started: sim.now(), ..Addition::default() }));
+        let Counter { key, increments, .. } = &mut counters[index];
+        let place = (!is_zero).then_some(increments.len());
+        increments.extend(place.map(|_| Increment { started: sim.now(), ..Increment::default() }));
         (index, key.clone(), place)
     };
     let written =
         sim.write(&key, Mutation::Increment { by: place.map_or(0, Counter::number) }).answer().await;
     if let Some(place) = place {
-        let addition = &mut sim.history().counters[index].additions[place];
-        (addition.outcome, addition.ended) = (written.outcome, sim.now());
+        let recorded = &mut sim.history().counters[index].increments[place];
+        (recorded.outcome, recorded.ended) = (written.outcome, sim.now());
     }
 }
 
 /// Deletes what the coordinator finds of the counter. A retry could delete later increments, so there is none.
 async fn delete(sim: &SimClient, index: usize) {
     let key = sim.history().counters[index].key.clone();
-    sim.history().counters[index].deletions.push(Addition { started: sim.now(), ..Addition::default() });
+    sim.history().counters[index].deletions.push(Increment { started: sim.now(), ..Increment::default() });
     let written = sim.write(&key, Mutation::Delete { context: None }).attempts(1).answer().await;
     if let Some(deletion) = sim.history().counters[index].deletions.last_mut() {
         (deletion.outcome, deletion.ended) = (written.outcome, sim.now());

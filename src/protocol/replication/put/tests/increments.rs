@@ -5,7 +5,7 @@ use starling_core::wire::client_frame::{ClientFrame, ReceivedRequest};
 use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
 
 use super::*;
-use crate::replication::additions::RecentAdditions;
+use crate::replication::increments::RecentIncrements;
 
 fn sum(harness: &Harness) -> Vec<bytes::Bytes> {
     harness.stored().shown_at(WALL).values()
@@ -44,7 +44,7 @@ fn forwarded_increment_is_compared_with_the_restart_in_node_time() {
     for (wall, clock_offset) in [(WALL.minus(hour), -3_600_000), (WALL.plus(hour), 3_600_000)] {
         let mut harness = Harness::new();
         (harness.now.wall, harness.peers.clock_offset) = (wall, clock_offset);
-        harness.writes.increments = RecentAdditions::new(harness.now);
+        harness.writes.increments = RecentIncrements::new(harness.now);
         let uptime = Duration::from_secs(30);
         harness.wait_for(uptime);
         let started_at = |started| Write { operation: OperationId { started, nonce: 1 }, ..increment(5) };

@@ -1,4 +1,4 @@
-//! Messages for an anti-entropy session ("exchange") between two replicas, and for rebuilding ("refilling")
+//! Messages for an anti-entropy session between two replicas, and for rebuilding
 //! lost slots.
 //!
 //! ```text
@@ -25,15 +25,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::causality::Record;
-use crate::id::ReapEpoch;
+use crate::id::GcEpoch;
 use crate::ring::entry::Entry;
 use crate::ring::hash_range::HashRange;
 use crate::ring::shared_slots::PairDigest;
 use crate::ring::slot::Slot;
-use crate::wire::reap::ReapState;
+use crate::wire::gc::GcState;
 
 /// The size limit of an anti-entropy message. Only a single larger record may exceed it.
-pub const EXCHANGE_BYTES_MAX: usize = 256 << 10;
+pub const SESSION_MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 /// A request id, used to ignore late replies to earlier requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl ContentHash {
 
 /// An anti-entropy or rebuild message. The module's diagram shows who sends each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Exchange {
+pub enum AntiEntropyMessage {
     /// Asks whether both replicas have the same contents in these ranges.
     Compare {
         id: QuestionId,
@@ -108,7 +108,7 @@ pub enum Exchange {
         left: Vec<HashRange>,
     },
     /// The request was refused.
-    Refused { id: QuestionId, reason: ExchangeRefusal },
+    Refused { id: QuestionId, reason: SessionRefusal },
     /// Asks the initiator to compare these slots soon. An empty list means all slots.
     Nudge { slots: Vec<Slot> },
     /// Asks which of these slots differ. Sent by a replica that is rebuilding them. A reply also confirms
@@ -133,7 +133,7 @@ pub enum Exchange {
         closed: Vec<Slot>,
         /// The tombstone GC state of every slot that has had a GC round. The requester must drop the
         /// tombstones that the other replicas have garbage-collected.
-        epochs: Vec<(Slot, ReapState)>,
+        epochs: Vec<(Slot, GcState)>,
     },
     /// Requests one page of a slot's records.
     PullRecords {
@@ -174,13 +174,13 @@ pub struct Parts {
 pub struct Item {
     pub key: Bytes,
     /// The GC epoch at which the record was read from storage.
-    pub epoch: ReapEpoch,
+    pub epoch: GcEpoch,
     pub record: Record,
 }
 
 /// Why an anti-entropy request was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ExchangeRefusal {
+pub enum SessionRefusal {
     /// The responder has a different ring. Carries the responder's membership entries for itself and the
     /// initiator; gossip resolves the difference.
     OtherRing(Vec<Entry>),
@@ -200,33 +200,39 @@ impl Item {
     }
 }
 
-impl Exchange {
+impl AntiEntropyMessage {
     /// Computes the encoded size in bytes without encoding. Excludes the entries in a refusal.
     #[must_use]
     pub fn wire_bytes(&self) -> u64 {
         let list = |bytes: u64, count: usize| LENGTH + bytes * count as u64;
         let optional = |key: Option<&Bytes>| 1 + key.map_or(0, |key| LENGTH + key.len() as u64);
-        // The variant tags of `PeerMessage` and `Exchange`.
+        // The variant tags of `PeerMessage` and `AntiEntropyMessage`.
         8 + match self {
-            Exchange::Compare { ranges, .. } => 24 + list(12, ranges.len()),
-            Exchange::Compared { differing, left, .. } => {
+            AntiEntropyMessage::Compare { ranges, .. } => 24 + list(12, ranges.len()),
+            AntiEntropyMessage::Compared { differing, left, .. } => {
                 let parts = differing.iter().map(|parts| 4 + list(4, parts.hashes.len())).sum::<u64>();
                 8 + LENGTH + parts + list(4, left.len())
             }
-            Exchange::Offer { ranges, .. } => {
+            AntiEntropyMessage::Offer { ranges, .. } => {
                 24 + LENGTH + ranges.iter().map(|(_, hashes)| 4 + list(4, hashes.len())).sum::<u64>()
             }
-            Exchange::Records { items, .. } => 8 + LENGTH + items.iter().map(Item::wire_bytes).sum::<u64>(),
-            Exchange::Answered { lacking, left, .. } => 8 + list(4, lacking.len()) + list(4, left.len()),
-            Exchange::Refused { .. } => 12,
-            Exchange::Nudge { slots } => list(2, slots.len()),
-            Exchange::CompareSlots { slots, .. } => 24 + list(10, slots.len()),
-            Exchange::SlotsCompared { differing, voteless, closed, epochs, .. } => {
+            AntiEntropyMessage::Records { items, .. } => {
+                8 + LENGTH + items.iter().map(Item::wire_bytes).sum::<u64>()
+            }
+            AntiEntropyMessage::Answered { lacking, left, .. } => {
+                8 + list(4, lacking.len()) + list(4, left.len())
+            }
+            AntiEntropyMessage::Refused { .. } => 12,
+            AntiEntropyMessage::Nudge { slots } => list(2, slots.len()),
+            AntiEntropyMessage::CompareSlots { slots, .. } => 24 + list(10, slots.len()),
+            AntiEntropyMessage::SlotsCompared { differing, voteless, closed, epochs, .. } => {
                 let slots = list(2, differing.len()) + list(2, voteless.len()) + list(2, closed.len());
                 8 + slots + list(26, epochs.len())
             }
-            Exchange::PullRecords { after, held, .. } => 26 + optional(after.as_ref()) + list(8, held.len()),
-            Exchange::PulledRecords { items, next, .. } => {
+            AntiEntropyMessage::PullRecords { after, held, .. } => {
+                26 + optional(after.as_ref()) + list(8, held.len())
+            }
+            AntiEntropyMessage::PulledRecords { items, next, .. } => {
                 8 + LENGTH + items.iter().map(Item::wire_bytes).sum::<u64>() + optional(next.as_ref()) + 1
             }
         }

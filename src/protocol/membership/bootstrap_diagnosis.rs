@@ -8,8 +8,8 @@ use starling_core::ring::entry::Entry;
 use starling_core::time::Moment;
 use starling_core::wire::gossip::GOSSIP_LOAD_MAX;
 
-use super::founding::{Founding, FoundingAction};
-use super::founding_messages as messages;
+use super::bootstrap::{Bootstrap, BootstrapAction};
+use super::bootstrap_messages as messages;
 
 /// How many periods an obstacle must persist before it is reported. This allows time for two connection
 /// attempts.
@@ -41,7 +41,7 @@ impl HeardCandidates {
 
 /// The obstacles to bootstrap that this node has noticed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FoundingDiagnosis {
+pub(super) struct BootstrapDiagnosis {
     /// Pairs of candidates that cannot reach each other although both reach a third candidate, each with the
     /// time when this was first noticed.
     disconnected_pairs: BTreeMap<(NodeId, NodeId), Moment>,
@@ -51,9 +51,9 @@ pub(super) struct FoundingDiagnosis {
     reported: String,
 }
 
-impl Founding {
+impl Bootstrap {
     /// Updates the obstacles and warns about a prolonged wait, once per reason. Runs once per period.
-    pub(super) fn diagnose(&mut self, now: Moment, actions: &mut Vec<FoundingAction>) {
+    pub(super) fn diagnose(&mut self, now: Moment, actions: &mut Vec<BootstrapAction>) {
         if self.excluded_by.is_some() {
             // The operator has already been warned that the cluster was created without this node, and
             // waiting will not change that.
@@ -67,7 +67,7 @@ impl Founding {
         match &self.diagnosis.waits {
             Some((same, since)) if *same == waits => {
                 if self.has_lasted(now, *since) && self.diagnosis.reported != waits {
-                    actions.push(FoundingAction::Warn(format!("not serving yet: {waits}")));
+                    actions.push(BootstrapAction::Warn(format!("not serving yet: {waits}")));
                     self.diagnosis.reported = waits;
                 }
             }
@@ -138,8 +138,10 @@ impl Founding {
         };
         match (&self.vote.bound, self.found) {
             (Some(promise), _) if promise.proposer == self.own.id => {
-                let missing =
-                    promise.founders.ids().filter(|id| *id != self.own.id && !self.confirmed.contains(id));
+                let missing = promise
+                    .initial_members
+                    .ids()
+                    .filter(|id| *id != self.own.id && !self.confirmed.contains(id));
                 messages::unconfirmed(&missing.map(name).collect::<Vec<_>>())
             }
             (Some(promise), _) => messages::bound_to(&name(promise.proposer)),

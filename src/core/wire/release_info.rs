@@ -12,7 +12,7 @@ use crate::id::NodeId;
 
 /// The binary that the sender runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Program {
+pub struct ReleaseInfo {
     /// For example `0.1.0 (0a1b2c3d4e)`.
     #[serde(default)]
     pub version: String,
@@ -20,15 +20,16 @@ pub struct Program {
 
 /// The versions of a node and its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Programs {
+pub struct Releases {
     /// Omits nodes whose version the sender does not know.
     #[serde(default)]
-    pub nodes: Vec<NodeProgram>,
+    pub nodes: Vec<NodeRelease>,
 }
 
 /// The binary that one node runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeProgram {
+pub struct NodeRelease {
     pub node: NodeId,
-    pub program: Program,
+    #[serde(rename = "program")]
+    pub release_info: ReleaseInfo,
 }

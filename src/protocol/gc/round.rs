@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Timestamp, WallTime};
-use starling_core::wire::reap::{CertifiedKey, Obstacle, Reap, ReapCause};
+use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
 
 use super::reader::SlotReader;
-use super::{ReaperEnv, SPARE_ENTRIES, stored_hash};
+use super::{GcEnv, SPARE_ENTRIES, stored_hash};
 use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// Keys per round, and per page of the slot.
@@ -35,7 +35,7 @@ const RESENDS_MAX: u32 = 4;
 #[derive(Debug)]
 pub(super) struct Round {
     slot: Slot,
-    owners: Vec<NodeId>,
+    replicas: Vec<NodeId>,
     digest: SlotDigest,
     /// When the round began, in node time. All ages count up to this time, so that `marks_before` is later than
     /// every ballot that the round removes.
@@ -58,7 +58,7 @@ pub(super) struct Round {
     /// How many times the round has been proposed.
     proposals: u32,
     /// The highest GC epoch that, as far as this driver knows, any replica has raised its epoch to.
-    highest_epoch: ReapEpoch,
+    highest_epoch: GcEpoch,
     stage: Stage,
     /// When the current stage times out, or the commit is sent again.
     due: Moment,
@@ -71,9 +71,9 @@ enum Stage {
     /// Waiting for all replicas to agree. `is_sent` is true once the proposal has gone to the other replicas.
     /// `agreed` holds the current actor of each replica that has agreed, and `certified` says for each key
     /// whether all of them held the same record.
-    Proposed { message: Reap, is_sent: bool, agreed: BTreeMap<NodeId, Actor>, certified: Vec<bool> },
+    Proposed { message: GcMessage, is_sent: bool, agreed: BTreeMap<NodeId, Actor>, certified: Vec<bool> },
     /// Waiting for the replicas in `waiting` to confirm the commit. `sent` counts the retransmissions.
-    Committing { epoch: ReapEpoch, message: Reap, waiting: BTreeSet<NodeId>, sent: u32 },
+    Committing { epoch: GcEpoch, message: GcMessage, waiting: BTreeSet<NodeId>, sent: u32 },
 }
 
 /// Why a key is included in the round.
@@ -95,26 +95,26 @@ pub(super) enum Step {
     /// Propose the round to all replicas.
     Propose,
     /// All replicas have agreed: send the commit.
-    Commit(Reap),
+    Commit(GcMessage),
     /// Resend the commit to the replicas that have not confirmed it.
-    Resend(Reap),
+    Resend(GcMessage),
     /// The round is over. If there is more to collect, the next one starts after this delay.
     Done(Option<Duration>),
     /// The round has failed.
-    Failed(ReapCause),
+    Failed(GcCause),
 }
 
 impl Round {
     pub(super) fn new(
         slot: Slot,
-        owners: Vec<NodeId>,
+        replicas: Vec<NodeId>,
         digest: SlotDigest,
         min_age: Duration,
-        env: &ReaperEnv<'_>,
+        env: &GcEnv<'_>,
     ) -> Round {
         Round {
             slot,
-            owners,
+            replicas,
             digest,
             min_age,
             started: env.node_time,
@@ -125,7 +125,7 @@ impl Round {
             has_more: false,
             has_differences: false,
             proposals: 0,
-            highest_epoch: ReapEpoch::default(),
+            highest_epoch: GcEpoch::default(),
             stage: Stage::Reading(SlotReader::new(slot, KEYS_MAX)),
             due: env.now + STAGE_TIMEOUT,
         }
@@ -137,12 +137,12 @@ impl Round {
     }
 
     /// The highest GC epoch that, as far as this driver knows, any replica has raised its epoch to.
-    pub(super) fn highest_epoch(&self) -> ReapEpoch {
+    pub(super) fn highest_epoch(&self) -> GcEpoch {
         self.highest_epoch
     }
 
     pub(super) fn others(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        self.owners.iter().copied().filter(move |node| *node != own)
+        self.replicas.iter().copied().filter(move |node| *node != own)
     }
 
     /// The replicas that have not confirmed the commit yet.
@@ -158,8 +158,8 @@ impl Round {
     pub(super) fn on_page(&mut self, page: Option<Page>) -> Step {
         let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
         let Some(page) = page else {
-            let own = self.owners.first().copied().unwrap_or(NodeId(0));
-            return Step::Failed(ReapCause::Declined(own, Obstacle::Untrusted));
+            let own = self.replicas.first().copied().unwrap_or(NodeId(0));
+            return Step::Failed(GcCause::Declined(own, Obstacle::Untrusted));
         };
         reader.on_page(page);
         self.read_next()
@@ -182,7 +182,7 @@ impl Round {
     fn consider(&mut self, key: Bytes, stored: &Stored) {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
         // Each replica may have one live actor, whose context entry must be kept.
-        let spared = SPARE_ENTRIES + self.owners.len();
+        let spared = SPARE_ENTRIES + self.replicas.len();
         let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, self.started));
         let kind = if has_marks_ahead(record, self.started) {
             let newest = record.operations().newest().unwrap_or_default();
@@ -228,7 +228,7 @@ impl Round {
     }
 
     /// Starts a proposal. The driver handles it locally first.
-    pub(super) fn propose(&mut self, epoch: ReapEpoch, proposal: u64, now: Moment) -> Reap {
+    pub(super) fn propose(&mut self, epoch: GcEpoch, proposal: u64, now: Moment) -> GcMessage {
         self.proposals += 1;
         // Such a round drops all marks of its records, including those of operations that are still in flight.
         if self.keys.iter().any(|(_, kind)| *kind == Kind::MarksAhead) {
@@ -237,7 +237,7 @@ impl Round {
         }
         let certified = vec![true; self.keys.len()];
         let keys = self.keys.iter().map(|(certified, _)| certified.clone()).collect();
-        let message = Reap::Propose { slot: self.slot, digest: self.digest, epoch, proposal, keys };
+        let message = GcMessage::Propose { slot: self.slot, digest: self.digest, epoch, proposal, keys };
         self.stage =
             Stage::Proposed { message: message.clone(), is_sent: false, agreed: BTreeMap::new(), certified };
         self.due = now + STAGE_TIMEOUT;
@@ -249,7 +249,7 @@ impl Round {
     ///
     /// It is never resent under the same epoch, because a replica's reply must describe what it held *before*
     /// raising the epoch.
-    pub(super) fn take_proposal(&mut self, (round, proposal): (ReapEpoch, u64)) -> Option<Reap> {
+    pub(super) fn take_proposal(&mut self, (round, proposal): (GcEpoch, u64)) -> Option<GcMessage> {
         let is_current = self.is_current(round, proposal);
         let Stage::Proposed { message, is_sent, .. } = &mut self.stage else { return None };
         let is_due = is_current && !std::mem::replace(is_sent, true);
@@ -257,10 +257,10 @@ impl Round {
     }
 
     /// Whether a reply belongs to the current proposal.
-    fn is_current(&self, round: ReapEpoch, named: u64) -> bool {
+    fn is_current(&self, round: GcEpoch, named: u64) -> bool {
         matches!(
             &self.stage,
-            Stage::Proposed { message: Reap::Propose { epoch, proposal, .. }, .. }
+            Stage::Proposed { message: GcMessage::Propose { epoch, proposal, .. }, .. }
                 if (*epoch, *proposal) == (round, named)
         )
     }
@@ -269,12 +269,12 @@ impl Round {
     pub(super) fn on_agreed(
         &mut self,
         from: NodeId,
-        (round, proposal): (ReapEpoch, u64),
+        (round, proposal): (GcEpoch, u64),
         equal: &[bool],
         writing: Actor,
         now: Moment,
     ) -> Step {
-        let is_current = self.is_current(round, proposal) && self.owners.contains(&from);
+        let is_current = self.is_current(round, proposal) && self.replicas.contains(&from);
         let Stage::Proposed { agreed, certified, .. } = &mut self.stage else { return Step::Wait };
         if !is_current || agreed.contains_key(&from) {
             return Step::Wait;
@@ -283,8 +283,8 @@ impl Round {
         for (at, certified) in certified.iter_mut().enumerate() {
             *certified &= equal.get(at).copied().unwrap_or(false);
         }
-        let needed = self.owners.len();
-        planted!(ReapWithoutAll => let needed = needed / 2 + 1);
+        let needed = self.replicas.len();
+        planted!(GcWithoutAll => let needed = needed / 2 + 1);
         if agreed.len() < needed {
             return Step::Wait;
         }
@@ -299,10 +299,10 @@ impl Round {
         let removed = of_kinds(&[Kind::Tombstone]);
         let compacted = of_kinds(&[Kind::DeletedRegister, Kind::LongContext, Kind::MarksAhead]);
         if removed.is_empty() && compacted.is_empty() {
-            return Step::Failed(ReapCause::Unequal);
+            return Step::Failed(GcCause::Unequal);
         }
         self.has_differences = removed.len() + compacted.len() < self.keys.len();
-        let message = Reap::Commit {
+        let message = GcMessage::Commit {
             slot: self.slot,
             digest: self.digest,
             epoch: round,
@@ -311,7 +311,7 @@ impl Round {
             writing,
             marks_before: self.marks_before,
         };
-        let waiting = self.owners.iter().copied().collect();
+        let waiting = self.replicas.iter().copied().collect();
         self.stage = Stage::Committing { epoch: round, message: message.clone(), waiting, sent: 0 };
         self.due = now + RESEND_AFTER;
         Step::Commit(message)
@@ -321,7 +321,7 @@ impl Round {
     pub(super) fn on_declined(
         &mut self,
         from: NodeId,
-        (round, proposal): (ReapEpoch, u64),
+        (round, proposal): (GcEpoch, u64),
         why: Obstacle,
     ) -> Step {
         if !self.is_current(round, proposal) {
@@ -337,11 +337,11 @@ impl Round {
                 return Step::Propose;
             }
         }
-        Step::Failed(ReapCause::Declined(from, why))
+        Step::Failed(GcCause::Declined(from, why))
     }
 
     /// Handles a replica's confirmation that it has logged the commit.
-    pub(super) fn on_done(&mut self, from: NodeId, round: ReapEpoch) -> Step {
+    pub(super) fn on_done(&mut self, from: NodeId, round: GcEpoch) -> Step {
         let Stage::Committing { epoch, waiting, .. } = &mut self.stage else { return Step::Wait };
         if *epoch == round {
             waiting.remove(&from);
@@ -352,7 +352,7 @@ impl Round {
     fn finish(&self) -> Step {
         match self.next_ready_in {
             _ if self.has_more => Step::Done(Some(Duration::ZERO)),
-            _ if self.has_differences => Step::Failed(ReapCause::Unequal),
+            _ if self.has_differences => Step::Failed(GcCause::Unequal),
             next_ready_in => Step::Done(next_ready_in),
         }
     }
@@ -360,10 +360,10 @@ impl Round {
     /// Handles a timeout of the current stage.
     pub(super) fn on_deadline(&mut self, now: Moment) -> Step {
         match &mut self.stage {
-            Stage::Reading(_) => Step::Failed(ReapCause::Silent(self.owners[0])),
+            Stage::Reading(_) => Step::Failed(GcCause::Silent(self.replicas[0])),
             Stage::Proposed { agreed, .. } => {
-                let silent = self.owners.iter().find(|node| !agreed.contains_key(node));
-                Step::Failed(silent.map_or(ReapCause::Unequal, |node| ReapCause::Silent(*node)))
+                let silent = self.replicas.iter().find(|node| !agreed.contains_key(node));
+                Step::Failed(silent.map_or(GcCause::Unequal, |node| GcCause::Silent(*node)))
             }
             Stage::Committing { message, sent, .. } => {
                 if *sent >= RESENDS_MAX {
@@ -386,7 +386,7 @@ pub(super) fn has_marks_ahead(record: &Record, node_time: WallTime) -> bool {
 /// How long until all operations on the record are old enough to be forgotten.
 pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_time: WallTime) -> Duration {
     let gone_from = record.gone_from().unwrap_or_default();
-    planted!(ReapedBeforeExpiry => let gone_from = WallTime::default());
+    planted!(CollectedBeforeExpiry => let gone_from = WallTime::default());
     let newest = record.operations().newest().unwrap_or_default().max(gone_from);
     // A later Paxos ballot must exceed the last promised ballot even after the record is gone. Ballots are
     // derived from the time, so wait until the clocks have passed the time of the promised ballot.

@@ -14,7 +14,7 @@ use starling_core::time::Moment;
 
 use super::reader::SlotReader;
 use super::round::time_until_old_enough;
-use super::{Effect, ReaperEnv};
+use super::{Effect, GcEnv};
 use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
 /// Keys per page, which limits how many deletes start at once.
@@ -53,7 +53,7 @@ struct Scan {
 }
 
 /// How long until the record's values may be deleted: when GC could remove them. `None` unless they all expire.
-fn time_until_deletable(record: &Record, grace: Duration, env: &ReaperEnv<'_>) -> Option<Duration> {
+fn time_until_deletable(record: &Record, grace: Duration, env: &GcEnv<'_>) -> Option<Duration> {
     let expires = record.has_expiry() && record.gone_from().is_some();
     expires.then(|| time_until_old_enough(record, grace, env.node_time))
 }
@@ -84,7 +84,7 @@ impl Backlog {
     }
 
     /// Accounts for a record that was just changed locally.
-    pub(super) fn note(&mut self, slot: Slot, record: &Record, grace: Duration, env: &ReaperEnv<'_>) {
+    pub(super) fn note(&mut self, slot: Slot, record: &Record, grace: Duration, env: &GcEnv<'_>) {
         let Some(contents) = self.slots.get_mut(&slot) else { return };
         contents.tombstones += u64::from(record.is_tombstone());
         // A scan replaces the count when it ends, and may have passed this key.
@@ -137,7 +137,7 @@ impl Backlog {
     }
 
     /// Handles the disk's reply, and deletes the values in it that expired at least `grace` ago.
-    pub(super) fn on_reply(&mut self, reply: DiskReply, grace: Duration, env: &mut ReaperEnv<'_>) {
+    pub(super) fn on_reply(&mut self, reply: DiskReply, grace: Duration, env: &mut GcEnv<'_>) {
         let Some(scan) = &mut self.scan else { return };
         scan.resume_at = env.now;
         match reply {
@@ -157,7 +157,7 @@ impl Backlog {
 }
 
 impl Scan {
-    fn inspect(&mut self, key: Bytes, record: &Record, grace: Duration, env: &mut ReaperEnv<'_>) {
+    fn inspect(&mut self, key: Bytes, record: &Record, grace: Duration, env: &mut GcEnv<'_>) {
         self.found.tombstones += u64::from(record.is_tombstone());
         let Some(wait) = time_until_deletable(record, grace, env) else { return };
         // The delete may fail, so the next scan checks for it.

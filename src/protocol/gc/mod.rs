@@ -1,4 +1,4 @@
-//! Tombstone GC ("reaping"): removes tombstones that no replica needs any more, and compacts causal contexts.
+//! Tombstone GC: removes tombstones that no replica needs any more, and compacts causal contexts.
 //!
 //! A tombstone must be kept until no older copy of the deleted value can come back. No timer can guarantee
 //! that, so the replicas of a slot agree on it in a two-phase *round*:
@@ -39,19 +39,19 @@ use bytes::Bytes;
 use starling_core::causality::{
     Applied, Change, Compact, Record, RecordHash, START_ERROR_MAX, VersionVector,
 };
-use starling_core::config::{CLOCK_SKEW_MAX, ReapConfig};
-use starling_core::id::{Actor, NodeId, ReapEpoch};
+use starling_core::config::{CLOCK_SKEW_MAX, GcConfig};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::reap::{Obstacle, Reap, ReapCause, ReapState, ReapWait};
+use starling_core::wire::gc::{GcCause, GcMessage, GcState, GcWait, Obstacle};
 
 use self::backlog::Backlog;
 use self::participant::RoundParticipant;
 use self::round::{Round, Step};
 use self::sweep::Sweep;
 use crate::peers::Peers;
-use crate::slots::reap::ReapTable;
+use crate::slots::gc::GcTable;
 use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
 /// The maximum number of concurrent rounds. Running several lets them share a log sync.
@@ -80,7 +80,7 @@ fn read(keys: Vec<Bytes>) -> DiskRequest {
 }
 
 /// The node state that tombstone GC can use while handling one input.
-pub struct ReaperEnv<'a> {
+pub struct GcEnv<'a> {
     /// The monotonic time.
     pub now: Moment,
     /// The time that operation ids are compared with.
@@ -90,7 +90,7 @@ pub struct ReaperEnv<'a> {
     /// The replicas of every slot.
     pub view: &'a RingView,
     /// The GC epochs of this node's slots.
-    pub epochs: &'a mut ReapTable,
+    pub epochs: &'a mut GcTable,
     /// The other members.
     pub peers: &'a dyn Peers,
     /// The actor under which this node issues dots. Compaction must keep its context entries.
@@ -107,7 +107,7 @@ pub struct ReaperEnv<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message.
-    Send { to: NodeId, message: Reap },
+    Send { to: NodeId, message: GcMessage },
     /// Send a request to the local disk.
     Disk {
         /// Returned with the reply.
@@ -128,16 +128,16 @@ pub struct Counts {
     /// Rounds driven by this node that all replicas agreed to.
     pub agreed: u64,
     /// Tombstones that this node removed.
-    pub reaped: u64,
+    pub collected: u64,
     /// Contexts that this node compacted.
     pub compacted: u64,
 }
 
 /// One node's tombstone GC state, as both driver and participant.
 #[derive(Debug)]
-pub struct Reaper {
+pub struct Collector {
     own: NodeId,
-    config: ReapConfig,
+    config: GcConfig,
     /// The slots that are waiting for this node to drive a round, or to stand in for their driver.
     candidates: BTreeMap<Slot, Candidate>,
     /// The candidates with no round in progress, ordered by the time of their next attempt.
@@ -165,7 +165,7 @@ struct Candidate {
     /// The backoff after the next failure.
     pause: Duration,
     /// Why no round has run yet, or why the last one failed.
-    why: ReapCause,
+    why: GcCause,
 }
 
 /// The purpose of a disk request, which determines how its reply is handled.
@@ -180,17 +180,17 @@ enum RequestPurpose {
     /// A participant reads the proposed records to compare them.
     Compare(Slot),
     /// The slot's new GC epochs are written.
-    ReapState(Slot, ReapState),
+    GcState(Slot, GcState),
     /// A committed round removes or compacts a record.
     Commit,
 }
 
-impl Reaper {
+impl Collector {
     /// Starts with no candidates. `number` must be random; it selects the first token and the sweep's
     /// starting point.
     #[must_use]
-    pub fn new(own: NodeId, config: &ReapConfig, number: u64) -> Reaper {
-        Reaper {
+    pub fn new(own: NodeId, config: &GcConfig, number: u64) -> Collector {
+        Collector {
             own,
             config: config.clone(),
             candidates: BTreeMap::new(),
@@ -226,14 +226,14 @@ impl Reaper {
 
     /// The reason why a slot's next round has not started. Only meaningful on the driver.
     #[must_use]
-    pub fn wait(&self, slot: Slot, now: Moment) -> ReapWait {
+    pub fn wait(&self, slot: Slot, now: Moment) -> GcWait {
         let (cause, again_at) = match self.candidates.get(&slot) {
-            _ if self.rounds.contains_key(&slot) => (ReapCause::UnderWay, now),
+            _ if self.rounds.contains_key(&slot) => (GcCause::UnderWay, now),
             Some(candidate) => (candidate.why.clone(), candidate.due),
-            None => (ReapCause::Unnoticed, self.sweep.reaches_at(slot)),
+            None => (GcCause::Unnoticed, self.sweep.reaches_at(slot)),
         };
         let again_in = again_at.since(now).as_millis();
-        ReapWait { cause, again_in_ms: u64::try_from(again_in).unwrap_or(u64::MAX) }
+        GcWait { cause, again_in_ms: u64::try_from(again_in).unwrap_or(u64::MAX) }
     }
 
     /// Starts the sweep. Call it once the node has a ring.
@@ -244,10 +244,10 @@ impl Reaper {
     /// Abandons all rounds, at shutdown.
     pub fn halt(&mut self) {
         let counts = self.counts;
-        *self = Reaper { counts, ..Reaper::new(self.own, &self.config, self.last_number) };
+        *self = Collector { counts, ..Collector::new(self.own, &self.config, self.last_number) };
     }
 
-    /// When to call [`tick`](Reaper::tick) next.
+    /// When to call [`tick`](Collector::tick) next.
     #[must_use]
     pub fn next_deadline(&self) -> Moment {
         let rounds = self.rounds.values().map(Round::due).min().unwrap_or(Moment::NEVER);
@@ -260,7 +260,7 @@ impl Reaper {
 
     /// Inspects a record that was just changed locally, and makes its slot a candidate if there is something
     /// to collect.
-    pub fn note(&mut self, slot: Slot, record: &Record, env: &ReaperEnv<'_>) {
+    pub fn note(&mut self, slot: Slot, record: &Record, env: &GcEnv<'_>) {
         let will_be_gone = record.gone_from().is_some();
         let is_ahead = round::has_marks_ahead(record, env.node_time);
         if !will_be_gone && !is_ahead && record.context().len() <= SPARE_ENTRIES {
@@ -271,7 +271,7 @@ impl Reaper {
         let is_long = !record.is_register() && record.context().len() > spared;
         // Every replica tracks values that expire, because the driver may be down by then.
         let may_drive = self.is_driver(slot, env.view, env.peers)
-            || record.has_expiry() && env.view.slot(slot).is_owner(self.own);
+            || record.has_expiry() && env.view.slot(slot).is_replica(self.own);
         if !(will_be_gone || is_long || is_ahead) || !may_drive {
             return;
         }
@@ -288,10 +288,10 @@ impl Reaper {
         // A value that expires far in the future must not delay tombstones that can be collected sooner.
         let due = env.now + wait;
         let is_sooner = |known: &Candidate| {
-            matches!(known.why, ReapCause::Young) && (is_ahead || known.due > due + self.config.rest)
+            matches!(known.why, GcCause::Young) && (is_ahead || known.due > due + self.config.rest)
         };
         if self.candidates.get(&slot).is_none_or(is_sooner) && !self.rounds.contains_key(&slot) {
-            self.schedule(slot, env.now + wait, RETRY_MIN, ReapCause::Young);
+            self.schedule(slot, env.now + wait, RETRY_MIN, GcCause::Young);
         }
     }
 
@@ -302,7 +302,7 @@ impl Reaper {
         replicas.find(|node| **node == self.own || peers.is_reachable(**node)) == Some(&self.own)
     }
 
-    fn schedule(&mut self, slot: Slot, due: Moment, pause: Duration, why: ReapCause) {
+    fn schedule(&mut self, slot: Slot, due: Moment, pause: Duration, why: GcCause) {
         let candidate = Candidate { due, pause, why };
         if let Some(before) = self.candidates.insert(slot, candidate) {
             self.due.remove(&(before.due, slot));
@@ -310,12 +310,12 @@ impl Reaper {
         self.due.insert((due, slot));
     }
 
-    fn retry_later(&mut self, slot: Slot, why: ReapCause, now: Moment) {
+    fn retry_later(&mut self, slot: Slot, why: GcCause, now: Moment) {
         let pause = self.candidates.get(&slot).map_or(RETRY_MIN, |candidate| candidate.pause);
         let (wait, pause) = match why {
             // Check again soon, without backoff: the check is cheap, and many slots may be waiting for the
             // same replica.
-            ReapCause::Unreachable(_) => (RECHECK_AFTER, RETRY_MIN),
+            GcCause::Unreachable(_) => (RECHECK_AFTER, RETRY_MIN),
             _ => (pause, (pause * 2).min(RETRY_MAX)),
         };
         self.schedule(slot, now + wait, pause, why);
@@ -330,7 +330,7 @@ impl Reaper {
     }
 
     /// Runs the timers that are due. Calling it early is harmless.
-    pub fn tick(&mut self, env: &mut ReaperEnv<'_>) {
+    pub fn tick(&mut self, env: &mut GcEnv<'_>) {
         let late: Vec<Slot> =
             self.rounds.iter().filter(|(_, round)| env.now >= round.due()).map(|(slot, _)| *slot).collect();
         for slot in late {
@@ -360,16 +360,16 @@ impl Reaper {
     }
 
     /// Starts a round, unless it is certain to fail.
-    fn attempt(&mut self, slot: Slot, env: &mut ReaperEnv<'_>) {
+    fn attempt(&mut self, slot: Slot, env: &mut GcEnv<'_>) {
         if !self.is_driver(slot, env.view, env.peers) {
             return self.forget(slot);
         }
         let view = env.view.slot(slot);
         let away = view.read_set().iter().find(|node| **node != self.own && !env.peers.is_reachable(**node));
-        planted!(ReapWithoutAll => let away = None);
+        planted!(GcWithoutAll => let away = None);
         let why = match ((env.obstacle)(slot), away) {
-            (Some(obstacle), _) => Some(ReapCause::Declined(self.own, obstacle)),
-            (None, Some(node)) => Some(ReapCause::Unreachable(*node)),
+            (Some(obstacle), _) => Some(GcCause::Declined(self.own, obstacle)),
+            (None, Some(node)) => Some(GcCause::Unreachable(*node)),
             (None, None) => None,
         };
         if let Some(why) = why {
@@ -385,7 +385,7 @@ impl Reaper {
     }
 
     /// Carries out the next step of a round.
-    fn step(&mut self, slot: Slot, step: Step, env: &mut ReaperEnv<'_>) {
+    fn step(&mut self, slot: Slot, step: Step, env: &mut GcEnv<'_>) {
         if let Some(round) = self.rounds.get_mut(&slot) {
             env.out.extend(round.take_unsettled().into_iter().map(|key| Effect::Settle { key }));
         }
@@ -397,7 +397,7 @@ impl Reaper {
                 let newest = env.epochs.newest(slot).raised.0.max(round.highest_epoch().0);
                 self.counts.rounds += 1;
                 self.last_number += 1;
-                let message = round.propose(ReapEpoch(newest.saturating_add(1)), self.last_number, env.now);
+                let message = round.propose(GcEpoch(newest.saturating_add(1)), self.last_number, env.now);
                 self.handle(self.own, message, env);
             }
             Step::Commit(message) => {
@@ -420,12 +420,12 @@ impl Reaper {
             // another, so start the next one immediately.
             Step::Done(Some(Duration::ZERO)) => {
                 self.rounds.remove(&slot);
-                self.schedule(slot, env.now, RETRY_MIN, ReapCause::Due);
+                self.schedule(slot, env.now, RETRY_MIN, GcCause::Due);
             }
             Step::Done(Some(wait)) => {
                 self.rounds.remove(&slot);
                 self.backlog.remove(slot);
-                self.schedule(slot, env.now + wait, RETRY_MIN, ReapCause::Young);
+                self.schedule(slot, env.now + wait, RETRY_MIN, GcCause::Young);
             }
             Step::Done(None) => {
                 self.rounds.remove(&slot);
@@ -439,22 +439,22 @@ impl Reaper {
     }
 
     /// Handles a message from a replica.
-    pub fn handle(&mut self, from: NodeId, message: Reap, env: &mut ReaperEnv<'_>) {
+    pub fn handle(&mut self, from: NodeId, message: GcMessage, env: &mut GcEnv<'_>) {
         match message {
-            Reap::Propose { slot, digest, epoch, proposal, keys } => {
+            GcMessage::Propose { slot, digest, epoch, proposal, keys } => {
                 let view = env.view.slot(slot);
-                let is_agreed = view.digest == digest && view.is_owner(self.own) && view.is_owner(from);
+                let is_agreed = view.digest == digest && view.is_replica(self.own) && view.is_replica(from);
                 let state = env.epochs.newest(slot);
                 let why = if !is_agreed {
-                    let owners = view.read_set().iter();
-                    Some(Obstacle::OtherRing(owners.filter_map(|node| env.peers.entry(*node)).collect()))
+                    let replicas = view.read_set().iter();
+                    Some(Obstacle::OtherRing(replicas.filter_map(|node| env.peers.entry(*node)).collect()))
                 } else if epoch <= state.raised {
                     Some(Obstacle::Raised(state.raised))
                 } else {
                     (env.obstacle)(slot)
                 };
                 if let Some(why) = why {
-                    return self.answer(from, Reap::Declined { slot, epoch, proposal, why }, env);
+                    return self.answer(from, GcMessage::Declined { slot, epoch, proposal, why }, env);
                 }
                 // The disk executes requests in order. These reads precede the epoch change, so they return
                 // what was stored under the old epoch.
@@ -466,16 +466,16 @@ impl Reaper {
                 // already cleared. So it counts the round's operations as forgotten from now on.
                 let forgotten =
                     state.forgotten.max(env.node_time.minus(self.config.rest).plus(CLOCK_SKEW_MAX));
-                self.set_state(slot, ReapState { raised: epoch, forgotten, ..state }, env);
+                self.set_state(slot, GcState { raised: epoch, forgotten, ..state }, env);
             }
-            Reap::Commit { slot, digest, epoch, removed, compacted, writing, marks_before } => {
+            GcMessage::Commit { slot, digest, epoch, removed, compacted, writing, marks_before } => {
                 let view = env.view.slot(slot);
-                if view.digest != digest || !view.is_owner(self.own) || !view.is_owner(from) {
+                if view.digest != digest || !view.is_replica(self.own) || !view.is_replica(from) {
                     return;
                 }
                 let state = env.epochs.newest(slot);
                 if epoch <= env.epochs.durable(slot).committed {
-                    return self.answer(from, Reap::Done { slot, epoch }, env);
+                    return self.answer(from, GcMessage::Done { slot, epoch }, env);
                 }
                 // Ignore a commit that was already applied. Also ignore a commit for a round that this
                 // replica never agreed to, because its records may have differed from those of the other
@@ -488,7 +488,7 @@ impl Reaper {
                 let forgotten = if is_ahead { state.forgotten } else { state.forgotten.max(marks_before) };
                 // Write the epoch before removing any key. In the opposite order, a stale message could
                 // recreate a removed key.
-                self.set_state(slot, ReapState { committed: epoch, forgotten, ..state }, env);
+                self.set_state(slot, GcState { committed: epoch, forgotten, ..state }, env);
                 for (key, hash) in removed {
                     let request = DiskRequest::Remove { slot, key, certified: hash };
                     self.ask(RequestPurpose::Commit, request, env.out);
@@ -499,7 +499,7 @@ impl Reaper {
                     self.ask(RequestPurpose::Commit, request, env.out);
                 }
             }
-            Reap::Agreed { slot, epoch, proposal, equal, writing } => {
+            GcMessage::Agreed { slot, epoch, proposal, equal, writing } => {
                 let Some(round) = self.rounds.get_mut(&slot) else { return };
                 if from == self.own
                     && let Some(message) = round.take_proposal((epoch, proposal))
@@ -510,27 +510,27 @@ impl Reaper {
                 let step = round.on_agreed(from, (epoch, proposal), &equal, writing, env.now);
                 self.step(slot, step, env);
             }
-            Reap::Declined { slot, epoch, proposal, why } => {
+            GcMessage::Declined { slot, epoch, proposal, why } => {
                 let Some(round) = self.rounds.get_mut(&slot) else { return };
                 let step = round.on_declined(from, (epoch, proposal), why);
                 self.step(slot, step, env);
             }
-            Reap::Done { slot, epoch } => {
+            GcMessage::Done { slot, epoch } => {
                 let Some(round) = self.rounds.get_mut(&slot) else { return };
                 let step = round.on_done(from, epoch);
                 self.step(slot, step, env);
             }
             // The node handles these status queries itself.
-            Reap::Ask { .. } | Reap::Told { .. } => {}
+            GcMessage::Ask { .. } | GcMessage::Told { .. } => {}
         }
     }
 
     /// Adopts another replica's GC epochs for slots that this node is rebuilding. This must happen before any
     /// of their records are merged, so that stale messages cannot resurrect collected keys.
-    pub fn adopt(&mut self, states: &[(Slot, ReapState)], env: &mut ReaperEnv<'_>) {
+    pub fn adopt(&mut self, states: &[(Slot, GcState)], env: &mut GcEnv<'_>) {
         for (slot, theirs) in states {
             let own = env.epochs.newest(*slot);
-            let joined = ReapState {
+            let joined = GcState {
                 raised: own.raised.max(theirs.raised),
                 committed: own.committed.max(theirs.committed),
                 forgotten: own.forgotten.max(theirs.forgotten),
@@ -541,7 +541,7 @@ impl Reaper {
         }
     }
 
-    fn answer(&mut self, to: NodeId, message: Reap, env: &mut ReaperEnv<'_>) {
+    fn answer(&mut self, to: NodeId, message: GcMessage, env: &mut GcEnv<'_>) {
         if to == self.own {
             self.handle(to, message, env);
         } else {
@@ -549,9 +549,9 @@ impl Reaper {
         }
     }
 
-    fn set_state(&mut self, slot: Slot, state: ReapState, env: &mut ReaperEnv<'_>) {
+    fn set_state(&mut self, slot: Slot, state: GcState, env: &mut GcEnv<'_>) {
         let entry = env.epochs.set(slot, state, env.now);
-        self.ask(RequestPurpose::ReapState(slot, state), DiskRequest::Meta { entries: vec![entry] }, env.out);
+        self.ask(RequestPurpose::GcState(slot, state), DiskRequest::Meta { entries: vec![entry] }, env.out);
     }
 
     fn ask(&mut self, purpose: RequestPurpose, request: DiskRequest, out: &mut Vec<Effect>) {
@@ -561,7 +561,7 @@ impl Reaper {
     }
 
     /// Handles a reply from the local disk.
-    pub fn on_disk(&mut self, token: u64, reply: DiskReply, env: &mut ReaperEnv<'_>) {
+    pub fn on_disk(&mut self, token: u64, reply: DiskReply, env: &mut GcEnv<'_>) {
         let Some(purpose) = self.disk_requests.remove(&token) else { return };
         match (purpose, reply) {
             (RequestPurpose::Sums, DiskReply::Sums { sums, .. }) => {
@@ -572,7 +572,7 @@ impl Reaper {
                         && is_new
                         && self.is_driver(slot, env.view, env.peers)
                     {
-                        self.schedule(slot, env.now, RETRY_MIN, ReapCause::Due);
+                        self.schedule(slot, env.now, RETRY_MIN, GcCause::Due);
                     }
                 }
             }
@@ -593,7 +593,7 @@ impl Reaper {
                 }
             }
             (RequestPurpose::Commit, DiskReply::Removed { is_gone, .. }) => {
-                self.counts.reaped += u64::from(is_gone)
+                self.counts.collected += u64::from(is_gone)
             }
             (RequestPurpose::Commit, DiskReply::Applied { applied, .. }) => {
                 self.counts.compacted += u64::from(matches!(applied, Applied::Changed { .. }));
@@ -603,14 +603,14 @@ impl Reaper {
     }
 
     /// Reports that a slot's GC epochs are durable.
-    pub fn on_durable(&mut self, token: u64, env: &mut ReaperEnv<'_>) {
-        let Some(RequestPurpose::ReapState(slot, state)) = self.disk_requests.remove(&token) else { return };
+    pub fn on_durable(&mut self, token: u64, env: &mut GcEnv<'_>) {
+        let Some(RequestPurpose::GcState(slot, state)) = self.disk_requests.remove(&token) else { return };
         let before = env.epochs.durable(slot);
         env.epochs.became_durable(slot, state);
         if state.committed > before.committed {
             let driver = env.view.slot(slot).read_set().first().copied();
             if let Some(driver) = driver {
-                self.answer(driver, Reap::Done { slot, epoch: state.committed }, env);
+                self.answer(driver, GcMessage::Done { slot, epoch: state.committed }, env);
             }
         }
         if let Some(participant) =

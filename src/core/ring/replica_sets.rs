@@ -7,16 +7,16 @@ use crate::id::NodeId;
 
 /// The distinct replica sets. Many slots share a set; in a cluster of exactly N members, all of them do.
 #[derive(Debug, Default)]
-pub struct OwnerSets {
+pub struct ReplicaSets {
     /// The size of a majority in each set.
     majorities: Vec<u8>,
     /// For each node, the indices of the sets that contain it.
     sets_of: BTreeMap<NodeId, Vec<u32>>,
 }
 
-impl OwnerSets {
+impl ReplicaSets {
     /// Deduplicates `sets`, ignoring the order of nodes within each.
-    pub fn of<'a>(sets: impl Iterator<Item = &'a [NodeId]>) -> OwnerSets {
+    pub fn of<'a>(sets: impl Iterator<Item = &'a [NodeId]>) -> ReplicaSets {
         let mut known: BTreeMap<Vec<NodeId>, ()> = BTreeMap::new();
         let mut last: &[NodeId] = &[];
         for set in sets {
@@ -27,7 +27,7 @@ impl OwnerSets {
                 known.insert(sorted, ());
             }
         }
-        let mut distinct = OwnerSets::default();
+        let mut distinct = ReplicaSets::default();
         for (number, (members, ())) in (0..).zip(known) {
             distinct.majorities.push(u8::try_from(members.len() / 2 + 1).unwrap_or(u8::MAX));
             for member in members {
@@ -38,13 +38,13 @@ impl OwnerSets {
     }
 
     /// All nodes that appear in any set.
-    pub fn owners(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn replicas(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.sets_of.keys().copied()
     }
 
     /// The number of nodes that appear in any set.
     #[must_use]
-    pub fn owner_count(&self) -> usize {
+    pub fn replica_count(&self) -> usize {
         self.sets_of.len()
     }
 }
@@ -52,7 +52,7 @@ impl OwnerSets {
 /// Tracks the replies to a request that spans all slots.
 #[derive(Clone, Debug)]
 pub struct RingQuorum {
-    sets: Arc<OwnerSets>,
+    sets: Arc<ReplicaSets>,
     /// How many more replies each set needs.
     missing: Vec<u8>,
     /// How many sets still lack a majority.
@@ -63,7 +63,7 @@ pub struct RingQuorum {
 impl RingQuorum {
     /// Starts with no replies.
     #[must_use]
-    pub fn new(sets: Arc<OwnerSets>) -> RingQuorum {
+    pub fn new(sets: Arc<ReplicaSets>) -> RingQuorum {
         let (missing, open) = (sets.majorities.clone(), sets.majorities.len());
         RingQuorum { sets, missing, open, answered: Vec::new() }
     }
@@ -90,7 +90,7 @@ impl RingQuorum {
 
     /// The replicas that have not replied.
     pub fn unanswered(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.sets.owners().filter(|owner| !self.answered.contains(owner))
+        self.sets.replicas().filter(|replica| !self.answered.contains(replica))
     }
 
     /// Whether the quorum can still be reached, assuming that every node for which `can_answer` is true
@@ -113,8 +113,8 @@ mod tests {
     fn a_majority_of_each_set_is_needed() {
         let node = NodeId;
         let sets = [[node(1), node(2), node(3)], [node(3), node(1), node(2)], [node(2), node(3), node(4)]];
-        let sets = Arc::new(OwnerSets::of(sets.iter().map(|set| &set[..])));
-        assert_eq!((sets.majorities.len(), sets.owner_count()), (2, 4));
+        let sets = Arc::new(ReplicaSets::of(sets.iter().map(|set| &set[..])));
+        assert_eq!((sets.majorities.len(), sets.replica_count()), (2, 4));
         let mut quorum = RingQuorum::new(sets);
         assert!(quorum.accept(node(1)) && !quorum.accept(node(1)) && !quorum.accept(node(9)));
         assert!(quorum.accept(node(2)) && !quorum.is_reached(), "one of 2, 3 and 4 is not enough");

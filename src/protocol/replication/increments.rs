@@ -1,4 +1,4 @@
-//! Deduplication of counter increments ("additions").
+//! Deduplication of counter increments.
 //!
 //! If two replicas applied the same increment, it would count twice, and there would be no way to detect that
 //! later. All attempts of an increment therefore go to the same replica, which recognises retries with this
@@ -24,7 +24,7 @@ const REMEMBERED_MAX: usize = 1 << 18;
 
 /// The increments that this process has recently executed or forwarded.
 #[derive(Debug)]
-pub struct RecentAdditions {
+pub struct RecentIncrements {
     known: BTreeMap<OperationId, Memory>,
     /// The same operations, in insertion order.
     order: VecDeque<(Moment, OperationId)>,
@@ -59,18 +59,18 @@ pub(super) enum Memory {
     Forgotten,
 }
 
-impl RecentAdditions {
+impl RecentIncrements {
     /// Creates an empty table for a process that starts at `now`.
     #[must_use]
-    pub fn new(now: Now) -> RecentAdditions {
+    pub fn new(now: Now) -> RecentIncrements {
         let (known, order) = Default::default();
-        RecentAdditions { known, order, complete_since: now.monotonic, started: now.monotonic }
+        RecentIncrements { known, order, complete_since: now.monotonic, started: now.monotonic }
     }
 
     /// Looks up earlier attempts of an increment.
     pub(super) fn find(&self, operation: OperationId, now: Moment) -> Memory {
         let is_complete = now.since(self.complete_since) > REMEMBERED_FOR;
-        planted!(AdditionsForgotten => let is_complete = true);
+        planted!(IncrementsForgotten => let is_complete = true);
         match self.known.get(&operation) {
             Some(memory) => *memory,
             None if is_complete => Memory::Nothing,
@@ -132,34 +132,34 @@ mod tests {
         Memory::Executed(Execution { dot, digest: SlotDigest(1), is_made: false })
     }
 
-    fn since(start: Moment) -> RecentAdditions {
-        RecentAdditions::new(Now { monotonic: start, wall: WallTime::default() })
+    fn since(start: Moment) -> RecentIncrements {
+        RecentIncrements::new(Now { monotonic: start, wall: WallTime::default() })
     }
 
     #[test]
     fn increments_are_remembered_for_as_long_as_they_can_be_retried() {
         let start = Moment(5);
-        let mut additions = since(start);
-        additions.add(operation(1), execution(1), start);
-        assert_eq!(additions.find(operation(1), start), execution(1));
-        assert_eq!(additions.find(operation(2), start), Memory::Forgotten, "it may predate this run");
+        let mut increments = since(start);
+        increments.add(operation(1), execution(1), start);
+        assert_eq!(increments.find(operation(1), start), execution(1));
+        assert_eq!(increments.find(operation(2), start), Memory::Forgotten, "it may predate this run");
         let later = start + REMEMBERED_FOR + Duration::from_millis(1);
-        additions.add(operation(3), execution(3), later);
-        assert_eq!(additions.find(operation(1), later), Memory::Nothing);
-        additions.remove(operation(3));
-        assert_eq!(additions.find(operation(3), later), Memory::Nothing);
+        increments.add(operation(3), execution(3), later);
+        assert_eq!(increments.find(operation(1), later), Memory::Nothing);
+        increments.remove(operation(3));
+        assert_eq!(increments.find(operation(3), later), Memory::Nothing);
     }
 
     #[test]
     fn memory_is_bounded_and_evicted_increments_are_reported_as_forgotten() {
         let start = Moment(0);
         let busy = start + REMEMBERED_FOR * 2;
-        let mut additions = since(start);
+        let mut increments = since(start);
         for number in 0..=REMEMBERED_MAX as u64 {
-            assert_eq!(additions.find(operation(number), busy), Memory::Nothing);
-            additions.add(operation(number), execution(number + 1), busy);
+            assert_eq!(increments.find(operation(number), busy), Memory::Nothing);
+            increments.add(operation(number), execution(number + 1), busy);
         }
-        assert_eq!((additions.known.len(), additions.order.len()), (REMEMBERED_MAX, REMEMBERED_MAX));
-        assert_eq!(additions.find(operation(0), busy), Memory::Forgotten);
+        assert_eq!((increments.known.len(), increments.order.len()), (REMEMBERED_MAX, REMEMBERED_MAX));
+        assert_eq!(increments.find(operation(0), busy), Memory::Forgotten);
     }
 }

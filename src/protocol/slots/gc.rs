@@ -1,4 +1,4 @@
-//! Per-slot epochs for tombstone GC ("reaping").
+//! Per-slot epochs for tombstone GC.
 //!
 //! Once a tombstone has been removed, a delayed message could bring the deleted value back. To prevent that,
 //! GC rounds are numbered, and every record that a node sends carries the epoch at which it was read. A
@@ -11,7 +11,7 @@ use starling_core::codec;
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
-use starling_core::wire::reap::ReapState;
+use starling_core::wire::gc::GcState;
 
 use crate::storage::op::MetaKey;
 
@@ -22,44 +22,44 @@ use crate::storage::op::MetaKey;
 /// only once it is durable, but stale records must be rejected as soon as the removals have been submitted to
 /// the log.
 #[derive(Clone, Debug, Default)]
-pub struct ReapTable {
+pub struct GcTable {
     /// The states in the synced log.
-    durable: BTreeMap<Slot, ReapState>,
+    durable: BTreeMap<Slot, GcState>,
     /// The states as of the latest disk request, which may not be synced yet.
-    newest: BTreeMap<Slot, ReapState>,
+    newest: BTreeMap<Slot, GcState>,
     /// When this process last agreed to a round or learned of its completion, for each slot.
     forgotten_at: BTreeMap<Slot, Moment>,
     /// When this process started. All other rounds completed before then.
     started: Moment,
 }
 
-impl ReapTable {
+impl GcTable {
     /// Loads the table from the disk's metadata.
-    pub fn parse(meta: &BTreeMap<MetaKey, Bytes>, now: Moment) -> Result<ReapTable, codec::DecodeError> {
+    pub fn parse(meta: &BTreeMap<MetaKey, Bytes>, now: Moment) -> Result<GcTable, codec::DecodeError> {
         let mut durable = BTreeMap::new();
         for (key, bytes) in meta {
-            if let MetaKey::Reaping(slot) = key {
+            if let MetaKey::GcState(slot) = key {
                 durable.insert(*slot, codec::decode(bytes)?);
             }
         }
-        Ok(ReapTable { newest: durable.clone(), durable, forgotten_at: BTreeMap::new(), started: now })
+        Ok(GcTable { newest: durable.clone(), durable, forgotten_at: BTreeMap::new(), started: now })
     }
 
     /// The durable state of a slot, which is safe to send to other nodes.
     #[must_use]
-    pub fn durable(&self, slot: Slot) -> ReapState {
+    pub fn durable(&self, slot: Slot) -> GcState {
         self.durable.get(&slot).copied().unwrap_or_default()
     }
 
     /// The latest state of a slot, which applies to new disk requests.
     #[must_use]
-    pub fn newest(&self, slot: Slot) -> ReapState {
+    pub fn newest(&self, slot: Slot) -> GcState {
         self.newest.get(&slot).copied().unwrap_or_default()
     }
 
     /// The node time before which an operation must have started to have lost its mark in a GC round.
     ///
-    /// This is normally [`ReapState::forgotten`]. But that time is in the future if the clocks were ahead during
+    /// This is normally [`GcState::forgotten`]. But that time is in the future if the clocks were ahead during
     /// the round. No round can have dropped the mark of an operation that started after it, and the monotonic clock
     /// says when that was.
     #[must_use]
@@ -71,33 +71,32 @@ impl ReapTable {
 
     /// Updates the state of a slot. Returns the metadata entry to write.
     #[must_use]
-    pub fn set(&mut self, slot: Slot, state: ReapState, now: Moment) -> (MetaKey, Option<Bytes>) {
+    pub fn set(&mut self, slot: Slot, state: GcState, now: Moment) -> (MetaKey, Option<Bytes>) {
         let before = self.newest(slot);
         if state.raised > before.raised || state.committed > before.committed {
             self.forgotten_at.insert(slot, now);
         }
         self.newest.insert(slot, state);
-        (MetaKey::Reaping(slot), Some(codec::encode(&state).into()))
+        (MetaKey::GcState(slot), Some(codec::encode(&state).into()))
     }
 
-    /// Records that the entry from [`set`](ReapTable::set) is synced. Writes are synced in order, so the
+    /// Records that the entry from [`set`](GcTable::set) is synced. Writes are synced in order, so the
     /// state never goes backwards.
-    pub fn became_durable(&mut self, slot: Slot, state: ReapState) {
+    pub fn became_durable(&mut self, slot: Slot, state: GcState) {
         self.durable.insert(slot, state);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_core::id::ReapEpoch;
+    use starling_core::id::GcEpoch;
 
     use super::*;
 
     #[test]
     fn round_from_the_future_affects_only_operations_that_started_before_it() {
-        let (mut table, slot) = (ReapTable::default(), Slot::new(5).unwrap());
-        let state =
-            ReapState { raised: ReapEpoch(1), committed: ReapEpoch(1), forgotten: WallTime(3_600_000) };
+        let (mut table, slot) = (GcTable::default(), Slot::new(5).unwrap());
+        let state = GcState { raised: GcEpoch(1), committed: GcEpoch(1), forgotten: WallTime(3_600_000) };
         let _ = table.set(slot, state, Moment(1_000_000));
         assert_eq!(table.forgotten_before(slot, Moment(9_000_000), WallTime(20_000)), WallTime(12_500));
         assert_eq!(table.forgotten_before(slot, Moment(9_000_000), WallTime(3_700_000)), state.forgotten);
@@ -105,15 +104,15 @@ mod tests {
 
     #[test]
     fn durable_state_changes_when_the_entry_is_synced() {
-        let mut table = ReapTable::default();
-        let state = ReapState { raised: ReapEpoch(1), ..ReapState::default() };
+        let mut table = GcTable::default();
+        let state = GcState { raised: GcEpoch(1), ..GcState::default() };
         let slot = Slot::new(5).unwrap();
         let (key, value) = table.set(slot, state, Moment(0));
-        assert_eq!((table.newest(slot), table.durable(slot)), (state, ReapState::default()));
+        assert_eq!((table.newest(slot), table.durable(slot)), (state, GcState::default()));
         table.became_durable(slot, state);
         assert_eq!(table.durable(slot), state);
         let meta = BTreeMap::from([(key, value.unwrap())]);
-        let read = ReapTable::parse(&meta, Moment(0)).unwrap();
+        let read = GcTable::parse(&meta, Moment(0)).unwrap();
         assert_eq!((read.durable(slot), read.newest(slot)), (state, state));
     }
 }

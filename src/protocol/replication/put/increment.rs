@@ -1,17 +1,17 @@
-//! The parts of a write that are specific to counter increments ("additions").
+//! The parts of a write that are specific to counter increments.
 
 use starling_core::causality::{Applied, Dot, Record, Refusal, VersionVector};
-use starling_core::id::{NodeId, ReapEpoch, RequestId};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
 
 use super::{Put, State, issue, uncommitted};
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
-use crate::replication::additions::{Execution, Memory};
 use crate::replication::coordinator::Progress;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::get::bring_up_to_date;
+use crate::replication::increments::{Execution, Memory};
 use crate::replication::quorum::{Quorum, QuorumStatus};
 
 /// Tracks an increment that raced with a deletion: this node added it to a partial sum (one actor's total in
@@ -55,7 +55,7 @@ pub(super) fn start(
             Err(forgotten())
         }
         Memory::Nothing | Memory::Forgotten => {
-            let dot = issue(request, write, VersionVector::new(), None, ReapEpoch::default(), env)?;
+            let dot = issue(request, write, VersionVector::new(), None, GcEpoch::default(), env)?;
             let execution = Execution { dot, digest, is_made: false };
             env.writes.increments.add(write.operation, Memory::Executed(execution), now);
             Ok(State::Applying { issued: dot })
@@ -104,7 +104,7 @@ impl Put {
     /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
     /// register on that replica, or this increment's partial sum has been deleted. The record is merged into
     /// the local replica.
-    pub(super) fn on_owner_disagrees(
+    pub(super) fn on_replica_disagrees(
         &mut self,
         from: NodeId,
         reply: Reply,
@@ -114,7 +114,7 @@ impl Put {
         let Some(theirs) = reply.record else { return Progress::Pending };
         let is_register = theirs.is_register();
         let is_gone = self.write.mutation.is_increment()
-            && record.subtotal_of(dot.actor).is_some_and(|subtotal| theirs.is_dead(subtotal));
+            && record.subtotal_of(dot.actor).is_some_and(|partial_sum| theirs.is_dead(partial_sum));
         if self.is_answered || !(is_gone || is_register) {
             return Progress::Pending;
         }
@@ -151,23 +151,23 @@ impl Put {
         let State::Replicating { record, epoch, dot, .. } = &self.state else { return };
         let (key, slot) = (&self.write.key, env.node.slots.of_key(&self.write.key));
         let quorum = Quorum::of_writes(&slot, Level::Majority);
-        for owner in quorum.members().filter(|owner| *owner != source) {
-            if owner == env.node.id {
+        for replica in quorum.members().filter(|replica| *replica != source) {
+            if replica == env.node.id {
                 env.node.read_for_operation(self.request, key);
-            } else if env.node.can_reach(owner) {
-                bring_up_to_date(owner, key, deletion, env);
-                env.replicate(owner, self.request, dot.actor, key, record, *epoch);
+            } else if env.node.can_reach(replica) {
+                bring_up_to_date(replica, key, deletion, env);
+                env.replicate(replica, self.request, dot.actor, key, record, *epoch);
             }
         }
         self.withdrawal = Some(Box::new(Withdrawal { quorum, digest: slot.digest }));
     }
 
-    fn on_deletion_stored(&mut self, owner: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_deletion_stored(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
         let Some(withdrawal) = &mut self.withdrawal else { return Progress::Pending };
         if withdrawal.digest != env.node.slots.of_key(&self.write.key).digest {
             return self.give_up(forgotten().1, env);
         }
-        withdrawal.quorum.accept(owner);
+        withdrawal.quorum.accept(replica);
         if withdrawal.quorum.status() != QuorumStatus::Reached {
             return Progress::Pending;
         }

@@ -5,9 +5,9 @@ use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::time::Now;
-use starling_core::wire::exchange::{Exchange, ExchangeRefusal};
+use starling_core::wire::antientropy::{AntiEntropyMessage, SessionRefusal};
+use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::reap::ReapState;
 
 use super::{Node, RunState};
 use crate::antientropy::{AntiEntropy, Effect};
@@ -18,11 +18,17 @@ use crate::recovery::Event;
 use crate::storage::op::DiskRequest;
 
 impl Node {
-    pub(super) fn on_exchange(&mut self, now: Now, from: NodeId, message: Exchange, out: &mut Vec<Output>) {
+    pub(super) fn on_antientropy_message(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        message: AntiEntropyMessage,
+        out: &mut Vec<Output>,
+    ) {
         if self.run_state != RunState::Running {
             return;
         }
-        if let Exchange::Refused { reason: ExchangeRefusal::OtherRing(entries), .. } = &message {
+        if let AntiEntropyMessage::Refused { reason: SessionRefusal::OtherRing(entries), .. } = &message {
             self.with_membership(now, out, |membership, effects| {
                 membership.merge_entries(now, entries.clone(), effects);
             });
@@ -31,15 +37,15 @@ impl Node {
         // complete, and that this node no longer acts under an earlier ring version. A node that started from
         // a stale copy of its data directory could guarantee neither, so refuse until the other members have
         // confirmed the directory.
-        if let Exchange::CompareSlots { id, .. } = &message
+        if let AntiEntropyMessage::CompareSlots { id, .. } = &message
             && !self.is_ring_confirmed()
             && self.view.as_ref().is_some_and(RingView::is_joint)
         {
-            let message = Exchange::Refused { id: *id, reason: ExchangeRefusal::Busy };
-            return self.send(from, PeerMessage::Exchange(message), out);
+            let message = AntiEntropyMessage::Refused { id: *id, reason: SessionRefusal::Busy };
+            return self.send(from, PeerMessage::AntiEntropy(message), out);
         }
-        if let Exchange::SlotsCompared { epochs, .. } = &message {
-            self.adopt_reap_states(now, epochs, out);
+        if let AntiEntropyMessage::SlotsCompared { epochs, .. } = &message {
+            self.adopt_gc_states(now, epochs, out);
         }
         self.with_antientropy(now, out, |antientropy, membership, effects| {
             antientropy.handle(now.monotonic, from, message, membership, effects);
@@ -59,13 +65,13 @@ impl Node {
             match effect {
                 Effect::Send { to, mut message } => {
                     self.stamp(&mut message);
-                    self.send(to, PeerMessage::Exchange(message), out);
+                    self.send(to, PeerMessage::AntiEntropy(message), out);
                 }
                 Effect::Rebuilt { fenced, rebuilt } => {
                     self.notify_recovery(now, Event::Rebuilt { fenced, rebuilt }, out);
                 }
                 Effect::Disk { token, request } => {
-                    self.disk_tracker.ask(DiskPurpose::Exchange(token.0), request, out);
+                    self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
                 }
                 Effect::Merge { token, key, record, epoch } => {
                     // As with any record from another node, its timestamps advance the local clock.
@@ -73,10 +79,10 @@ impl Node {
                         self.writes.dots.observe(newest, now.wall);
                     }
                     let slot = Slot::of_key(&key);
-                    let age = RecordAge { read: epoch, committed: self.reap_table.newest(slot).committed };
+                    let age = RecordAge { read: epoch, committed: self.gc_table.newest(slot).committed };
                     let change = Change::Merge { record, own: self.writes.dots.actor(), age };
                     let request = DiskRequest::Update { slot, key, change };
-                    self.disk_tracker.ask(DiskPurpose::Exchange(token.0), request, out);
+                    self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);
                 }
             }
         }
@@ -85,18 +91,18 @@ impl Node {
 
     /// Fills in the GC epochs of an outgoing message. Its records were read in the same step, so the current
     /// epochs apply to them.
-    fn stamp(&self, message: &mut Exchange) {
+    fn stamp(&self, message: &mut AntiEntropyMessage) {
         match message {
-            Exchange::Records { items, .. } | Exchange::PulledRecords { items, .. } => {
+            AntiEntropyMessage::Records { items, .. } | AntiEntropyMessage::PulledRecords { items, .. } => {
                 for item in items {
-                    item.epoch = self.reap_table.durable(Slot::of_key(&item.key)).raised;
+                    item.epoch = self.gc_table.durable(Slot::of_key(&item.key)).raised;
                 }
             }
-            Exchange::SlotsCompared { epochs, .. } => {
+            AntiEntropyMessage::SlotsCompared { epochs, .. } => {
                 for (slot, state) in epochs.iter_mut() {
-                    *state = self.reap_table.durable(*slot);
+                    *state = self.gc_table.durable(*slot);
                 }
-                epochs.retain(|(_, state)| *state != ReapState::default());
+                epochs.retain(|(_, state)| *state != GcState::default());
             }
             _ => {}
         }

@@ -25,16 +25,16 @@ use starling_core::time::Now;
 /// The time when a test begins, in milliseconds. All operations started some time before.
 const BEGIN: u64 = 10_000_000;
 
-struct Owner {
+struct Replica {
     engine: Engine<MemoryStore>,
-    epochs: ReapTable,
-    reaper: Reaper,
+    epochs: GcTable,
+    collector: Collector,
     writing: Actor,
     obstacle: Option<Obstacle>,
     unsynced: Vec<(Lsn, u64)>,
 }
 
-type Act<'a> = Box<dyn FnOnce(&mut Reaper, &mut ReaperEnv<'_>) + 'a>;
+type Act<'a> = Box<dyn FnOnce(&mut Collector, &mut GcEnv<'_>) + 'a>;
 
 struct Up(Vec<NodeId>);
 
@@ -65,13 +65,13 @@ impl Peers for Up {
 }
 
 /// Three nodes that each store every slot.
-struct Owners {
-    owners: Vec<Owner>,
+struct ReplicaGroup {
+    replicas: Vec<Replica>,
     view: RingView,
     now: Moment,
     up: Up,
     /// Messages in flight: sender, receiver, message.
-    network: VecDeque<(usize, usize, Reap)>,
+    network: VecDeque<(usize, usize, GcMessage)>,
     available_at: Moment,
     clocks_agree: bool,
     /// The deletes of expired values, and the nodes that started them.
@@ -98,21 +98,21 @@ fn view() -> RingView {
     RingView::build(ClusterId(1), Replicas::default(), &entries).unwrap()
 }
 
-impl Owners {
-    fn new() -> Owners {
-        let owners = (1..=3).map(|id| {
+impl ReplicaGroup {
+    fn new() -> ReplicaGroup {
+        let replicas = (1..=3).map(|id| {
             let scan = Scanner::new(LogId(id)).finish();
-            Owner {
+            Replica {
                 engine: Engine::recover(MemoryStore::default(), scan).unwrap(),
-                epochs: ReapTable::default(),
-                reaper: Reaper::new(NodeId(id), &ReapConfig::default(), 0),
+                epochs: GcTable::default(),
+                collector: Collector::new(NodeId(id), &GcConfig::default(), 0),
                 writing: Actor(900 + id),
                 obstacle: None,
                 unsynced: Vec::new(),
             }
         });
-        Owners {
-            owners: owners.collect(),
+        ReplicaGroup {
+            replicas: replicas.collect(),
             view: view(),
             now: Moment(1_000_000),
             up: Up((1..=3).map(NodeId).collect()),
@@ -125,31 +125,31 @@ impl Owners {
     }
 
     /// The reason why a slot's next round has not started.
-    fn cause(&self, at: usize, slot: Slot) -> ReapCause {
-        self.owners[at].reaper.wait(slot, self.now).cause
+    fn cause(&self, at: usize, slot: Slot) -> GcCause {
+        self.replicas[at].collector.wait(slot, self.now).cause
     }
 
-    fn with(&mut self, at: usize, act: impl FnOnce(&mut Reaper, &mut ReaperEnv<'_>)) {
+    fn with(&mut self, at: usize, act: impl FnOnce(&mut Collector, &mut GcEnv<'_>)) {
         self.with_boxed(at, Box::new(act));
     }
 
     fn with_boxed(&mut self, at: usize, act: Act<'_>) {
         let mut effects = Vec::new();
-        let owner = &mut self.owners[at];
-        let obstacle = owner.obstacle.clone();
-        let mut env = ReaperEnv {
+        let replica = &mut self.replicas[at];
+        let obstacle = replica.obstacle.clone();
+        let mut env = GcEnv {
             now: self.now,
             node_time: WallTime(BEGIN + self.now.0 / 1_000),
             clocks_agree: self.clocks_agree,
             view: &self.view,
-            epochs: &mut owner.epochs,
+            epochs: &mut replica.epochs,
             peers: &self.up,
-            writing: owner.writing,
+            writing: replica.writing,
             available_at: self.available_at,
             obstacle: &|_| obstacle.clone(),
             out: &mut effects,
         };
-        act(&mut owner.reaper, &mut env);
+        act(&mut replica.collector, &mut env);
         for effect in effects {
             match effect {
                 Effect::Send { to, message } => self.network.push_back((at, to.0 as usize - 1, message)),
@@ -161,8 +161,8 @@ impl Owners {
                         *keys_max = 2;
                     }
                     match self.execute(at, request) {
-                        DiskReply::MetaApplied { lsn, .. } => self.owners[at].unsynced.push((lsn, token)),
-                        reply => self.with(at, |reaper, env| reaper.on_disk(token, reply, env)),
+                        DiskReply::MetaApplied { lsn, .. } => self.replicas[at].unsynced.push((lsn, token)),
+                        reply => self.with(at, |collector, env| collector.on_disk(token, reply, env)),
                     }
                 }
             }
@@ -171,47 +171,47 @@ impl Owners {
 
     fn execute(&mut self, at: usize, request: DiskRequest) -> DiskReply {
         let mut replies = Vec::new();
-        self.owners[at].engine.submit(Ticket(0), request, &mut replies).unwrap();
+        self.replicas[at].engine.submit(Ticket(0), request, &mut replies).unwrap();
         replies.remove(0)
     }
 
     fn sync(&mut self, at: usize) {
-        let engine = &mut self.owners[at].engine;
+        let engine = &mut self.replicas[at].engine;
         while let Some(group) = engine.take_group() {
             engine.synced(group.through(), &mut Vec::new());
         }
         let through = engine.synced_through();
-        let unsynced = &mut self.owners[at].unsynced;
+        let unsynced = &mut self.replicas[at].unsynced;
         let tokens: Vec<u64> = unsynced.extract_if(.., |(lsn, _)| *lsn <= through).map(|(_, t)| t).collect();
         for token in tokens {
-            self.with(at, |reaper, env| reaper.on_durable(token, env));
+            self.with(at, |collector, env| collector.on_durable(token, env));
         }
     }
 
     /// Syncs all logs and delivers the messages that `arrives` accepts, until the cluster is idle.
-    fn settle(&mut self, mut arrives: impl FnMut(usize, usize, &Reap) -> bool) {
+    fn settle(&mut self, mut arrives: impl FnMut(usize, usize, &GcMessage) -> bool) {
         loop {
             (0..3).for_each(|at| self.sync(at));
             let Some((from, to, message)) = self.network.pop_front() else { return };
             if arrives(from, to, &message) {
                 let from = NodeId(from as u64 + 1);
-                self.with(to, |reaper, env| reaper.handle(from, message, env));
+                self.with(to, |collector, env| collector.handle(from, message, env));
             }
         }
     }
 
     /// Advances the time and fires the timers that are due.
-    fn pass(&mut self, span: Duration, arrives: impl Fn(usize, usize, &Reap) -> bool) {
+    fn pass(&mut self, span: Duration, arrives: impl Fn(usize, usize, &GcMessage) -> bool) {
         let end = self.now + span;
         loop {
             self.settle(&arrives);
-            let due = self.owners.iter().map(|owner| owner.reaper.next_deadline()).min().unwrap();
+            let due = self.replicas.iter().map(|replica| replica.collector.next_deadline()).min().unwrap();
             if due > end {
                 self.now = end;
                 return;
             }
             self.now = self.now.max(due);
-            (0..3).for_each(|at| self.with(at, Reaper::tick));
+            (0..3).for_each(|at| self.with(at, Collector::tick));
         }
     }
 
@@ -220,7 +220,7 @@ impl Owners {
         let slot = Slot::of_key(key);
         let reply = self.execute(at, DiskRequest::Update { slot, key: key.clone(), change });
         if let DiskReply::Applied { applied: Applied::Changed { record, .. }, .. } = reply {
-            self.with(at, |reaper, env| reaper.note(slot, &record, env));
+            self.with(at, |collector, env| collector.note(slot, &record, env));
         }
     }
 
@@ -282,280 +282,284 @@ const LONG: Duration = Duration::from_secs(300);
 
 #[test]
 fn tombstone_held_by_all_replicas_is_removed_everywhere() {
-    let mut owners = Owners::new();
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
-    for owner in &owners.owners {
-        let state = owner.epochs.durable(Slot::of_key(&key()));
-        assert_eq!((state.raised, state.committed), (ReapEpoch(1), ReapEpoch(1)));
+    let mut replicas = ReplicaGroup::new();
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
+    for replica in &replicas.replicas {
+        let state = replica.epochs.durable(Slot::of_key(&key()));
+        assert_eq!((state.raised, state.committed), (GcEpoch(1), GcEpoch(1)));
         assert!(state.forgotten.0 > BEGIN - 100_000);
     }
-    let driver = owners.driver(&key());
-    let counts = owners.owners[driver].reaper.counts();
-    assert_eq!((counts.rounds, counts.agreed, counts.reaped), (1, 1, 1));
-    assert_eq!(owners.owners[driver].reaper.waiting(&owners.view, &owners.up), 0);
+    let driver = replicas.driver(&key());
+    let counts = replicas.replicas[driver].collector.counts();
+    assert_eq!((counts.rounds, counts.agreed, counts.collected), (1, 1, 1));
+    assert_eq!(replicas.replicas[driver].collector.waiting(&replicas.view, &replicas.up), 0);
 }
 
 #[test]
 fn replica_that_misses_the_commit_still_counts_the_operations_as_forgotten() {
-    let mut owners = Owners::new();
-    let (slot, lagging) = (Slot::of_key(&key()), (owners.driver(&key()) + 1) % 3);
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    owners.pass(LONG, |_, to, message| to != lagging || !matches!(message, Reap::Commit { .. }));
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 1);
-    let (epochs, now) = (&owners.owners[lagging].epochs, owners.now);
-    assert_eq!(epochs.newest(slot).committed, ReapEpoch::default());
+    let mut replicas = ReplicaGroup::new();
+    let (slot, lagging) = (Slot::of_key(&key()), (replicas.driver(&key()) + 1) % 3);
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    replicas.pass(LONG, |_, to, message| to != lagging || !matches!(message, GcMessage::Commit { .. }));
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 1);
+    let (epochs, now) = (&replicas.replicas[lagging].epochs, replicas.now);
+    assert_eq!(epochs.newest(slot).committed, GcEpoch::default());
     assert!(epochs.forgotten_before(slot, now, WallTime(BEGIN + now.0 / 1_000)).0 > BEGIN - 100_000);
 }
 
 #[test]
 fn dropping_marks_from_the_future_forgets_no_current_operation() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let ahead = write(&Record::default(), 7, Some("v"), BEGIN + 3_600_000);
-    (0..3).for_each(|at| owners.store(at, &key(), &ahead));
-    owners.pass(Duration::from_secs(1), |_, _, _| true);
-    assert_eq!(owners.held(&key()).iter().flatten().filter(|held| held.operations().is_empty()).count(), 3);
-    let (now, time) = (owners.now, WallTime(BEGIN + owners.now.0 / 1_000));
-    let forgotten = owners.owners[0].epochs.forgotten_before(Slot::of_key(&key()), now, time);
+    (0..3).for_each(|at| replicas.store(at, &key(), &ahead));
+    replicas.pass(Duration::from_secs(1), |_, _, _| true);
+    assert_eq!(replicas.held(&key()).iter().flatten().filter(|held| held.operations().is_empty()).count(), 3);
+    let (now, time) = (replicas.now, WallTime(BEGIN + replicas.now.0 / 1_000));
+    let forgotten = replicas.replicas[0].epochs.forgotten_before(Slot::of_key(&key()), now, time);
     assert!(forgotten < time.minus(OPERATION_LIFETIME), "{forgotten:?}");
 }
 
 #[test]
 fn register_is_closed_only_after_its_last_ballot_has_completed() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let ballot = Ballot { round: Timestamp::at(WallTime(BEGIN - 100_000)).0, actor: Actor(7) };
-    let promise = Record::promise(ballot, ReapEpoch::default());
-    (0..3).for_each(|at| owners.store(at, &key(), &promise));
-    owners.pass(Duration::from_secs(30), |_, _, _| true);
-    assert_eq!(owners.held(&key()), vec![Some(promise.clone()); 3], "the proposal may still arrive");
-    assert_eq!(owners.unsettled, [key()]);
+    let promise = Record::promise(ballot, GcEpoch::default());
+    (0..3).for_each(|at| replicas.store(at, &key(), &promise));
+    replicas.pass(Duration::from_secs(30), |_, _, _| true);
+    assert_eq!(replicas.held(&key()), vec![Some(promise.clone()); 3], "the proposal may still arrive");
+    assert_eq!(replicas.unsettled, [key()]);
 
     let (state, _) = promise.next_state(ballot, None, WallTime(BEGIN));
-    (0..3).for_each(|at| owners.store(at, &key(), &state));
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
+    (0..3).for_each(|at| replicas.store(at, &key(), &state));
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
 }
 
 #[test]
 fn values_and_partly_replicated_tombstones_are_kept() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let (value, other) = (Bytes::from_static(b"a value"), Bytes::from_static(b"another"));
     let live = write(&Record::default(), 7, Some("v"), BEGIN - 100_000);
-    (0..3).for_each(|at| owners.store(at, &value, &live));
-    (0..2).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    (0..3).for_each(|at| replicas.store(at, &value, &live));
+    (0..2).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
     let newer = write(&tombstone(BEGIN - 100_000), 9, None, BEGIN - 90_000);
-    (0..3).for_each(|at| owners.store(at, &other, &tombstone(BEGIN - 100_000)));
-    owners.store(0, &other, &newer);
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&value), vec![Some(live); 3]);
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 2);
-    assert_eq!(owners.held(&other).iter().flatten().count(), 3);
-    let driver = owners.driver(&other);
-    assert_eq!(owners.cause(driver, Slot::of_key(&other)), ReapCause::Unequal);
+    (0..3).for_each(|at| replicas.store(at, &other, &tombstone(BEGIN - 100_000)));
+    replicas.store(0, &other, &newer);
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&value), vec![Some(live); 3]);
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 2);
+    assert_eq!(replicas.held(&other).iter().flatten().count(), 3);
+    let driver = replicas.driver(&other);
+    assert_eq!(replicas.cause(driver, Slot::of_key(&other)), GcCause::Unequal);
     // The replicas converge, and then the tombstone is removed.
-    (0..3).for_each(|at| owners.store(at, &other, &newer));
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&other), [None, None, None]);
+    (0..3).for_each(|at| replicas.store(at, &other, &newer));
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&other), [None, None, None]);
 }
 
 #[test]
 fn round_waits_for_unreachable_replicas_hints_and_recent_operations() {
-    let mut owners = Owners::new();
-    let driver = owners.driver(&key());
-    owners.up.0.retain(|node| *node == NodeId(driver as u64 + 1));
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    owners.pass(LONG, |_, _, _| true);
+    let mut replicas = ReplicaGroup::new();
+    let driver = replicas.driver(&key());
+    replicas.up.0.retain(|node| *node == NodeId(driver as u64 + 1));
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    replicas.pass(LONG, |_, _, _| true);
     let slot = Slot::of_key(&key());
-    assert!(matches!(owners.cause(driver, slot), ReapCause::Unreachable(_)));
-    owners.up = Up((1..=3).map(NodeId).collect());
+    assert!(matches!(replicas.cause(driver, slot), GcCause::Unreachable(_)));
+    replicas.up = Up((1..=3).map(NodeId).collect());
     let other = (driver + 1) % 3;
     let hints = Obstacle::Hints(vec![NodeId(9)]);
-    owners.owners[other].obstacle = Some(hints.clone());
-    owners.pass(LONG, |_, _, _| true);
+    replicas.replicas[other].obstacle = Some(hints.clone());
+    replicas.pass(LONG, |_, _, _| true);
     let by = NodeId(other as u64 + 1);
-    assert_eq!(owners.cause(driver, slot), ReapCause::Declined(by, hints));
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 3);
-    owners.owners[other].obstacle = None;
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
+    assert_eq!(replicas.cause(driver, slot), GcCause::Declined(by, hints));
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 3);
+    replicas.replicas[other].obstacle = None;
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
 
     // The operation is recent: the client may retry it for another minute.
-    let young = tombstone(BEGIN + owners.now.0 / 1_000);
-    (0..3).for_each(|at| owners.store(at, &key(), &young));
-    owners.pass(OPERATION_LIFETIME - Duration::from_secs(1), |_, _, _| true);
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 3);
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
+    let young = tombstone(BEGIN + replicas.now.0 / 1_000);
+    (0..3).for_each(|at| replicas.store(at, &key(), &young));
+    replicas.pass(OPERATION_LIFETIME - Duration::from_secs(1), |_, _, _| true);
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 3);
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
 }
 
 #[test]
 fn record_written_after_the_comparison_is_kept() {
-    let mut owners = Owners::new();
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    let writer = (owners.driver(&key()) + 1) % 3;
+    let mut replicas = ReplicaGroup::new();
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    let writer = (replicas.driver(&key()) + 1) % 3;
     let again = write(&tombstone(BEGIN - 100_000), 9, Some("again"), BEGIN);
     // All replicas agree, but one of them accepts a write before the commit arrives.
     let mut network = Vec::new();
-    let due = owners.owners.iter().map(|owner| owner.reaper.next_deadline()).min().unwrap();
-    owners.now = owners.now.max(due);
-    (0..3).for_each(|at| owners.with(at, Reaper::tick));
-    owners.settle(|from, to, message| {
-        let is_commit = matches!(message, Reap::Commit { .. });
+    let due = replicas.replicas.iter().map(|replica| replica.collector.next_deadline()).min().unwrap();
+    replicas.now = replicas.now.max(due);
+    (0..3).for_each(|at| replicas.with(at, Collector::tick));
+    replicas.settle(|from, to, message| {
+        let is_commit = matches!(message, GcMessage::Commit { .. });
         if is_commit {
             network.push((from, to, message.clone()));
         }
         !is_commit
     });
     assert_eq!(network.len(), 2);
-    owners.store(writer, &key(), &again);
-    owners.network.extend(network);
-    owners.settle(|_, _, _| true);
-    assert_eq!(owners.held(&key())[writer], Some(again));
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 1);
+    replicas.store(writer, &key(), &again);
+    replicas.network.extend(network);
+    replicas.settle(|_, _, _| true);
+    assert_eq!(replicas.held(&key())[writer], Some(again));
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 1);
 }
 
 #[test]
 fn lost_messages_only_delay_a_round() {
-    let mut owners = Owners::new();
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    let mut replicas = ReplicaGroup::new();
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
     let first = std::cell::Cell::new(0);
-    owners.pass(Duration::from_secs(1), |_, _, message| {
-        let is_agreed = matches!(message, Reap::Agreed { .. });
+    replicas.pass(Duration::from_secs(1), |_, _, message| {
+        let is_agreed = matches!(message, GcMessage::Agreed { .. });
         first.set(first.get() + usize::from(is_agreed));
         !is_agreed
     });
     assert!(first.get() > 0);
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 3);
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 3);
     // The next round needs a higher epoch. Its commit is lost once.
     let lost = std::cell::Cell::new(0);
-    owners.pass(LONG, |_, _, message| {
-        let is_commit = matches!(message, Reap::Commit { .. });
+    replicas.pass(LONG, |_, _, message| {
+        let is_commit = matches!(message, GcMessage::Commit { .. });
         lost.set(lost.get() + usize::from(is_commit));
         !is_commit || lost.get() > 2
     });
     assert!(lost.get() > 2);
-    assert_eq!(owners.held(&key()), [None, None, None]);
-    let committed = owners.owners.iter().map(|owner| owner.epochs.durable(Slot::of_key(&key())).committed);
-    assert!(committed.into_iter().all(|epoch| epoch == ReapEpoch(2)));
+    assert_eq!(replicas.held(&key()), [None, None, None]);
+    let committed =
+        replicas.replicas.iter().map(|replica| replica.epochs.durable(Slot::of_key(&key())).committed);
+    assert!(committed.into_iter().all(|epoch| epoch == GcEpoch(2)));
 }
 
 #[test]
 fn agreement_is_sent_once_durable_and_a_repeated_proposal_changes_nothing() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let slot = Slot::of_key(&key());
     let record = tombstone(BEGIN - 100_000);
-    (0..3).for_each(|at| owners.store(at, &key(), &record));
-    let driver = owners.driver(&key());
+    (0..3).for_each(|at| replicas.store(at, &key(), &record));
+    let driver = replicas.driver(&key());
     let other = (driver + 1) % 3;
-    let digest = owners.view.slot(slot).digest;
+    let digest = replicas.view.slot(slot).digest;
     let keys = vec![(key(), record.hash(&key()))];
-    let (epoch, proposal) = (ReapEpoch(3), 77);
-    let propose = Reap::Propose { slot, digest, epoch, proposal, keys };
+    let (epoch, proposal) = (GcEpoch(3), 77);
+    let propose = GcMessage::Propose { slot, digest, epoch, proposal, keys };
     let from = NodeId(driver as u64 + 1);
-    owners.with(other, |reaper, env| reaper.handle(from, propose.clone(), env));
-    assert!(owners.network.is_empty());
-    owners.with(other, |reaper, env| reaper.handle(from, propose.clone(), env));
-    let declined = Reap::Declined { slot, epoch, proposal, why: Obstacle::Raised(epoch) };
-    assert_eq!(owners.network.pop_front(), Some((other, driver, declined)));
-    owners.sync(other);
+    replicas.with(other, |collector, env| collector.handle(from, propose.clone(), env));
+    assert!(replicas.network.is_empty());
+    replicas.with(other, |collector, env| collector.handle(from, propose.clone(), env));
+    let declined = GcMessage::Declined { slot, epoch, proposal, why: Obstacle::Raised(epoch) };
+    assert_eq!(replicas.network.pop_front(), Some((other, driver, declined)));
+    replicas.sync(other);
     let writing = Actor(901 + other as u64);
-    let agreed = Reap::Agreed { slot, epoch, proposal, equal: vec![true], writing };
-    assert_eq!(owners.network.pop_front(), Some((other, driver, agreed)));
+    let agreed = GcMessage::Agreed { slot, epoch, proposal, equal: vec![true], writing };
+    assert_eq!(replicas.network.pop_front(), Some((other, driver, agreed)));
     // After a restart the node refuses an older round.
-    owners.owners[other].epochs = ReapTable::parse(owners.owners[other].engine.meta(), Moment(0)).unwrap();
-    owners.with(other, |reaper, env| reaper.handle(from, propose, env));
-    assert!(matches!(owners.network.pop_front(), Some((_, _, Reap::Declined { .. }))));
+    replicas.replicas[other].epochs =
+        GcTable::parse(replicas.replicas[other].engine.meta(), Moment(0)).unwrap();
+    replicas.with(other, |collector, env| collector.handle(from, propose, env));
+    assert!(matches!(replicas.network.pop_front(), Some((_, _, GcMessage::Declined { .. }))));
     // A replica that did not agree to a round does not execute it.
-    let commit = Reap::Commit {
+    let commit = GcMessage::Commit {
         slot,
         digest,
-        epoch: ReapEpoch(9),
+        epoch: GcEpoch(9),
         removed: vec![(key(), record.hash(&key()))],
         compacted: Vec::new(),
         writing: Vec::new(),
         marks_before: WallTime(BEGIN),
     };
-    owners.with(other, |reaper, env| reaper.handle(from, commit, env));
-    assert_eq!(owners.held(&key())[other], Some(record));
+    replicas.with(other, |collector, env| collector.handle(from, commit, env));
+    assert_eq!(replicas.held(&key())[other], Some(record));
 }
 
 /// After a crash, a driver must not reuse an epoch that another replica has agreed to. If it did, that
 /// replica's old reply would count for the new proposal, which lists different keys.
 #[test]
 fn proposal_is_sent_once_durable_and_replies_to_older_proposals_are_ignored() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let slot = Slot::of_key(&key());
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    let driver = owners.driver(&key());
-    owners.with(driver, Reaper::tick);
-    assert!(owners.network.is_empty(), "its own epoch is not durable yet");
-    owners.sync(driver);
-    let sent: Vec<_> = owners.network.drain(..).collect();
-    let [(_, _, Reap::Propose { epoch, proposal, .. }), (_, _, Reap::Propose { .. })] = &sent[..] else {
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    let driver = replicas.driver(&key());
+    replicas.with(driver, Collector::tick);
+    assert!(replicas.network.is_empty(), "its own epoch is not durable yet");
+    replicas.sync(driver);
+    let sent: Vec<_> = replicas.network.drain(..).collect();
+    let [(_, _, GcMessage::Propose { epoch, proposal, .. }), (_, _, GcMessage::Propose { .. })] = &sent[..]
+    else {
         panic!("{sent:?}")
     };
     for at in (0..3).filter(|at| *at != driver) {
         let writing = Actor(901 + at as u64);
-        let old = Reap::Agreed { slot, epoch: *epoch, proposal: proposal ^ 1, equal: vec![true], writing };
-        owners.with(driver, |reaper, env| reaper.handle(NodeId(at as u64 + 1), old, env));
+        let old =
+            GcMessage::Agreed { slot, epoch: *epoch, proposal: proposal ^ 1, equal: vec![true], writing };
+        replicas.with(driver, |collector, env| collector.handle(NodeId(at as u64 + 1), old, env));
     }
-    assert!(owners.network.is_empty(), "those replies belong to another request");
-    owners.network.extend(sent);
-    owners.settle(|_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
+    assert!(replicas.network.is_empty(), "those replies belong to another request");
+    replicas.network.extend(sent);
+    replicas.settle(|_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
 }
 
 #[test]
 fn round_waits_for_the_repair_budget() {
-    let mut owners = Owners::new();
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    owners.available_at = owners.now + LONG;
-    owners.pass(LONG - Duration::from_secs(1), |_, _, _| true);
-    assert_eq!(owners.held(&key()).iter().flatten().count(), 3);
-    owners.pass(LONG, |_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
+    let mut replicas = ReplicaGroup::new();
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    replicas.available_at = replicas.now + LONG;
+    replicas.pass(LONG - Duration::from_secs(1), |_, _, _| true);
+    assert_eq!(replicas.held(&key()).iter().flatten().count(), 3);
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
 }
 
 #[test]
 fn long_context_loses_the_entries_of_former_actors() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let mut record = Record::default();
     for actor in 1..=40 {
         record = write(&record, actor, Some("v"), BEGIN - 200_000 + actor);
     }
     record = write(&record, 902, Some("last"), BEGIN - 100_000);
     assert_eq!(record.context().len(), 41);
-    (0..3).for_each(|at| owners.store(at, &key(), &record));
-    owners.pass(LONG, |_, _, _| true);
-    let held = owners.held(&key());
+    (0..3).for_each(|at| replicas.store(at, &key(), &record));
+    replicas.pass(LONG, |_, _, _| true);
+    let held = replicas.held(&key());
     let compacted = held[0].clone().unwrap();
     assert_eq!(held, vec![Some(compacted.clone()); 3]);
     assert_eq!((compacted.context().len(), compacted.operations().len()), (1, 0));
-    assert_eq!((compacted.values(), compacted.epoch()), (record.values(), ReapEpoch(1)));
+    assert_eq!((compacted.values(), compacted.epoch()), (record.values(), GcEpoch(1)));
     // A record that was read before the round is refused; one that was read after it is merged.
     let merge = |read| Change::Merge {
         record: record.clone(),
         own: Actor(0),
-        age: RecordAge { read: ReapEpoch(read), committed: ReapEpoch(1) },
+        age: RecordAge { read: GcEpoch(read), committed: GcEpoch(1) },
     };
     let apply = |read| Record::apply(&merge(read), Some(&compacted));
-    assert_eq!(apply(0), Applied::Refused(starling_core::causality::Refusal::Reaped));
+    assert_eq!(apply(0), Applied::Refused(starling_core::causality::Refusal::Collected));
     assert!(matches!(apply(1), Applied::Changed { .. }));
 }
 
 #[test]
 fn long_context_is_compacted_while_its_key_is_written() {
     for expires in [None, Some(WallTime(BEGIN + 3_600_000))] {
-        let mut owners = Owners::new();
+        let mut replicas = ReplicaGroup::new();
         let mut record = Record::default();
         for actor in 1..=40 {
             record = write(&record, actor, Some("v"), BEGIN - 200_000 + actor);
         }
         record = write_until(&record, 902, Some("just now"), BEGIN, expires);
-        (0..3).for_each(|at| owners.store(at, &key(), &record));
-        owners.pass(Duration::from_secs(1), |_, _, _| true);
-        let held = owners.held(&key());
+        (0..3).for_each(|at| replicas.store(at, &key(), &record));
+        replicas.pass(Duration::from_secs(1), |_, _, _| true);
+        let held = replicas.held(&key());
         assert_eq!(held.iter().flatten().map(|record| record.context().len()).collect::<Vec<_>>(), [1; 3]);
         // The marks that deduplicate recent retries are kept.
         assert!(held.iter().flatten().all(|record| record.operations().len() == 1));
@@ -564,35 +568,35 @@ fn long_context_is_compacted_while_its_key_is_written() {
 
 #[test]
 fn value_with_a_long_ttl_does_not_delay_tombstone_gc_in_its_slot() {
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     let slot = Slot::of_key(&key());
     let mut others = (0_u64..).map(|number| Bytes::from(number.to_be_bytes().to_vec()));
     let other = others.find(|other| Slot::of_key(other) == slot).unwrap();
     let session = write_until(&Record::default(), 7, Some("v"), BEGIN, Some(WallTime(BEGIN + 3_600_000)));
-    (0..3).for_each(|at| owners.store(at, &other, &session));
-    (0..3).for_each(|at| owners.store(at, &key(), &tombstone(BEGIN - 100_000)));
-    owners.pass(Duration::from_secs(1), |_, _, _| true);
-    assert_eq!(owners.held(&key()), [None, None, None]);
-    assert_eq!(owners.held(&other), vec![Some(session); 3]);
+    (0..3).for_each(|at| replicas.store(at, &other, &session));
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    replicas.pass(Duration::from_secs(1), |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
+    assert_eq!(replicas.held(&other), vec![Some(session); 3]);
 }
 
 #[test]
 fn driver_that_restarts_often_still_removes_old_tombstones() {
     let mut rng = starling_core::rng::Rng::from_number(2);
-    let mut owners = Owners::new();
+    let mut replicas = ReplicaGroup::new();
     // Pick one of the last slots, which the driver would never reach if every sweep started at the first.
     let names = (0..).map(|number: u64| Bytes::from(number.to_be_bytes().to_vec()));
     let key = names.into_iter().find(|key| Slot::of_key(key).get() > 16_000).unwrap();
-    (0..3).for_each(|at| owners.store(at, &key, &tombstone(BEGIN - 100_000)));
-    let driver = owners.driver(&key);
+    (0..3).for_each(|at| replicas.store(at, &key, &tombstone(BEGIN - 100_000)));
+    let driver = replicas.driver(&key);
     let mut lives = 0;
-    while owners.held(&key).iter().flatten().count() > 0 {
+    while replicas.held(&key).iter().flatten().count() > 0 {
         lives += 1;
         assert!(lives < 100, "the tombstone was never garbage-collected");
-        let reaper = Reaper::new(NodeId(driver as u64 + 1), &ReapConfig::default(), rng.bits());
-        owners.owners[driver].reaper = reaper;
-        owners.with(driver, |reaper, env| reaper.begin(env.now));
-        owners.pass(Duration::from_secs(30), |_, _, _| true);
+        let collector = Collector::new(NodeId(driver as u64 + 1), &GcConfig::default(), rng.bits());
+        replicas.replicas[driver].collector = collector;
+        replicas.with(driver, |collector, env| collector.begin(env.now));
+        replicas.pass(Duration::from_secs(30), |_, _, _| true);
     }
-    assert_eq!(owners.held(&key), [None, None, None]);
+    assert_eq!(replicas.held(&key), [None, None, None]);
 }

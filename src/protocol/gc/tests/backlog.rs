@@ -1,0 +1,80 @@
+//! Tests of slots in which GC is blocked.
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Stores a value that expires in 10 s on all replicas. Returns it, and the replicas in the ring's order.
+fn with_expiring_value() -> (ReplicaGroup, Record, Vec<usize>) {
+    let mut replicas = ReplicaGroup::new();
+    let record = write_until(&Record::default(), 7, Some("v"), BEGIN, Some(WallTime(BEGIN + 11_000)));
+    (0..3).for_each(|at| replicas.store(at, &key(), &record));
+    let read_set = replicas.view.slot(Slot::of_key(&key())).read_set();
+    let order = read_set.iter().map(|node| node.0 as usize - 1).collect();
+    (replicas, record, order)
+}
+
+fn take_down(replicas: &mut ReplicaGroup, at: usize) {
+    replicas.up.0.retain(|node| node.0 != at as u64 + 1);
+    replicas.replicas[at].collector.halt();
+}
+
+#[test]
+fn first_reachable_replica_deletes_an_expired_value_after_the_grace_period() {
+    for (down, deleter) in [(0, 1), (1, 0), (2, 0)] {
+        let (mut replicas, record, order) = with_expiring_value();
+        take_down(&mut replicas, order[down]);
+        replicas.pass(SECOND * 71, |_, _, _| true);
+        assert_eq!(replicas.deletes, []);
+        replicas.pass(SECOND * 2, |_, _, _| true);
+        assert_eq!(replicas.deletes, [(order[deleter], key(), record.context().clone())]);
+    }
+}
+
+#[test]
+fn nothing_is_deleted_while_gc_works() {
+    let (mut replicas, ..) = with_expiring_value();
+    let waiting =
+        replicas.replicas.iter().map(|replica| replica.collector.waiting(&replicas.view, &replicas.up));
+    assert_eq!(waiting.sum::<usize>(), 1, "only the driver reports the slot");
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!((replicas.held(&key()), replicas.deletes), (vec![None; 3], vec![]));
+}
+
+#[test]
+fn delete_waits_until_a_majority_of_the_clocks_agree_and_is_repeated_until_it_succeeds() {
+    let (mut replicas, _, order) = with_expiring_value();
+    take_down(&mut replicas, order[2]);
+    replicas.clocks_agree = false;
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.deletes, []);
+    replicas.clocks_agree = true;
+    replicas.pass(SECOND * 126, |_, _, _| true);
+    assert_eq!(replicas.deletes.len(), 2);
+}
+
+#[test]
+fn expired_value_with_a_permanent_sibling_is_not_deleted() {
+    let (mut replicas, _, order) = with_expiring_value();
+    take_down(&mut replicas, order[2]);
+    replicas.store(order[0], &key(), &write(&Record::default(), 8, Some("stays"), BEGIN));
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!(replicas.deletes, []);
+}
+
+#[test]
+fn tombstones_are_counted_until_gc_resumes() {
+    let (mut replicas, record, order) = with_expiring_value();
+    let count = |replicas: &ReplicaGroup| replicas.replicas[order[0]].collector.blocked_tombstones();
+    let all = replicas.up.0.clone();
+    take_down(&mut replicas, order[2]);
+    replicas.pass(SECOND * 80, |_, _, _| true);
+    assert_eq!(count(&replicas), 0);
+    (0..3).for_each(|at| replicas.store(at, &key(), &write(&record, 8, None, BEGIN + 80_000)));
+    assert_eq!(count(&replicas), 1);
+    replicas.pass(LONG, |_, _, _| true);
+    assert_eq!((count(&replicas), replicas.deletes.len()), (1, 1));
+    replicas.up.0 = all;
+    replicas.pass(SECOND * 2, |_, _, _| true);
+    assert_eq!((count(&replicas), replicas.held(&key())), (0, vec![None; 3]));
+}
