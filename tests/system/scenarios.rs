@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use starling::check::scenario::Scenario;
+use starling::check::scenario::{RENAMED, Scenario};
 use starling::sim::{Recording, run_scenario};
 
 use crate::program::Place;
@@ -100,6 +100,16 @@ fn every_golden_trace_has_a_scenario() {
     let files = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     for path in files.filter(|path| path.extension().is_some_and(|extension| extension == "trace")) {
         assert!(path.with_extension("scenario").exists(), "{} has no scenario", path.display());
+    }
+}
+
+#[test]
+fn renamed_scenarios_run_under_their_former_names() {
+    let place = Place::new();
+    for (former, name) in RENAMED {
+        let path = folder().join(former).with_extension("scenario");
+        let ran = place.run(&["sim", "--scenario", path.to_str().unwrap()]).ok();
+        assert_eq!(ran.out, std::fs::read_to_string(folder().join(name).with_extension("trace")).unwrap());
     }
 }
 

@@ -25,6 +25,7 @@ mod encoding;
 pub mod expectation;
 pub mod link_faults;
 pub mod parse;
+mod renamed;
 pub mod report_text;
 pub mod requests;
 pub mod run;
@@ -34,6 +35,7 @@ pub mod zones;
 
 pub use encoding::decode;
 pub use parse::ScenarioError;
+pub use renamed::RENAMED;
 pub use run::{Outcome, run_on};
 pub use script::Scenario;
 pub use target::{ScenarioTarget, TargetKind};

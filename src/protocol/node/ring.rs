@@ -63,7 +63,7 @@ impl Node {
         self.synchronisation.note_copying(now.monotonic, self.antientropy.unsynchronised(), received);
         let mut entries: Vec<_> = gained.into_iter().collect();
         if let Some(ring) = self.ring.current() {
-            // Hints that this node holds for a gained slot become its own records (`hint_of_a_new_owner`).
+            // Hints that this node holds for a gained slot become its own records (`hint_of_a_new_replica`).
             entries.extend(self.handoff.on_ring_change(own, ring, &view, before));
         }
         if !entries.is_empty() {

@@ -76,7 +76,7 @@ impl Synchronisation {
         let is_saving = self.being_saved.take().is_some();
         let before = self.gained.clone();
         // Some slots may be left over from an earlier change that ended while this node was unreachable. They must
-        // still be copied, even if another change has begun (`owner_misses_two_changes`).
+        // still be copied, even if another change has begun (`replica_misses_two_changes`).
         self.gained.intersect(&view.replicated_slots(own));
         let changed = view.changed_slots() & &view.next_slots(own);
         let gained = changed.clone() - &view.ring().slots_of(own);

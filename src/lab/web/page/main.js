@@ -42,7 +42,8 @@ async function route() {
   cancel();
   const { lessons, scenarios } = await loadCatalog();
   const [name, seed] = [query.get("lesson") ?? query.get("scenario"), query.get("seed")];
-  const entry = (query.has("lesson") ? lessons : scenarios).find((entry) => entry.name === name);
+  const entries = query.has("lesson") ? lessons : scenarios;
+  const entry = entries.find((entry) => name && [entry.name, entry.former_name].includes(name));
   if (entry) return openTour(entry, Math.trunc(Number(query.get("step"))) || 0);
   if (seed) return openSeed(seed);
   const isWelcome = !query.has("experiment");
