@@ -10,6 +10,11 @@
 //! DIR/reset    the secret for resetting connections to the previous process (`starling_server::reset_secret`)
 //! ```
 
+pub(crate) mod files;
+pub(crate) mod os;
+pub(crate) mod space;
+pub(crate) mod stores;
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -22,10 +27,10 @@ use starling_protocol::storage::store::StoreError;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::sync_folder;
-use super::stores::CORRUPT_PREFIX;
+use self::files::sync_folder;
+use self::stores::CORRUPT_PREFIX;
 
-/// The data directory format that this release writes. Earlier ones are [migrated](super::migration).
+/// The data directory format that this release writes. Earlier ones are [migrated](super::startup::migration).
 pub(super) const FORMAT: u32 = 10;
 
 /// How long startup waits for another process to release the directory.
@@ -152,7 +157,7 @@ impl OpenError {
 
 /// Whether the error indicates a failing disk or a corrupt file system.
 fn is_medium_error(error: &io::Error) -> bool {
-    super::os::MEDIUM_ERRORS.iter().any(|errno| error.raw_os_error() == Some(*errno as i32))
+    super::directory::os::MEDIUM_ERRORS.iter().any(|errno| error.raw_os_error() == Some(*errno as i32))
 }
 
 impl From<RecoverError> for OpenError {

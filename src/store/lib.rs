@@ -18,33 +18,25 @@
 //! The store thread also checks the store against the slot checksums in the log (`Sums`: each slot's record
 //! count and the sum of its record hashes). It first checks the hashes in sled (*verification*), then cycles
 //! slowly through the values (*scrub*).
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `startup` | opens the log and the store, after a migration or salvage if necessary |
+//! | `directory` | the data directory: its lock, format, stores and free space |
+//! | `log` | the write-ahead log |
+//! | `records` | the store: each record's header in sled, and its values in the value log |
+//! | `sled` | everything that depends on sled, including a reader for its files |
+//! | `store_thread` | flushes, checkpoints, scrub and compaction |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
-mod blocks;
-mod checkpoint_schedule;
-mod compaction;
 mod directory;
-mod files;
 mod log;
-mod migration;
-mod opening;
 mod options;
-mod os;
-mod salvage;
-mod scrub;
-mod segment_file;
+mod records;
 mod sled;
-mod sled_files;
-mod sled_store;
-mod space;
-mod start;
-mod store_jobs;
+mod startup;
 mod store_thread;
-mod stores;
-mod usage;
-mod value_log;
-mod warm_up;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -64,18 +56,18 @@ use starling_protocol::storage::sums::Sums;
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 use thiserror::Error;
 
-use self::checkpoint_schedule::CheckpointSchedule;
-use self::compaction::schedule::CompactionSchedule;
-use self::compaction::{Progress, Target};
+use self::directory::files::disk_usage;
+use self::directory::space::FreeSpace;
 use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
-use self::files::disk_usage;
 pub use self::options::DiskOptions;
-use self::scrub::Scrub;
-use self::sled_store::SledStore;
-use self::space::FreeSpace;
+use self::records::SledStore;
+use self::records::usage::StoreSize;
+use self::store_thread::checkpoint_schedule::CheckpointSchedule;
+use self::store_thread::compaction::schedule::CompactionSchedule;
+use self::store_thread::compaction::{Progress, Target};
+use self::store_thread::scrub::Scrub;
 use self::store_thread::{Comparison, JobResult, StoreJob};
-use self::usage::StoreSize;
 use self::worker::{Event, Worker, WriterJob};
 
 /// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.

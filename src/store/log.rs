@@ -17,6 +17,8 @@
 //! segment to recycle as a spare, the log prepares a new file between groups, and grows it to match the used
 //! length of the current segment. The new spare needs no sync until it becomes a segment.
 
+pub(crate) mod segment_file;
+
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,9 +26,9 @@ use std::path::{Path, PathBuf};
 use starling_core::id::Lsn;
 use starling_protocol::storage::log::{Group, LogId, Scan, Scanner, SegmentName};
 
+use self::segment_file::{FILL_BYTES, SegmentFile};
 use super::OpenError;
-use super::files::{rewrite_file, sync_folder};
-use super::segment_file::{FILL_BYTES, SegmentFile};
+use super::directory::files::{rewrite_file, sync_folder};
 
 /// How far ahead of the log's end the idle writer keeps the segment zero-filled.
 const FILL_AHEAD_BYTES: u64 = 4 << 20;

@@ -10,11 +10,13 @@
 //!   call sled again, and we leak the database.
 //! * Concurrent `flush_async` calls deadlock, and batches cost more than inserts. Neither is used.
 //! * A truncated file opens without an error but is missing keys. Only verifying the contents detects that;
-//!   see the [scrub](crate::scrub).
+//!   see the [scrub](crate::store_thread::scrub).
 
+pub(crate) mod blocks;
 mod cleaning;
 mod compression;
 mod durability;
+pub(crate) mod files;
 mod tree;
 
 use std::fs::{self, File};
@@ -31,12 +33,12 @@ use sled::{Config, Db};
 use starling_core::id::Lsn;
 use starling_protocol::storage::store::StoreError;
 
+use self::blocks::{BlockMap, Change};
 use self::durability::DatabaseSync;
 use self::tree::BlockTree;
 use super::OpenError;
-use super::blocks::{self, BlockMap, Change};
-use super::files::{files_in, sync_folder};
-use super::opening::database_bytes;
+use super::directory::files::{files_in, sync_folder};
+use super::startup::opening::database_bytes;
 
 /// A block is split when it exceeds this size before compression. Larger blocks save memory, but every update
 /// rewrites its whole block, and every cache miss reads a page of up to 16 blocks.

@@ -1,6 +1,11 @@
 //! The store thread. It flushes the memtable in batches, makes checkpoints, verifies the store against the
 //! slot checksums in the log, and compacts it. No other thread writes to the store while it has a job.
 
+pub(crate) mod checkpoint_schedule;
+pub(crate) mod compaction;
+pub(crate) mod jobs;
+pub(crate) mod scrub;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
@@ -14,11 +19,11 @@ use starling_protocol::storage::engine::{Depth, FlushBatch};
 use starling_protocol::storage::store::{Store, StoreError};
 use starling_protocol::storage::sums::Sums;
 
-use super::compaction::database::DatabaseCompactor;
-use super::compaction::values::ValueCompaction;
-use super::compaction::{Progress, Target};
-use super::sled_store::{SledStore, store_key};
-use super::usage::Usage;
+use self::compaction::database::DatabaseCompactor;
+use self::compaction::values::ValueCompaction;
+use self::compaction::{Progress, Target};
+use super::records::usage::Usage;
+use super::records::{SledStore, store_key};
 use super::worker::{Event, Reporter, Worker};
 
 /// A job for the store thread.

@@ -15,9 +15,9 @@ use starling_core::id::Lsn;
 use starling_protocol::storage::log::Group;
 
 use super::log::SegmentedLog;
+use super::records::usage::StoreSize;
 use super::sled::panic_message;
 use super::store_thread::JobResult;
-use super::usage::StoreSize;
 
 /// A log that has been idle for this long deletes its surplus spare files.
 const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);

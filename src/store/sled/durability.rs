@@ -29,7 +29,7 @@ use nix::errno::Errno;
 use nix::libc::{dev_t, ino_t};
 use nix::sys::stat::fstat;
 
-use crate::files::{files_in, if_exists, sync_folder};
+use crate::directory::files::{files_in, if_exists, sync_folder};
 
 /// The databases that this process has open.
 static OPEN_DATABASES: Mutex<Vec<Weak<DatabaseSync>>> = Mutex::new(Vec::new());

@@ -1,4 +1,4 @@
-//! Implements the map of [blocks](crate::blocks) on sled's tree.
+//! Implements the map of [blocks](crate::sled::blocks) on sled's tree.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use sled::{Db, Iter};
 
 use super::compression::{compress, decompress};
 use super::{BLOCK_BYTES, BLOCKS_END, cleaning};
-use crate::blocks::{BlockMap, CorruptBlock};
+use crate::sled::blocks::{BlockMap, CorruptBlock};
 
 /// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
 /// of pages of any size can stay cached beyond the cache limit. To make sled evict large pages sooner, we

@@ -1,7 +1,7 @@
 //! Tests the conditions that trigger a memtable flush.
 
 use super::*;
-use crate::checkpoint_schedule::QUIET_SPAN;
+use crate::store_thread::checkpoint_schedule::QUIET_SPAN;
 
 #[test]
 fn a_record_that_is_replaced_in_memory_never_reaches_the_store() {

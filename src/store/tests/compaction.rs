@@ -1,10 +1,11 @@
 //! Tests compaction under normal use and when the process is killed.
 
 use super::*;
+use crate::directory::files::files_in;
 
 /// The size of the value log's files.
 fn value_log_bytes(path: &Path) -> u64 {
-    files::files_in(&path.join(&store_folders(path)[0]).join("values"))
+    files_in(&path.join(&store_folders(path)[0]).join("values"))
         .unwrap()
         .iter()
         .map(|file| file.metadata().unwrap().len())

@@ -10,6 +10,7 @@ use std::cell::Cell;
 
 use super::suspect_slots::drop_corrupt;
 use super::*;
+use crate::directory::files::files_in;
 
 fn sample(format: u32) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
@@ -67,7 +68,7 @@ fn interrupted_migration_resumes_and_copies_each_value_once() {
     let folder = sample(8);
     interrupt(folder.path(), 0);
     assert_eq!(Directory::open(folder.path()).unwrap().format, 8, "nothing has been copied yet");
-    let segments = || files::files_in(&folder.path().join("store-2/values")).map_or(0, |files| files.len());
+    let segments = || files_in(&folder.path().join("store-2/values")).map_or(0, |files| files.len());
     for run in 1..=4 {
         let opened = Disk::open_with_interrupt(folder.path(), small_options(), || {}, || segments() == run);
         assert!(matches!(opened, Err(OpenError::Interrupted)), "{opened:?}");
@@ -100,10 +101,7 @@ fn leftover_copy_of_an_earlier_release_is_not_resumed() {
 #[test]
 fn old_store_with_a_corrupt_block_is_migrated_and_kept() {
     let folder = sample(8);
-    flip_bit_in(
-        &folder.path().join("store/blocks"),
-        &sled_store::store_key(Slot::of_key(&key(77)), &key(77)),
-    );
+    flip_bit_in(&folder.path().join("store/blocks"), &records::store_key(Slot::of_key(&key(77)), &key(77)));
     let mut disk = open_verified(folder.path());
     assert_eq!(read(&mut disk, key(77)), Stored::Lost);
     disk.untrusted_slots().clone().into_iter().for_each(|slot| _ = drop_corrupt(&mut disk, slot));

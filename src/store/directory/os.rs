@@ -1,0 +1,82 @@
+//! The file system calls that differ between Linux and macOS.
+//!
+//! Syncing is not among them: on macOS, `File::sync_all` and `File::sync_data` use `F_FULLFSYNC`, which also
+//! flushes the drive's cache.
+
+pub(crate) use self::imp::*;
+
+/// The free space and inodes that an unprivileged process can use on a file system.
+pub(crate) struct Available {
+    pub(crate) bytes: u64,
+    /// `u64::MAX` if the file system has no limit.
+    pub(crate) inodes: u64,
+}
+
+impl Available {
+    fn new(bytes: u64, free_inodes: u64, total_inodes: u64) -> Available {
+        // Btrfs and others allocate inodes on demand, and report a total of zero.
+        Available { bytes, inodes: if total_inodes == 0 { u64::MAX } else { free_inodes } }
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod imp {
+    use std::fs::File;
+    use std::io;
+    use std::path::Path;
+
+    use nix::errno::Errno;
+    use nix::fcntl::{FcntlArg, OFlag, PosixFadviseAdvice, fcntl, posix_fadvise};
+    use nix::sys::statvfs::statvfs;
+
+    use super::Available;
+
+    /// The errors that indicate a failing disk or a corrupt file system.
+    pub(crate) const MEDIUM_ERRORS: &[Errno] = &[Errno::EIO, Errno::EUCLEAN, Errno::EBADMSG];
+
+    pub(crate) fn available(path: &Path) -> io::Result<Available> {
+        let space = statvfs(path)?;
+        let bytes = space.blocks_available() * space.fragment_size();
+        Ok(Available::new(bytes, space.files_available(), space.files()))
+    }
+
+    /// Starts reading a range into the page cache, without waiting for it.
+    pub(crate) fn start_reading(file: &File, offset: u32, length: u32) {
+        let _ = posix_fadvise(file, offset.into(), length.into(), PosixFadviseAdvice::POSIX_FADV_WILLNEED);
+    }
+
+    /// Turns direct I/O on or off. Fails if the file system does not support it.
+    pub(crate) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
+        fcntl(file, FcntlArg::F_SETFL(if is_direct { OFlag::O_DIRECT } else { OFlag::empty() }))?;
+        Ok(())
+    }
+}
+
+#[cfg(target_os = "macos")]
+mod imp {
+    use std::fs::File;
+    use std::io;
+    use std::path::Path;
+
+    use nix::errno::Errno;
+    use nix::sys::statfs::statfs;
+
+    use super::Available;
+
+    pub(crate) const MEDIUM_ERRORS: &[Errno] = &[Errno::EIO, Errno::EDEVERR];
+
+    /// Uses `statfs`, because the counts of `statvfs` have only 32 bits on macOS.
+    pub(crate) fn available(path: &Path) -> io::Result<Available> {
+        let space = statfs(path)?;
+        let bytes = space.blocks_available() * u64::from(space.block_size());
+        Ok(Available::new(bytes, space.files_free(), space.files()))
+    }
+
+    /// Does nothing, because macOS has no `posix_fadvise`.
+    pub(crate) fn start_reading(_: &File, _offset: u32, _length: u32) {}
+
+    /// macOS has no `O_DIRECT`, so the log goes through the page cache.
+    pub(crate) fn set_direct(_: &File, _: bool) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}

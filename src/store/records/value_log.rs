@@ -1,0 +1,237 @@
+//! The value log: append-only segment files that hold the bodies of records, as in WiscKey and Bitcask.
+//!
+//! ```text
+//! STORE/values/0000000007   bodies, back to back
+//! ```
+//!
+//! There is no framing. Each body's location is in its [header](crate::records::header) in sled, and the
+//! record hash there is its checksum. A body is synced before sled refers to it, and is never overwritten.
+//! Each run of the node starts a new segment, so a torn or failed write only leaves unreferenced bytes.
+//! Adjacent bodies share sectors. We assume that a torn write preserves the bytes that it does not change.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::directory::files::{files_in, if_exists, read_range, sync_folder};
+use crate::directory::os;
+
+/// The name of the value log's directory within a store.
+pub(crate) const FOLDER: &str = "values";
+
+/// Keeps offsets within 32 bits.
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+
+/// How many segments are kept open for reading.
+const OPEN_FILES_MAX: u32 = 64;
+
+/// Limits the wasted I/O if a prefetched body is not read after all.
+const PREFETCH_BYTES_MAX: u32 = 64 << 10;
+
+/// The number of a segment, starting at 1.
+pub(crate) type Segment = u32;
+
+/// A range of bytes in the value log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Location {
+    pub(crate) segment: Segment,
+    pub(crate) offset: u32,
+    pub(crate) length: u32,
+}
+
+impl Location {
+    /// Removes the first `length` bytes from this range and returns their location.
+    pub(crate) fn split_off(&mut self, length: u32) -> Location {
+        let first = Location { length, ..*self };
+        (self.offset, self.length) = (self.offset + length, self.length - length);
+        first
+    }
+}
+
+/// See the [module](self). Readers never wait for the writer.
+#[derive(Debug)]
+pub(crate) struct ValueLog {
+    folder: PathBuf,
+    segment_bytes: u64,
+    /// A direct-mapped cache: each segment can be only at the index given by its number.
+    open_files: Vec<Mutex<Option<OpenSegment>>>,
+    writer: Mutex<Writer>,
+}
+
+type OpenSegment = (Segment, Arc<File>);
+
+#[derive(Debug)]
+struct Writer {
+    lengths: BTreeMap<Segment, u64>,
+    /// The highest number used so far.
+    newest: Segment,
+    /// The newest segment, if it still accepts appends.
+    file: Option<File>,
+}
+
+impl ValueLog {
+    /// Opens or creates the value log of the store in `store`.
+    pub(crate) fn open(store: &Path, segment_bytes: u64) -> io::Result<ValueLog> {
+        let folder = store.join(FOLDER);
+        fs::create_dir_all(&folder)?;
+        folder.ancestors().take(3).try_for_each(sync_folder)?;
+        let mut lengths = BTreeMap::new();
+        for path in files_in(&folder)? {
+            if let Some(segment) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) {
+                lengths.insert(segment, path.metadata()?.len());
+            }
+        }
+        let newest = lengths.keys().next_back().copied().unwrap_or_default();
+        Ok(ValueLog {
+            folder,
+            segment_bytes: segment_bytes.min(SEGMENT_BYTES_MAX),
+            open_files: (0..OPEN_FILES_MAX).map(|_| Mutex::default()).collect(),
+            writer: Mutex::new(Writer { lengths, newest, file: None }),
+        })
+    }
+
+    /// Reads a body, without verifying it. Returns `None` if its segment is missing or truncated.
+    pub(crate) fn read(&self, Location { segment, offset, length }: Location) -> io::Result<Option<Vec<u8>>> {
+        let read =
+            self.open_segment(segment).and_then(|file| read_range(&file, offset.into(), length as usize));
+        if_exists(read).map(Option::flatten).map_err(|error| self.describe("read", segment, &error))
+    }
+
+    /// Starts reading a body into the page cache, without waiting for it.
+    pub(crate) fn prefetch(&self, Location { segment, offset, length }: Location) {
+        if let Ok(file) = self.open_segment(segment) {
+            os::start_reading(&file, offset, length.min(PREFETCH_BYTES_MAX));
+        }
+    }
+
+    /// Appends bytes to one segment and syncs them.
+    pub(crate) fn append(&self, bytes: &[u8]) -> io::Result<Location> {
+        if bytes.is_empty() {
+            return Ok(Location::default());
+        }
+        let mut writer = lock(&self.writer);
+        self.write(&mut writer, bytes).map_err(|error| self.describe("write to", writer.newest, &error))
+    }
+
+    fn write(&self, writer: &mut Writer, bytes: &[u8]) -> io::Result<Location> {
+        let file = match writer.file.take() {
+            Some(file) => file,
+            None => {
+                writer.newest += 1;
+                let file = File::create_new(self.path(writer.newest))?;
+                sync_folder(&self.folder)?;
+                file
+            }
+        };
+        let length = writer.lengths.entry(writer.newest).or_default();
+        let (offset, end) = (*length, *length + bytes.len() as u64);
+        u32::try_from(end).map_err(io::Error::other)?;
+        file.write_all_at(bytes, offset)?;
+        file.sync_data()?;
+        *length = end;
+        writer.file = (end < self.segment_bytes).then_some(file);
+        Ok(Location { segment: writer.newest, offset: offset as u32, length: bytes.len() as u32 })
+    }
+
+    /// The length of each segment.
+    pub(crate) fn lengths(&self) -> BTreeMap<Segment, u64> {
+        lock(&self.writer).lengths.clone()
+    }
+
+    /// Ensures that nothing more is appended to this segment.
+    pub(crate) fn close_segment(&self, segment: Segment) {
+        let mut writer = lock(&self.writer);
+        if segment == writer.newest {
+            writer.file = None;
+        }
+    }
+
+    /// Deletes a [closed](ValueLog::close_segment) segment. If a crash undoes this, the segment is garbage.
+    pub(crate) fn remove(&self, segment: Segment) -> io::Result<()> {
+        lock(&self.writer).lengths.remove(&segment);
+        self.cache_entry(segment).take_if(|(open, _)| *open == segment);
+        if_exists(fs::remove_file(self.path(segment)))
+            .map(drop)
+            .map_err(|error| self.describe("delete", segment, &error))
+    }
+
+    fn open_segment(&self, segment: Segment) -> io::Result<Arc<File>> {
+        match &mut *self.cache_entry(segment) {
+            Some((open, file)) if *open == segment => Ok(Arc::clone(file)),
+            entry => Ok(Arc::clone(&entry.insert((segment, File::open(self.path(segment))?.into())).1)),
+        }
+    }
+
+    fn cache_entry(&self, segment: Segment) -> MutexGuard<'_, Option<OpenSegment>> {
+        lock(&self.open_files[(segment % OPEN_FILES_MAX) as usize])
+    }
+
+    fn path(&self, segment: Segment) -> PathBuf {
+        self.folder.join(format!("{segment:010}"))
+    }
+
+    fn describe(&self, doing: &str, segment: Segment, error: &io::Error) -> io::Error {
+        io::Error::new(error.kind(), format!("cannot {doing} {}: {error}", self.path(segment).display()))
+    }
+}
+
+/// Gives the store in `to` the segments of the store in `from`, through hard links. The source store must
+/// not append to them afterwards.
+pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
+    share_with(from, to, |segment, new| fs::hard_link(segment, new))
+}
+
+/// Like [`link`], but copies the segments if the file system has no hard links.
+pub(crate) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+    share_with(from, to, |segment, new| {
+        fs::hard_link(segment, new).or_else(|_| fs::copy(segment, new).map(drop))
+    })
+}
+
+fn share_with(from: &Path, to: &Path, share: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+    let folder = to.join(FOLDER);
+    fs::create_dir_all(&folder)?;
+    for segment in files_in(&from.join(FOLDER))? {
+        share(&segment, &folder.join(segment.file_name().unwrap_or_default()))?;
+    }
+    // Syncing afterwards lets the file system commit all links at once.
+    files_in(&folder)?.iter().try_for_each(|segment| File::open(segment)?.sync_all())
+}
+
+/// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_segments_than_open_files_can_be_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = ValueLog::open(folder.path(), 10).unwrap();
+        let locations = Vec::from_iter((0..140).map(|byte| log.append(&[byte; 7]).unwrap()));
+        assert_eq!(log.lengths().len(), 70);
+        for (byte, location) in (0..140).zip(&locations).cycle().take(200) {
+            assert_eq!(log.read(*location).unwrap(), Some(vec![byte; 7]));
+        }
+        log.remove(1).unwrap();
+        assert_eq!(log.read(locations[0]).unwrap(), None);
+        assert_eq!(log.read(Location { length: 8, ..locations[3] }).unwrap(), None);
+    }
+
+    #[test]
+    fn closed_segments_and_those_of_earlier_runs_never_grow() {
+        let folder = tempfile::tempdir().unwrap();
+        for first in [1, 3] {
+            let log = ValueLog::open(folder.path(), 1_000).unwrap();
+            assert_eq!(log.append(b"a").unwrap().segment, first);
+            log.close_segment(first);
+            assert_eq!(log.append(b"b").unwrap().segment, first + 1);
+        }
+    }
+}

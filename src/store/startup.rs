@@ -1,0 +1,132 @@
+//! Disk startup: reads the log, opens the store and starts the threads.
+
+pub(crate) mod migration;
+pub(crate) mod opening;
+pub(crate) mod salvage;
+pub(crate) mod warm_up;
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Instant;
+
+use starling_core::id::Lsn;
+use starling_core::ring::slot::Slot;
+use starling_protocol::storage::engine::Engine;
+use starling_protocol::storage::suspect_slots::SuspectSlots;
+
+use self::opening::Opening;
+use super::directory::space::FreeSpace;
+use super::directory::stores::Stores;
+use super::directory::{Directory, OpenError};
+use super::log::FoundLog;
+use super::records::usage::{StoreSize, Usage};
+use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
+use super::store_thread::compaction::database::DatabaseCompactor;
+use super::store_thread::compaction::schedule::CompactionSchedule;
+use super::store_thread::scrub::Scrub;
+use super::worker::{self, Reporter};
+use super::{Disk, DiskOptions, store_thread};
+
+impl Disk {
+    /// Opens or creates the data directory and recovers its contents.
+    ///
+    /// `wake` is called from other threads whenever [`poll`](Disk::poll) has something to do.
+    pub fn open(
+        path: &Path,
+        options: DiskOptions,
+        wake: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Disk, OpenError> {
+        Disk::open_with_interrupt(path, options, wake, || false)
+    }
+
+    /// Like [`open`](Disk::open), but once `is_interrupted` returns true, it cuts the warm-up short, or
+    /// stops a migration with [`OpenError::Interrupted`].
+    pub fn open_with_interrupt(
+        path: &Path,
+        options: DiskOptions,
+        wake: impl Fn() + Send + Sync + 'static,
+        is_interrupted: impl Fn() -> bool,
+    ) -> Result<Disk, OpenError> {
+        let mut directory = Directory::open(path)?;
+        let (found, scan) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
+        tracing::info!(
+            entries = scan.entries.len(), end = scan.end.0, tail = ?scan.tail, "read the log of {}", path.display()
+        );
+        let stores = Stores::new(path, directory.log);
+        let mut opening = Opening {
+            directory: &mut directory,
+            stores: &stores,
+            options: &options,
+            low_water: scan.checkpoint().1.low_water,
+            end: scan.end,
+            is_interrupted: &is_interrupted,
+            progress_logged_at: Instant::now(),
+        };
+        let opened = opening.open()?;
+        let must_replay = !scan.entries.is_empty();
+        // If a migration's copy fails, the old store is still intact, so this must not count as data loss.
+        let of_new_store = |error| match error {
+            OpenError::Store(error) if opened.is_migrated => OpenError::MigrationFailed(error.0),
+            error => error,
+        };
+        let mut engine =
+            Engine::recover(opened.store.clone(), scan).map_err(|error| of_new_store(error.into()))?;
+        let mut suspect_slots = SuspectSlots::default();
+        if opened.is_salvaged || opened.is_migrated {
+            for (slot, why) in opening.switch_to(&opened, &mut engine).map_err(of_new_store)? {
+                suspect_slots.mark(slot, why);
+            }
+        }
+        engine.set_memory(options.record_memory_bytes(engine.sums().records()));
+        directory.clear_failure();
+        stores.remove_others(opened.number);
+        let log = found
+            .resume(options.segment_bytes)
+            .map_err(|source| OpenError::io("write to the log of", path, source))?;
+        let (sender, events) = channel();
+        let reporter = Reporter { events: sender, wake: Arc::new(wake) };
+        let no_thread = |source| OpenError::io("start a thread for", path, source);
+        let writer = worker::writer(log, reporter.clone()).map_err(no_thread)?;
+        let now = Instant::now();
+        let entry = if must_replay { Lsn(0) } else { engine.last() };
+        // If the log is empty, the store has never had a record, so there is nothing to verify or count.
+        let scrub = Scrub::new(!must_replay, options.scrub_bytes_per_second, now);
+        let mut usage = Usage::default();
+        usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
+        let idle = options.checkpoint_interval.min(QUIET_SPAN);
+        let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
+        let store_thread =
+            store_thread::start(opened.store, usage, compactor, idle, reporter).map_err(no_thread)?;
+        let mut disk = Disk {
+            writer,
+            store_thread,
+            engine,
+            events,
+            directory,
+            options,
+            writer_busy_since: None,
+            store_busy_since: None,
+            store_sleeps_until: None,
+            store_rests_until: now,
+            checkpoints: CheckpointSchedule::new(now, entry, must_replay),
+            scrub,
+            compaction: CompactionSchedule::default(),
+            compaction_considered_at: now,
+            prefers_maintenance: false,
+            suspect_slots,
+            pending_drops: VecDeque::new(),
+            store_size: StoreSize::default(),
+            space: FreeSpace::new(now),
+            progress_logged_at: now,
+            end_markers_synced: 0,
+            is_closing: false,
+            poisoned: None,
+        };
+        disk.check_space();
+        disk.warm_up(is_interrupted);
+        disk.dispatch_jobs();
+        Ok(disk)
+    }
+}
