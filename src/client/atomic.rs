@@ -4,6 +4,7 @@ mod call;
 mod entry;
 mod idempotent;
 mod queue;
+mod updater;
 
 use std::panic::{self, AssertUnwindSafe};
 use std::pin::Pin;

@@ -6,6 +6,13 @@
 //! topology_refresh ── refresh ────┘ every 10 s, and when a change is suspected; also reconnects to nodes
 //! ```
 
+pub(crate) mod connection;
+pub(crate) mod discovery;
+pub(crate) mod latency;
+pub(crate) mod node_time;
+pub(crate) mod topology_refresh;
+pub(crate) mod view;
+
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,17 +29,17 @@ use starling_core::stagger::{NEXT_ADDRESS_AFTER, first_success};
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Code, Problem};
 
+use self::connection::{Attempt, Connection, ConnectionLoad};
+use self::discovery::ContactedNode;
+use self::latency::RequestKind;
+use self::node_time::{Estimator, NodeTime};
+use self::view::ClusterView;
 use super::atomic::Queues;
-use super::batch::ResponseSizes;
-use super::bootstrap::{self, ContactedNode};
-use super::cluster_view::ClusterView;
-use super::connection::{Attempt, Connection, ConnectionLoad};
-use super::latency::RequestKind;
-use super::node_time::{Estimator, NodeTime};
+use super::operation::routing::{Candidate, Candidates, Reachability, Refusals};
+use super::operation::throttle::Throttle;
 use super::options::Settings;
 use super::platform::{Link, Platform};
-use super::routing::{Candidate, Candidates, Reachability, Refusals};
-use super::throttle::Throttle;
+use super::requests::batch::ResponseSizes;
 
 /// A node whose dial has taken longer than this counts as [`Reachability::Doubtful`].
 const DIAL_DOUBTFUL_AFTER: Duration = Duration::from_millis(100);
@@ -406,7 +413,7 @@ impl Cluster {
                 Some(names) if names.is_empty() => Vec::new(),
                 Some(names) => self.platform.resolve(names).await,
             };
-            let found = bootstrap::find(&*self.platform, &addresses, self.options.deadlines.connect).await;
+            let found = discovery::find(&*self.platform, &addresses, self.options.deadlines.connect).await;
             // The address may now belong to a node of another cluster.
             let is_same_cluster =
                 |found: &ContactedNode| cluster.is_none() || found.topology.cluster == cluster;

@@ -10,8 +10,8 @@ use starling_core::wire::client::Problem;
 use thiserror::Error;
 
 use super::operation::Failure;
-use super::outcome::OperationOutcome;
-use super::receipt::Receipt;
+use super::operation::outcome::OperationOutcome;
+use super::requests::receipt::Receipt;
 
 /// The client could not connect. Nothing was changed.
 #[derive(Debug, Error)]
@@ -191,7 +191,7 @@ impl ReadError {
     }
 
     pub(super) fn of(problem: Problem) -> ReadError {
-        if super::retry::is_retryable(problem.code) {
+        if super::operation::retry::is_retryable(problem.code) {
             ReadError::Unavailable(problem)
         } else {
             ReadError::Refused(problem)
@@ -260,7 +260,7 @@ fn merged_value_state(error: &WriteError) -> &'static str {
 
 impl AskError {
     pub(super) fn new(failure: Failure) -> AskError {
-        if super::retry::is_retryable(failure.problem.code) {
+        if super::operation::retry::is_retryable(failure.problem.code) {
             AskError::Unavailable(failure.problem)
         } else {
             AskError::Refused(failure.problem)

@@ -36,43 +36,16 @@
 #![warn(missing_docs)]
 
 mod atomic;
-mod batch;
-mod bootstrap;
 mod cluster;
-mod cluster_view;
-mod conditional_put;
-mod connection;
-mod context;
-mod delete_prefix;
-mod direct_read;
 mod error;
-mod get;
-#[doc(hidden)]
-pub mod held_lease;
-mod insert;
-mod inspect;
-mod latency;
-mod lease;
-mod list;
-mod node_time;
 mod operation;
 mod options;
-mod outcome;
 #[doc(hidden)]
 pub mod platform;
-mod put;
-mod reading;
-mod receipt;
-mod replies;
-mod retry;
-mod routing;
-mod set;
+mod requests;
 #[cfg(feature = "system")]
 #[doc(hidden)]
 pub mod system;
-mod throttle;
-mod topology_refresh;
-mod update;
 mod watch;
 
 use std::fmt;
@@ -82,9 +55,6 @@ use starling_core::rng::Rng;
 use starling_core::wire::client::Mutation;
 
 pub use atomic::{AtomicEntry, AtomicKey};
-pub use conditional_put::{ConditionalPut, Decided, Found};
-pub use context::{BadContext, Context};
-pub use delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
 /// An alias of [`UpdateError::Unmerged`], the one [`UpdateError`] variant that is not a failure. The change
 /// **is committed**, but the key still has concurrent values. Do not retry the update: that would apply the
 /// change twice.
@@ -93,18 +63,23 @@ pub use error::{
     AdminError, AskError, ConnectError, ReadError, SeedError, UnknownOutcome, Unmerged, UnmergedReason,
     UpdateError, WriteError,
 };
-pub use get::Get;
-pub use lease::{Acquired, Lease};
-pub use list::{KeyPage, List};
 pub use options::Deadlines;
-pub use put::Put;
-pub use reading::{Conflict, ReadAnswer, Reading};
-pub use receipt::Receipt;
-pub use set::Set;
+pub use requests::conditional_put::{ConditionalPut, Decided, Found};
+pub use requests::context::{BadContext, Context};
+pub use requests::delete_prefix::{DeletePrefix, DeletePrefixError, PrefixDeletion};
+pub use requests::get::Get;
+#[doc(hidden)]
+pub use requests::held_lease;
+pub use requests::lease::{Acquired, Lease};
+pub use requests::list::{KeyPage, List};
+pub use requests::put::Put;
+pub use requests::reading::{Conflict, ReadAnswer, Reading};
+pub use requests::receipt::Receipt;
+pub use requests::set::Set;
+pub use requests::update::{Edit, Updated};
 #[cfg(feature = "system")]
 #[doc(inline)]
 pub use system::ConnectOptions;
-pub use update::{Edit, Updated};
 pub use watch::{BadCursor, Changes, Cursor, Watch, WatchEvent};
 
 // Keys, values and versions.
@@ -144,9 +119,9 @@ pub use starling_transport::{
 };
 
 use cluster::Cluster;
-use cluster_view::ClusterView;
+use cluster::view::ClusterView;
 use platform::{Platform, Settings};
-use update::Round;
+use requests::update::Round;
 
 /// The former name of [`UnknownOutcome`].
 #[deprecated(note = "renamed to `UnknownOutcome`")]
@@ -200,7 +175,7 @@ impl Client {
         options: Settings,
         rng: Rng,
     ) -> Result<Client, ConnectError> {
-        let found = bootstrap::find(&*platform, &options.seeds, options.deadlines.connect).await?;
+        let found = cluster::discovery::find(&*platform, &options.seeds, options.deadlines.connect).await?;
         let node = found.topology.node;
         let view = ClusterView::new(&*platform, found.topology, None).await;
         if let Some(wanted) = &options.via
@@ -211,7 +186,7 @@ impl Client {
         }
         let cluster = Arc::new(Cluster::new(platform, options, view, found.time, rng));
         cluster.add_link(node, found.link);
-        let refresh = topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
+        let refresh = cluster::topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
         cluster.platform.spawn(Box::pin(refresh));
         Ok(Client { cluster })
     }
@@ -323,7 +298,7 @@ impl Client {
         mut change: impl FnMut(&[Bytes]) -> E,
     ) -> Result<Updated, UpdateError> {
         let change = |round: Round<'_>| change(round.values).into();
-        update::run(Arc::clone(&self.cluster), bytes_of(key), true, change).await
+        requests::update::run(Arc::clone(&self.cluster), bytes_of(key), true, change).await
     }
 
     /// Like [`update`](Client::update), but with separate closures for merging and changing, so the change
@@ -376,7 +351,7 @@ impl Client {
                 None => merged.into(),
             }
         };
-        update::run(Arc::clone(&self.cluster), bytes_of(key), false, rounds).await
+        requests::update::run(Arc::clone(&self.cluster), bytes_of(key), false, rounds).await
     }
 
     /// Writes a value that replaces the values returned by an earlier read. `seen`, the context of that read,
@@ -507,7 +482,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn batch<R: IntoFuture>(&self, requests: impl IntoIterator<Item = R>) -> Vec<R::Output> {
-        batch::run(&self.cluster, requests).await
+        requests::batch::run(&self.cluster, requests).await
     }
 
     /// Returns the cluster's members from the client's cached topology. Sends no request.

@@ -16,6 +16,12 @@
 //! When a node reports that too few replicas are available for the key, the operation keeps trying other
 //! nodes for at most [`CommonOptions::wait_for_owners`], which may be shorter than the deadline.
 
+pub(crate) mod outcome;
+pub(crate) mod replies;
+pub(crate) mod retry;
+pub(crate) mod routing;
+pub(crate) mod throttle;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,15 +31,14 @@ use starling_core::latency::{STALLED_AFTER_MIN, is_as_near};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem, Request};
 
+use self::outcome::{AttemptOutcome, Attempts, OperationOutcome};
+use self::replies::{AttemptReply, Reply, ReplyReceiver};
+use self::routing::{Candidate, Candidates, Preference, Reachability};
+use self::throttle::{Permit, Throttle};
 use super::cluster::Cluster;
-use super::connection::Attempt;
-use super::latency::RequestKind;
+use super::cluster::connection::Attempt;
+use super::cluster::latency::RequestKind;
 use super::options::CommonOptions;
-use super::outcome::{AttemptOutcome, Attempts, OperationOutcome};
-use super::replies::{AttemptReply, Reply, ReplyReceiver};
-use super::retry;
-use super::routing::{self, Candidate, Candidates, Preference, Reachability};
-use super::throttle::{Permit, Throttle};
 
 /// A kind of operation: the requests it sends and how it interprets their responses.
 pub(super) trait Operation {
@@ -185,7 +190,7 @@ impl Failure {
         }
     }
 
-    /// The failure for an operation that the [throttle](super::throttle) rejected.
+    /// The failure for an operation that the [throttle](super::operation::throttle) rejected.
     fn throttled() -> Failure {
         let text = "the cluster cannot keep up with this client; send fewer requests at once, or give them a \
              longer deadline";

@@ -1,4 +1,16 @@
 //! Watches: streams of changes to keys.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `state` | what to request next, and when a checkpoint is safe |
+//! | `filter` | causal ordering and deduplication |
+//! | `expiries` | expiry timers |
+
+mod expiries;
+mod filter;
+mod state;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,14 +24,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_lite::stream::{self, Stream, StreamExt};
 use starling_core::time::Moment;
-use starling_core::watch::WatchState;
 use starling_core::wire::changes::Checkpoint;
 use starling_core::wire::client::{Level, ListKeys, ReadAnswer};
 use thiserror::Error;
 
+use self::state::WatchState;
 use super::Client;
 use super::error::ReadError;
-use super::reading::Reading;
+use super::requests::reading::Reading;
 
 /// The minimum and maximum delay between polls. The minimum applies after a change, and the delay grows to
 /// the maximum while the watch is idle.

@@ -12,7 +12,6 @@
 #[macro_use]
 mod planted_macro;
 
-pub mod atomic;
 pub mod causality;
 pub mod codec;
 pub mod config;
@@ -27,5 +26,4 @@ pub mod stagger;
 pub mod stored_value;
 pub mod time;
 pub mod units;
-pub mod watch;
 pub mod wire;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::atomic::Snapshot;
 use starling_core::causality::Revision;
 use starling_core::time::WallTime;
+
+use super::updater::Snapshot;
 
 /// A key's value and expiry time, as seen by an [atomic update](super::AtomicKey::update).
 ///

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use starling_core::atomic::Updater;
 use starling_core::causality::{OperationId, number_in};
 use starling_core::wire::client::{Mutation, Replace};
 
+use super::updater::Updater;
 use super::{AtomicEntry, AtomicKey, add};
 use crate::WriteError;
 

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::Boxed;
-use starling_core::atomic::Updater;
 use starling_core::wire::client::{Code, Mutation, Replace};
 
 use super::AtomicEntry;
 use super::call::{Access, Call, CallResult};
+use super::updater::Updater;
+use crate::cluster::node_time::NodeTime;
 use crate::cluster::{Cluster, lock};
-use crate::node_time::NodeTime;
 use crate::{Put, WriteError};
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a

@@ -7,7 +7,7 @@ use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem};
 use starling_transport::Identity;
 use starling_transport::link::{self, CloseCode, LinkError, LinkReceiver, LinkSender, PushError};
 
-use crate::connection::too_long;
+use crate::cluster::connection::too_long;
 use crate::platform::{AnswerReceiver, Link, Receiving, RequestSender};
 
 pub(super) fn adapt(link: link::Link) -> Link {

@@ -65,7 +65,7 @@ pub enum Mutation {
     PutIf { condition: Condition, value: Bytes, ttl: Option<Duration> },
     /// Compare-and-delete.
     DeleteIf { condition: Condition },
-    /// One step of an [atomic update](crate::atomic).
+    /// One step of an atomic update.
     Replace(Replace),
     /// A put, or a delete if `value` is `None`, whose operation id is an idempotency key. If the record may
     /// have forgotten an earlier attempt, nothing changes and the outcome is *unknown*.
@@ -87,6 +87,9 @@ pub struct Replace {
 }
 
 impl Replace {
+    /// The longest time for which a coordinator reserves a key.
+    pub const RESERVATION_MAX: Duration = Duration::from_secs(1);
+
     /// Only fetches the key's state. Unlike a read, it queues with the writes instead of competing with them.
     pub const FETCH: Replace =
         Replace { expected: Expected::Nothing, value: None, expires: None, reserve: Duration::ZERO };

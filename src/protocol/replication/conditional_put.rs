@@ -5,16 +5,17 @@
 //! condition holds. To avoid that side effect, the coordinator reads the key first, and refuses without a
 //! round if it can prove that the condition fails.
 //!
-//! The steps of an [atomic update](starling_core::atomic) are conditional writes too. They accept any key,
+//! The steps of an atomic update are conditional writes too. They accept any key,
 //! even a counter or one with concurrent values, and their writes always turn it into a register.
 
 use std::time::Duration;
 
-use starling_core::atomic::RESERVATION_MAX;
 use starling_core::causality::{ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp};
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, ReadAnswer, Write, Written};
+use starling_core::wire::client::{
+    Answer, Code, Level, Outcome, Problem, ReadAnswer, Replace, Write, Written,
+};
 
 use super::coordinator::{Event, Operation, Progress, boxed};
 use super::env::{Origin, ReplicationEnv};
@@ -403,7 +404,7 @@ impl ConditionalPut {
         else {
             return Progress::Done;
         };
-        let (refused, until) = (self.write.operation, now + replace.reserve.min(RESERVATION_MAX));
+        let (refused, until) = (self.write.operation, now + replace.reserve.min(Replace::RESERVATION_MAX));
         self.successor = Some(Box::new(Reservation { refused, until, state: self.left.take() }));
         Progress::Replaced
     }

@@ -20,15 +20,18 @@ impl Revision {
     /// That is harmless for a function of the current state. But Redis's `WATCH` asks whether anything has
     /// happened, so the client first writes a tombstone to such a key. If that tombstone is later replaced or
     /// collected, the key counts as changed.
-    pub(crate) const UNWRITTEN: Revision = Revision(0);
+    #[doc(hidden)]
+    pub const UNWRITTEN: Revision = Revision(0);
 
     /// The revision of a key with these writes, each flagged with whether its value is visible.
-    pub(crate) fn of_writes(writes: &[(Dot, bool)]) -> Revision {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_writes(writes: &[(Dot, bool)]) -> Revision {
         if writes.is_empty() { Revision::UNWRITTEN } else { Revision(xxh3_128(&codec::encode(&writes))) }
     }
 }
 
-/// What one step of an [atomic update](crate::atomic) asks for: a write with a precondition, or only a read.
+/// What one step of an atomic update asks for: a write with a precondition, or only a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expected {
     /// The key still has this revision.

@@ -4,7 +4,7 @@
 //! member's log. The client polls any node. That node reads the logs from those positions, filters out
 //! entries that only repeat old states (repairs, for example), and returns the remaining changes with a new
 //! cursor. If the logs do not determine a key's state, the key is *undecided*, and the client reads it from a
-//! majority. This module is the coordinator's side; the client's side is [`starling_core::watch`].
+//! majority. This module is the coordinator's side; the client's side is `src/client/watch.rs`.
 //!
 //! | file | purpose |
 //! | --- | --- |

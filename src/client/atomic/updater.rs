@@ -1,0 +1,89 @@
+//! The requests of an atomic update (read-modify-write).
+//!
+//! ```text
+//! fetch the state ──▶ compute the next state ──▶ replace it, if the revision still matches ──▶ done
+//!                               ▲                              │
+//!                               └── refused, with the state ◀──┘
+//! ```
+//!
+//! See `docs/design/atomic-updates.md`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::{Expected, Revision};
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Replace, Written};
+
+/// The reservation that a client asks for after one conflict. Each further conflict quadruples it, until it
+/// is long enough for the client's round trip.
+/// A nearby client thus commits within two passes through the key's queue, and one that needs a second, within
+/// five.
+const RESERVATION_MIN: Duration = Duration::from_millis(16);
+
+/// A state that a key has had.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Snapshot {
+    /// The newest value, or `None` if the key is absent.
+    pub(super) value: Option<Bytes>,
+    /// When the value expires, in node time.
+    pub(super) expires: Option<WallTime>,
+    pub(super) revision: Revision,
+}
+
+impl Snapshot {
+    /// Whether the key has a value or a tombstone. Only then can the revision prove that nothing has changed.
+    #[must_use]
+    pub(super) fn is_written(&self) -> bool {
+        self.revision != Revision::UNWRITTEN
+    }
+}
+
+/// Builds one client's requests for one key, and tracks what the responses say about the key.
+#[derive(Debug, Default)]
+pub(super) struct Updater {
+    snapshot: Option<Snapshot>,
+    /// The number of consecutive writes that were refused.
+    conflicts: u32,
+}
+
+impl Updater {
+    /// The latest known state. Another client may have replaced it since.
+    #[must_use]
+    pub(super) fn snapshot(&self) -> Option<&Snapshot> {
+        self.snapshot.as_ref()
+    }
+
+    /// The request that replaces the [snapshot](Updater::snapshot), or fetches one if there is none. The expiry
+    /// is an absolute time, so that a TTL does not drift when an update keeps it.
+    #[must_use]
+    pub(super) fn replace(&self, value: Option<Bytes>, expires: Option<WallTime>) -> Replace {
+        let Some(snapshot) = &self.snapshot else { return Replace::FETCH };
+        let reserve = match self.conflicts.checked_sub(1) {
+            Some(more) => {
+                RESERVATION_MIN.saturating_mul(4_u32.saturating_pow(more)).min(Replace::RESERVATION_MAX)
+            }
+            None => Duration::ZERO,
+        };
+        Replace { expected: Expected::Revision(snapshot.revision), value, expires, reserve }
+    }
+
+    /// Handles the final response to `request`: a commit, or a refusal that holds for all attempts. Returns
+    /// whether the request was applied.
+    pub(super) fn on_response(&mut self, request: Replace, response: &Written) -> bool {
+        let is_applied = response.dot.is_some();
+        self.conflicts = if is_applied || request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
+        self.snapshot = match &response.found {
+            Some(found) => {
+                let value = found.values.last().and_then(|newest| newest.value.clone());
+                found.revision.map(|revision| Snapshot { value, expires: found.expires, revision })
+            }
+            None => {
+                let Replace { value, expires, .. } = request;
+                let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
+                revision.map(|revision| Snapshot { value, expires, revision })
+            }
+        };
+        is_applied
+    }
+}

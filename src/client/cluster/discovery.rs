@@ -1,0 +1,71 @@
+//! Cluster discovery: asks the seed nodes for the topology until one responds.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_lite::future;
+use starling_core::stagger::first_success;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
+
+use super::connection::remaining_ms;
+use super::node_time::NodeTime;
+use crate::error::{ConnectError, SeedError};
+use crate::platform::{Link, Platform};
+
+/// The delay before the next seed is tried (as in RFC 8305, *Happy Eyeballs*). It is long enough that a
+/// healthy first seed is usually the only one contacted, and short enough that a dead seed costs little.
+const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
+
+/// A node that responded. Its link can be reused for further requests.
+pub(crate) struct ContactedNode {
+    pub(crate) link: Link,
+    pub(crate) topology: Topology,
+    pub(crate) time: NodeTime,
+}
+
+/// Asks the seeds for the topology, staggered by [`NEXT_SEED_AFTER`], and returns the first response.
+pub(crate) async fn find(
+    platform: &dyn Platform,
+    seeds: &[SocketAddr],
+    limit: Duration,
+) -> Result<ContactedNode, ConnectError> {
+    if seeds.is_empty() {
+        return Err(ConnectError::NoSeeds);
+    }
+    let until = platform.now() + limit;
+    let attempts = seeds.iter().copied().enumerate().map(|(index, address)| async move {
+        let timed_out = async {
+            platform.sleep_until(until).await;
+            Err(format!("no response within {:.1} s", limit.as_secs_f64()))
+        };
+        let result = future::or(ask_for_topology(platform, address, until), timed_out).await;
+        result.map_err(|said| (index, SeedError { address, said }))
+    });
+    first_success(attempts, || platform.sleep(NEXT_SEED_AFTER)).await.map_err(|mut errors| {
+        errors.sort_by_key(|(index, _)| *index);
+        ConnectError::NoNode(errors.into_iter().map(|(_, error)| error).collect())
+    })
+}
+
+async fn ask_for_topology(
+    platform: &dyn Platform,
+    seed: SocketAddr,
+    until: Moment,
+) -> Result<ContactedNode, String> {
+    let mut link = platform.dial(seed).await?;
+    let asked = platform.now();
+    // Use request id 0. A `Connection` may take over this link later, and it numbers its requests from 1.
+    let frame = ClientFrame { id: 0, deadline_ms: remaining_ms(asked, until), request: Request::Topology };
+    link.sender.send(frame).map_err(|problem| problem.message)?;
+    let mut frames = Vec::new();
+    link.receiver.receive(&mut frames).await.map_err(|problem| problem.message)?;
+    match frames.into_iter().next() {
+        Some(AnswerFrame { id: 0, answer: Answer::Topology(topology) }) => {
+            let time = NodeTime::new(topology.time, asked, platform.now(), platform.asleep());
+            Ok(ContactedNode { link, topology, time })
+        }
+        Some(AnswerFrame { answer: Answer::Refused(problem), .. }) => Err(problem.message),
+        _ => Err("unexpected response to the topology request".to_owned()),
+    }
+}

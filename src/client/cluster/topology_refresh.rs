@@ -1,0 +1,136 @@
+//! The client's background task: refreshes the topology and reconnects to nodes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use starling_core::config::CLOCK_SKEW_MAX;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Problem, Request, Topology};
+
+use super::node_time::NodeTime;
+use super::view::ClusterView;
+use super::{Cluster, lock};
+use crate::operation::outcome::AttemptOutcome;
+use crate::operation::{self, Interpretation, Operation, Success, Target};
+use crate::options::CommonOptions;
+use crate::platform::Platform;
+
+/// The minimum interval between refreshes, however many are requested.
+const REFRESH_PAUSE: Duration = Duration::from_millis(100);
+
+/// Refreshes the topology periodically and on each [`Cluster::request_refresh`], and redials disconnected
+/// nodes. Exits when the client is closed or its last clone is dropped; both wake the task.
+pub(crate) async fn run(cluster: Weak<Cluster>, platform: Arc<dyn Platform>) {
+    let Some(interval) = cluster.upgrade().map(|cluster| cluster.options.deadlines.refresh) else { return };
+    let mut refresh_at = platform.now() + interval;
+    loop {
+        platform.sleep(REFRESH_PAUSE).await;
+        let Some(strong) = cluster.upgrade().filter(|cluster| !cluster.is_closed()) else { return };
+        let refresh_requested = strong.refresh_listener();
+        let redial_at = strong.redial_and_close_unused();
+        let now = platform.now();
+        if strong.take_refresh_request() || now >= refresh_at {
+            // On failure, keep the old view until the next refresh.
+            let _ = refresh(&strong).await;
+            refresh_at = platform.now() + interval;
+            continue;
+        }
+        drop(strong);
+        let next_due = platform.sleep_until(redial_at.map_or(refresh_at, |at| at.min(refresh_at)));
+        futures_lite::future::or(refresh_requested, next_due).await;
+    }
+}
+
+/// Fetches the topology from any known node, or from the seeds if none responds, and replaces the client's
+/// view.
+pub(crate) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
+    let deadlines = &cluster.options.deadlines;
+    let common = CommonOptions { deadline: deadlines.dial * 2, attempts: 4, ..CommonOptions::new(deadlines) };
+    let dissenter = lock(&cluster.time).dissenter;
+    let query = GetTopology { avoid: dissenter, ..GetTopology::new(cluster) };
+    match operation::run(cluster, Target::Any, common, None, query).await {
+        Ok(success) => adopt_response(cluster, success, false).await,
+        Err(failure) if cluster.is_closed() => Err(failure.problem),
+        Err(failure) => {
+            let Some(found) = cluster.contact_any_node().await else { return Err(failure.problem) };
+            let node = found.topology.node;
+            adopt(cluster, found.topology, found.time, false).await?;
+            cluster.add_link(node, found.link);
+            Ok(())
+        }
+    }
+}
+
+/// Adopts the time of a node that has refused a write because of its timestamp. Only a node that knows node
+/// time does that. Returns whether the node responded.
+pub(crate) async fn resynchronise(cluster: &Arc<Cluster>, node: NodeId) -> bool {
+    let deadlines = &cluster.options.deadlines;
+    let once = CommonOptions { deadline: deadlines.patience, attempts: 1, ..CommonOptions::new(deadlines) };
+    match operation::run(cluster, Target::Node(node), once, None, GetTopology::new(cluster)).await {
+        Ok(success) => adopt_response(cluster, success, true).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+async fn adopt_response(
+    cluster: &Cluster,
+    success: Success<Topology>,
+    is_authority: bool,
+) -> Result<(), Problem> {
+    let answered = cluster.now();
+    // A node that was paused read its clock just before it responded, and not halfway through.
+    let asked = answered - success.latency.min(CLOCK_SKEW_MAX);
+    let time = NodeTime::new(success.value.time, asked, answered, cluster.platform.asleep());
+    adopt(cluster, success.value, time, is_authority).await
+}
+
+async fn adopt(
+    cluster: &Cluster,
+    topology: Topology,
+    time: NodeTime,
+    is_authority: bool,
+) -> Result<(), Problem> {
+    let (node, is_alone) = (topology.node, topology.members.len() == 1 && topology.cluster.is_some());
+    cluster.replace_view(ClusterView::new(&*cluster.platform, topology, Some(&cluster.view())).await)?;
+    if lock(&cluster.time).report(node, time, is_authority || is_alone) {
+        cluster.request_refresh();
+    }
+    Ok(())
+}
+
+/// Asks a node for its topology.
+pub(crate) struct GetTopology {
+    patience: Duration,
+    /// A node to ask only if no other responds.
+    avoid: Option<NodeId>,
+}
+
+impl GetTopology {
+    pub(crate) fn new(cluster: &Cluster) -> GetTopology {
+        GetTopology { patience: cluster.options.deadlines.patience, avoid: None }
+    }
+}
+
+impl Operation for GetTopology {
+    type Output = Topology;
+
+    fn request(&self, _attempt: u32) -> Request {
+        Request::Topology
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<Topology> {
+        match answer {
+            Answer::Topology(topology) => Interpretation::Success(topology),
+            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+            _ => Interpretation::wrong_kind(),
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        self.patience
+    }
+
+    fn slow_nodes(&self) -> &[NodeId] {
+        self.avoid.as_slice()
+    }
+}

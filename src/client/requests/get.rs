@@ -1,0 +1,256 @@
+//! Reads, either direct from the replicas or through a coordinator. Slow reads are hedged.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future;
+use starling_core::id::NodeId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer, Request};
+
+use super::direct_read::{self, DirectRequests, DirectResult};
+use super::reading::Reading;
+use crate::cluster::Cluster;
+use crate::error::ReadError;
+use crate::operation::outcome::AttemptOutcome;
+use crate::operation::throttle::Throttle;
+use crate::operation::{self, Interpretation, Operation, Target};
+use crate::options::{CommonOptions, ReadOptions};
+
+/// A client hedges, and reads directly, once it has timed this many reads.
+const READS_BEFORE_HEDGING: u32 = 32;
+
+/// A read request. Set any options, then await it. Created by [`Client::get`](crate::Client::get).
+#[derive(Clone)]
+#[must_use = "a get does nothing until it is awaited"]
+pub struct Get {
+    cluster: Arc<Cluster>,
+    key: Bytes,
+    options: ReadOptions,
+}
+
+impl Get {
+    pub(crate) fn new(cluster: Arc<Cluster>, key: Bytes) -> Get {
+        let options = ReadOptions::new(&cluster.options.deadlines);
+        Get { cluster, key, options }
+    }
+
+    /// Sets the consistency level: how many replicas must reply. Default: a majority.
+    pub fn r(mut self, level: Level) -> Get {
+        self.options.r = level;
+        self
+    }
+
+    /// Makes the read atomic: the result is stored on a majority of the replicas before it is returned, so no
+    /// later majority read can return an older state. This costs a write to each replica that does not have
+    /// the result yet.
+    pub fn atomic(mut self) -> Get {
+        self.options.atomic = true;
+        self
+    }
+
+    /// Always sends the read through a coordinator, for example to test whether that node can reach the
+    /// replicas.
+    ///
+    /// By default, a client switches to *direct reads* after its first 32 reads: it queries a majority of the
+    /// replicas itself, and falls back to a coordinator only if they disagree or are slow. This saves a round
+    /// trip and gives the same guarantees. The client still uses a coordinator if:
+    ///
+    /// * the read is atomic, uses a consistency level other than a majority, or allows only one attempt;
+    /// * `ConnectOptions::via` is set, or `ConnectOptions::hedge` is false;
+    /// * the nearest replicas are not connected yet, or are not a majority, as when each site has one;
+    /// * more writes than reads are in flight, because sending them together keeps the batches large;
+    /// * too few replicas are eligible. A replica is not eligible if it runs 0.1.0, or has declined a direct read in
+    ///   the last 200 ms, for example because the key is a compare-and-set key or a ring change is moving it.
+    pub fn coordinated(mut self) -> Get {
+        self.options.coordinated = true;
+        self
+    }
+
+    /// Sets the time limit, including retries. Default: [`Deadlines::request`](crate::Deadlines::request).
+    pub fn deadline(mut self, deadline: Duration) -> Get {
+        self.options.common.deadline = deadline;
+        self
+    }
+
+    /// Sets the maximum number of attempts, including hedged requests. Default: as many as fit before the
+    /// deadline.
+    pub fn attempts(mut self, max: u32) -> Get {
+        self.options.common.attempts = max;
+        self
+    }
+
+    /// Sets how long to keep retrying after a node reports that too few of the key's replicas are available,
+    /// for example because they are unreachable.
+    ///
+    /// Default: until the deadline, since the replicas may come back. Interactive programs may prefer a short
+    /// wait; the error names the missing replicas.
+    pub fn wait_for_owners(mut self, at_most: Duration) -> Get {
+        self.options.common.wait_for_owners = at_most;
+        self
+    }
+
+    pub(crate) async fn run(self) -> Result<Reading, ReadError> {
+        let (started, options) = (self.cluster.now(), self.options.common);
+        let admitted =
+            operation::admit(&self.cluster, &self.cluster.read_throttle, 1, options.deadline).await;
+        let permit = admitted.map_err(ReadError::new)?;
+        let (answer, node) = match self.start_directly(started) {
+            Some(direct) => self.finish_directly(started, direct).await?,
+            None => self.ask_coordinator(started, options, &[]).await?,
+        };
+        permit.succeed();
+        Ok(Reading::new(self.key, answer, node))
+    }
+
+    /// Starts a direct read if this request qualifies. The request must allow a second attempt, for falling
+    /// back to a coordinator, and the client must have a latency estimate, to decide when to fall back.
+    fn start_directly(&self, started: Moment) -> Option<DirectAttempt> {
+        let Get { cluster, key, options } = self;
+        if options.atomic || options.coordinated || options.common.attempts <= 1 || !may_hedge(cluster) {
+            return None;
+        }
+        let (now, deadline) = (cluster.now(), started + options.common.deadline);
+        let (replicas, late_after) = direct_read::choose_replicas(cluster, key, options.r, now)?;
+        // Leave at least half of the time for the coordinator.
+        let hedge_at = now + hedge_within_limits(late_after, cluster).min(deadline.since(now) / 2);
+        Some(DirectAttempt {
+            requests: DirectRequests::send(cluster, key, replicas, now, deadline),
+            hedge_at,
+        })
+    }
+
+    /// Waits for a direct read. If it fails, falls back to a coordinator. If it is slow, also asks a
+    /// coordinator and takes the first result.
+    async fn finish_directly(&self, started: Moment, direct: DirectAttempt) -> ReadResult {
+        let DirectAttempt { requests, hedge_at } = &direct;
+        let succeed = |answer| Ok((answer, requests.first_replica()));
+        let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
+        match requests.result(&self.cluster, *hedge_at).await {
+            DirectResult::Agreed(answer) => return succeed(answer),
+            DirectResult::Failed => return self.ask_coordinator(started, options, &[]).await,
+            DirectResult::Pending => {}
+        }
+        let (slow_replicas, deadline) = (requests.slow_replicas(), started + options.deadline);
+        let mut has_ended = false;
+        let late = async {
+            if let DirectResult::Agreed(answer) = requests.result(&self.cluster, deadline).await {
+                return succeed(answer);
+            }
+            has_ended = true;
+            future::pending().await
+        };
+        // Boxed, so that this rare case does not inflate the future of every read.
+        let first = Box::pin(future::or(late, self.ask_coordinator(started, options, &slow_replicas))).await;
+        // The coordinated read has failed, but the direct read may still succeed before the deadline.
+        if matches!(first, Err(ReadError::Unavailable(_)))
+            && !has_ended
+            && options.wait_for_owners >= options.deadline
+            && let DirectResult::Agreed(answer) = requests.result(&self.cluster, deadline).await
+        {
+            return succeed(answer);
+        }
+        first
+    }
+
+    async fn ask_coordinator(
+        &self,
+        started: Moment,
+        common: CommonOptions,
+        slow_nodes: &[NodeId],
+    ) -> ReadResult {
+        let Get { cluster, key, options } = self;
+        let via = cluster.via();
+        let read = ReadOperation { key, options: *options, cluster, slow_nodes };
+        let target = via.map_or(Target::Key(key), Target::Node);
+        let success = operation::run_admitted(cluster, target, common, started, None, read)
+            .await
+            .map_err(ReadError::new)?;
+        if cluster.first_reads.load(Ordering::Relaxed) < READS_BEFORE_HEDGING {
+            cluster.first_reads.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok((success.value, success.node))
+    }
+}
+
+/// The response, and the node that sent the values.
+type ReadResult = Result<(ReadAnswer, NodeId), ReadError>;
+
+/// A direct read in flight.
+struct DirectAttempt {
+    requests: DirectRequests,
+    /// When to send a hedged request to a coordinator.
+    hedge_at: Moment,
+}
+
+fn may_hedge(cluster: &Cluster) -> bool {
+    cluster.options.hedge
+        && cluster.options.via.is_none()
+        && cluster.first_reads.load(Ordering::Relaxed) >= READS_BEFORE_HEDGING
+}
+
+fn hedge_within_limits(after: Duration, cluster: &Cluster) -> Duration {
+    let deadlines = &cluster.options.deadlines;
+    after.max(deadlines.hedge_min).min(deadlines.patience)
+}
+
+impl IntoFuture for Get {
+    type Output = Result<Reading, ReadError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+struct ReadOperation<'a> {
+    key: &'a Bytes,
+    options: ReadOptions,
+    cluster: &'a Cluster,
+    slow_nodes: &'a [NodeId],
+}
+
+impl Operation for ReadOperation<'_> {
+    type Output = ReadAnswer;
+
+    fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
+        Some(&cluster.read_throttle)
+    }
+
+    fn request(&self, _attempt: u32) -> Request {
+        Request::Read(Read { key: self.key.clone(), r: self.options.r, atomic: self.options.atomic })
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<ReadAnswer> {
+        match answer {
+            Answer::Read(answer) if answer.available => Interpretation::Success(answer),
+            Answer::Read(answer) => {
+                let no_reason = || Problem::new(Code::Unavailable, "too few of the key's replicas replied");
+                let problem = answer.problem.unwrap_or_else(no_reason);
+                Interpretation::Failure(AttemptOutcome::NotApplied, problem)
+            }
+            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+            _ => Interpretation::wrong_kind(),
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        self.cluster.options.deadlines.patience
+    }
+
+    fn hedge_after(&self, late_after: Duration) -> Option<Duration> {
+        may_hedge(self.cluster).then(|| hedge_within_limits(late_after, self.cluster))
+    }
+
+    fn is_atomic_read(&self) -> bool {
+        self.options.atomic
+    }
+
+    fn slow_nodes(&self) -> &[NodeId] {
+        self.slow_nodes
+    }
+}

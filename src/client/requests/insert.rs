@@ -1,0 +1,123 @@
+//! [Bulk inserts](starling_core::wire::insert), which `starling import` uses for new keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::OperationId;
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Answer, Code, Level, Request};
+use starling_core::wire::insert::{Insert, Insertion};
+
+use super::batch;
+use crate::Client;
+use crate::cluster::Cluster;
+use crate::cluster::latency::RequestKind;
+use crate::cluster::topology_refresh::resynchronise;
+use crate::operation::outcome::OperationOutcome;
+use crate::operation::retry;
+use crate::operation::routing::{self, Preference};
+use crate::operation::{self, Interpretation, Operation, Target};
+use crate::options::CommonOptions;
+
+/// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
+const DEADLINE: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// Bulk insert. Skips keys that already have a record, and sends one request to each of a few replicas.
+    /// The keys must be distinct, and `entries` must fit in one request.
+    ///
+    /// Returns one outcome per entry, in order, and the operation id with which a put can
+    /// [retry](crate::Put::repeating) an entry.
+    #[doc(hidden)]
+    pub async fn insert(&self, entries: &[(Bytes, Bytes)], w: Level) -> (Vec<Insertion>, OperationId) {
+        let nonce = self.cluster.with_rng(|rng| rng.bits());
+        let operation = OperationId { started: self.cluster.time().at(self.cluster.now()), nonce };
+        let groups = group_by_replica(&self.cluster, entries);
+        let requests = groups.iter().map(|(node, places)| {
+            let entries = places.iter().map(|place| entries[*place].clone()).collect();
+            run(&self.cluster, *node, Insert { entries, operation, w })
+        });
+        let answers = batch::run(&self.cluster, Vec::from_iter(requests)).await;
+        let mut outcomes = vec![Insertion::NotApplied; entries.len()];
+        for (place, outcome) in groups.into_iter().flat_map(|(_, places)| places).zip(answers.concat()) {
+            outcomes[place] = outcome;
+        }
+        (outcomes, operation)
+    }
+}
+
+/// Groups the entries by the node that they are sent to, and returns each node with the indices of its
+/// entries. The grouping is greedy: an entry joins the first group whose node is a replica of its key. If
+/// there is no such group, it starts a new one on the key's least busy replica, or on the `via` node.
+fn group_by_replica(cluster: &Cluster, entries: &[(Bytes, Bytes)]) -> Vec<(NodeId, Vec<usize>)> {
+    let (view, via) = (cluster.view(), cluster.via());
+    let mut groups: Vec<(NodeId, Vec<usize>)> = Vec::new();
+    for (place, (key, _)) in entries.iter().enumerate() {
+        let replicas = view.replicas_of(key);
+        if let Some((_, places)) = groups.iter_mut().find(|(node, _)| replicas.contains(node)) {
+            places.push(place);
+            continue;
+        }
+        let best = || {
+            let candidates = cluster.candidates(Some(key), RequestKind::Other, &[], cluster.now());
+            cluster.with_rng(|rng| routing::choose(&candidates, Preference::LeastBusy, rng))
+        };
+        let chosen = || cluster.platform.coordinator(1).filter(|node| replicas.contains(node));
+        groups.extend(
+            via.or_else(chosen)
+                .or_else(best)
+                .filter(|node| replicas.contains(node))
+                .map(|node| (node, vec![place])),
+        );
+    }
+    groups
+}
+
+/// Sends the insert, and never resends it after an attempt that may have taken effect. If the node refuses it
+/// as overloaded, backs off and resends, because falling back to individual puts would add even more load.
+async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insertion> {
+    let (count, until, mut refusals) = (insert.entries.len(), cluster.now() + DEADLINE, 0);
+    let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };
+    loop {
+        match operation::run(cluster, Target::Node(node), options, None, &insert).await {
+            Ok(success) => return success.value,
+            Err(failure) if failure.outcome != OperationOutcome::NotApplied => {
+                return vec![Insertion::Unknown; count];
+            }
+            Err(failure) if failure.problem.code == Code::Overloaded && cluster.now() < until => {
+                refusals += 1
+            }
+            Err(failure) => {
+                // The caller falls back to single writes, but its next bulk insert should succeed.
+                if let Some(node) = failure.time_refused_by {
+                    resynchronise(cluster, node).await;
+                }
+                return vec![Insertion::NotApplied; count];
+            }
+        }
+        cluster.platform.sleep(cluster.with_rng(|rng| retry::backoff(refusals, rng))).await;
+    }
+}
+
+impl Operation for &Insert {
+    type Output = Vec<Insertion>;
+
+    fn request(&self, _attempt: u32) -> Request {
+        Request::Insert(Insert::clone(self))
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<Vec<Insertion>> {
+        match answer {
+            Answer::Inserted(inserted) if inserted.outcomes.len() == self.entries.len() => {
+                Interpretation::Success(inserted.outcomes)
+            }
+            Answer::Refused(problem) => Interpretation::refused_write(problem),
+            _ => Interpretation::wrong_kind(),
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        DEADLINE
+    }
+}

@@ -1,0 +1,217 @@
+//! Cluster queries and node administration.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_core::id::NodeId;
+use starling_core::ring::entry::Name;
+use starling_core::wire::client::{
+    AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
+    ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
+};
+
+use crate::cluster::Cluster;
+use crate::cluster::topology_refresh::{GetTopology, refresh};
+use crate::error::{AdminError, AskError, ReadError};
+use crate::operation::outcome::AttemptOutcome;
+use crate::operation::{self, Interpretation, Operation, Target};
+use crate::options::CommonOptions;
+use crate::{Client, bytes_of};
+
+impl Client {
+    /// Reports which replica holds which sibling of a key, and what is blocking garbage collection of its
+    /// tombstone. Any client role may call this.
+    pub async fn explain(&self, key: impl AsRef<[u8]>) -> Result<Explanation, AskError> {
+        let key = bytes_of(key);
+        let extract = |answer| match answer {
+            Answer::Explained(explanation) => Some(explanation),
+            _ => None,
+        };
+        let target = self.cluster.via().map_or(Target::Key(&key), Target::Node);
+        self.ask(target, Request::Explain { key: key.clone() }, extract).await
+    }
+
+    /// Fetches one node's view of the members and the ring. Asks the
+    /// [`ConnectOptions::via`](crate::ConnectOptions::via) node if that is set, and any node otherwise.
+    pub async fn topology(&self) -> Result<Topology, AskError> {
+        let target = self.cluster.via().map_or(Target::Any, Target::Node);
+        let query = GetTopology::new(&self.cluster);
+        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        result.map(|success| success.value).map_err(AskError::new)
+    }
+
+    /// Fetches the named node's view of the members and the ring.
+    pub async fn topology_of(&self, node: &Name) -> Result<Topology, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let query = GetTopology::new(&self.cluster);
+        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        result.map(|success| success.value).map_err(AskError::new)
+    }
+
+    /// Asks one node which Starling version each node runs. The node to ask is chosen as for
+    /// [`topology`](Client::topology).
+    ///
+    /// Nodes running 0.1.0 do not report their version, and the call fails if it reaches one of them.
+    pub async fn program_versions(&self) -> Result<BTreeMap<NodeId, String>, AskError> {
+        let extract = |answer| match answer {
+            Answer::Releases(releases) => Some(releases),
+            _ => None,
+        };
+        let target = self.cluster.via().map_or(Target::Any, Target::Node);
+        let releases = self.ask(target, Request::Releases, extract).await?;
+        Ok(releases.nodes.into_iter().map(|node| (node.node, node.release_info.version)).collect())
+    }
+
+    /// Fetches the versioned ring from the named node, or from any node. If that node is the leader for ring
+    /// changes, it also starts the change that `request` asks for.
+    #[doc(hidden)]
+    pub async fn ring(&self, node: Option<&Name>, request: RingRequest) -> Result<RingAnswer, AskError> {
+        let extract = |answer| match answer {
+            Answer::Ring(ring) => Some(ring),
+            _ => None,
+        };
+        let target = match node {
+            Some(name) => {
+                Target::Node(self.node(name).await.ok_or_else(|| AskError::NoSuchNode(name.clone()))?)
+            }
+            None => self.cluster.via().map_or(Target::Any, Target::Node),
+        };
+        self.ask(target, Request::Ring(request), extract).await
+    }
+
+    /// Fetches the named node's local record of a key, without consulting other replicas. Does not retry.
+    #[doc(hidden)]
+    pub async fn local_record(&self, node: &Name, key: &[u8]) -> Result<LocalRecord, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::LocalRecord(local) => Some(local),
+            _ => None,
+        };
+        let query = Query {
+            request: Request::ReadLocal(ReadLocal { key: bytes_of(key) }),
+            extract,
+            patience: self.patience(),
+        };
+        let once = CommonOptions { attempts: 1, ..self.common() };
+        let result = operation::run(&self.cluster, target, once, None, query).await;
+        result.map(|success| success.value).map_err(AskError::new)
+    }
+
+    /// Sends one poll for a watch. Returns the page of changes and the node that sent it.
+    #[doc(hidden)]
+    pub async fn poll_changes(&self, ask: PollChanges) -> Result<(ChangePage, NodeId), ReadError> {
+        let extract = |answer| match answer {
+            Answer::Changes(page) => Some(page),
+            _ => None,
+        };
+        let query = Query { request: Request::PollChanges(ask), extract, patience: self.patience() };
+        let target = self.cluster.via().map_or(Target::Any, Target::Node);
+        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        result.map(|success| (success.value, success.node)).map_err(ReadError::new)
+    }
+
+    /// Fetches the named node's status.
+    pub async fn status(&self, node: &Name) -> Result<Status, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::Status(status) => Some(status),
+            _ => None,
+        };
+        self.ask(target, Request::Status, extract).await
+    }
+
+    /// Fetches the named node's settings.
+    #[doc(hidden)]
+    pub async fn settings(&self, node: &Name) -> Result<NodeSettings, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::Settings(settings) => Some(settings),
+            _ => None,
+        };
+        self.ask(target, Request::Settings, extract).await
+    }
+
+    /// Sends an administrative request to the named node. Requires a certificate with the admin role.
+    ///
+    /// The request is never retried. If the response is lost, the error is [`AdminError::Unknown`].
+    pub async fn admin(&self, node: &Name, request: AdminRequest) -> Result<AdminAnswer, AdminError> {
+        self.send_admin(node, Request::Admin(request)).await
+    }
+
+    /// Like [`admin`](Client::admin), but also for the requests that only the lab sends.
+    #[doc(hidden)]
+    pub async fn send_admin(&self, node: &Name, request: Request) -> Result<AdminAnswer, AdminError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AdminError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::Admin(answer) => Some(answer),
+            _ => None,
+        };
+        let query = Query { request, extract, patience: self.patience() };
+        let once = CommonOptions { attempts: 1, ..self.common() };
+        let result = operation::run(&self.cluster, target, once, None, query).await;
+        result.map(|success| success.value).map_err(AdminError::new)
+    }
+
+    async fn ask<T>(
+        &self,
+        target: Target<'_>,
+        request: Request,
+        extract: impl Fn(Answer) -> Option<T>,
+    ) -> Result<T, AskError> {
+        let query = Query { request, extract, patience: self.patience() };
+        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        result.map(|success| success.value).map_err(AskError::new)
+    }
+
+    fn common(&self) -> CommonOptions {
+        CommonOptions::new(&self.cluster.options.deadlines)
+    }
+
+    fn patience(&self) -> Duration {
+        self.cluster.options.deadlines.patience
+    }
+
+    /// Looks up a node by name, refreshing the topology if the name is unknown.
+    pub(crate) async fn node(&self, name: &Name) -> Option<NodeId> {
+        let known = self.cluster.view().node_named(name);
+        if known.is_none() {
+            let _ = refresh(&self.cluster).await;
+        }
+        known.or_else(|| self.cluster.view().node_named(name))
+    }
+}
+
+impl Cluster {
+    /// The node that all requests go through, if [`ConnectOptions::via`](crate::ConnectOptions::via) is set.
+    pub(crate) fn via(&self) -> Option<NodeId> {
+        let name = self.options.via.as_ref()?;
+        self.view().node_named(name).or(self.initial_via)
+    }
+}
+
+/// A request that leaves the stored data unchanged. `extract` returns the result in a response, or `None` if
+/// the response has the wrong type.
+struct Query<P> {
+    request: Request,
+    extract: P,
+    patience: Duration,
+}
+
+impl<T, P: Fn(Answer) -> Option<T>> Operation for Query<P> {
+    type Output = T;
+
+    fn request(&self, _attempt: u32) -> Request {
+        self.request.clone()
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<T> {
+        match answer {
+            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+            answer => (self.extract)(answer).map_or_else(Interpretation::wrong_kind, Interpretation::Success),
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        self.patience
+    }
+}

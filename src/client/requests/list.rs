@@ -1,0 +1,197 @@
+//! Lists keys in order, page by page.
+
+use std::collections::BTreeSet;
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::wire::client::{Answer, ListKeys, ListedKeys, Request};
+use starling_core::wire::keys::{KEYS_MAX, KeyRange};
+
+use super::batch;
+use super::get::Get;
+use crate::cluster::Cluster;
+use crate::error::ReadError;
+use crate::operation::outcome::AttemptOutcome;
+use crate::operation::{self, Interpretation, Operation, Target};
+use crate::options::CommonOptions;
+
+/// The page size unless [`List::limit`] overrides it.
+const LIMIT_DEFAULT: usize = 1_000;
+
+/// A request for one page of keys. Set any options, then await it. Created by
+/// [`Client::list`](crate::Client::list).
+#[derive(Clone)]
+#[must_use = "a listing does nothing until it is awaited"]
+pub struct List {
+    cluster: Arc<Cluster>,
+    range: KeyRange,
+    limit: usize,
+    options: CommonOptions,
+}
+
+/// A page of keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyPage {
+    /// The keys, in byte order.
+    pub keys: Vec<Bytes>,
+    /// The cursor to pass to [`List::after`] for the next page, or `None` if there are no more keys. It never
+    /// expires: neither the client nor the nodes keep any state for it.
+    pub next: Option<Bytes>,
+}
+
+impl List {
+    pub(crate) fn new(cluster: Arc<Cluster>, prefix: &[u8]) -> List {
+        let options = CommonOptions::new(&cluster.options.deadlines);
+        List { cluster, range: KeyRange::of_prefix(prefix), limit: LIMIT_DEFAULT, options }
+    }
+
+    /// Starts the listing at `first` (inclusive).
+    pub fn from(mut self, first: impl AsRef<[u8]>) -> List {
+        if first.as_ref() > &self.range.from[..] {
+            self.range.from = Bytes::copy_from_slice(first.as_ref());
+        }
+        self
+    }
+
+    /// Ends the listing at `end` (exclusive).
+    pub fn to(mut self, end: impl AsRef<[u8]>) -> List {
+        if self.range.to.as_ref().is_none_or(|to| end.as_ref() < &to[..]) {
+            self.range.to = Some(Bytes::copy_from_slice(end.as_ref()));
+        }
+        self
+    }
+
+    /// Starts the listing after `last` (exclusive). Pass [`KeyPage::next`] to get the next page.
+    pub fn after(self, last: impl AsRef<[u8]>) -> List {
+        self.from(successor(last.as_ref()))
+    }
+
+    /// Sets the maximum number of keys in the page, at least one. Default: 1,000.
+    pub fn limit(mut self, keys: usize) -> List {
+        self.limit = keys.max(1);
+        self
+    }
+
+    /// Sets the time limit for the page. If the time runs out after the listing has made some progress, a
+    /// shorter page is returned. Default: [`Deadlines::request`](crate::Deadlines::request).
+    pub fn deadline(mut self, deadline: Duration) -> List {
+        self.options.deadline = deadline;
+        self
+    }
+
+    /// Sets how long to keep retrying after a node reports that too few replicas are reachable. Default:
+    /// until the deadline.
+    pub fn wait_for_owners(mut self, at_most: Duration) -> List {
+        self.options.wait_for_owners = at_most;
+        self
+    }
+
+    pub(crate) async fn run(mut self) -> Result<KeyPage, ReadError> {
+        let ends_at = self.cluster.now() + self.options.deadline;
+        let mut page = KeyPage::default();
+        // Deleted and expired keys use up a request's limit without filling the page. Each further request
+        // therefore asks for twice as many keys, so that a small limit does not cost one round trip per dead
+        // key.
+        let mut factor: usize = 1;
+        loop {
+            let wanted = (self.limit - page.keys.len()).saturating_mul(factor).min(KEYS_MAX as usize);
+            factor = factor.saturating_mul(2);
+            match self.next_keys(wanted as u32).await {
+                Ok((keys, through)) => {
+                    page.keys.extend(keys);
+                    page.next = through;
+                }
+                // An earlier request succeeded, so return the partial page, even if it has no keys. The next
+                // page resumes from there.
+                Err(_) if page.next.is_some() => return Ok(page),
+                Err(error) => return Err(error),
+            }
+            if page.keys.len() > self.limit {
+                page.keys.truncate(self.limit);
+                page.next = page.keys.last().cloned();
+            }
+            let Some(through) = page.next.as_ref().filter(|_| page.keys.len() < self.limit) else {
+                return Ok(page);
+            };
+            self.range.from = successor(through).into();
+            self.options.deadline = ends_at.since(self.cluster.now());
+        }
+    }
+
+    /// Sends one request with this listing's options. The caller must read the keys that the response marks
+    /// as `undecided`, to find out whether they exist.
+    #[doc(hidden)]
+    pub async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
+        let target = self.cluster.via().map_or(Target::Any, Target::Node);
+        let query = Query { ask, patience: self.cluster.options.deadlines.patience };
+        Ok(operation::run(&self.cluster, target, self.options, None, query)
+            .await
+            .map_err(ReadError::new)?
+            .value)
+    }
+
+    /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,
+    /// also returns the last key that the response covers.
+    async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
+        let ask = ListKeys { range: self.range.clone(), keys_max };
+        let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
+        // The node marks a key as undecided if it cannot tell whether the key exists, because the key has a
+        // TTL or its replicas disagree. A read decides the question by merging the records, and also repairs
+        // the replicas.
+        let undecided: Vec<Bytes> =
+            undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();
+        let read = |key: Bytes| {
+            let get = Get::new(Arc::clone(&self.cluster), key.clone()).coordinated();
+            let get = get.deadline(self.options.deadline).wait_for_owners(self.options.wait_for_owners);
+            // Drop the values right away: there may be many large ones.
+            async move { get.await.map(|reading| reading.is_absent().then_some(key)) }
+        };
+        let results = batch::run(&self.cluster, undecided.into_iter().map(read)).await;
+        let absent: BTreeSet<Bytes> =
+            results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        keys.retain(|key| !absent.contains(key));
+        Ok((keys, through))
+    }
+}
+
+impl IntoFuture for List {
+    type Output = Result<KeyPage, ReadError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+struct Query {
+    ask: ListKeys,
+    patience: Duration,
+}
+
+impl Operation for Query {
+    type Output = ListedKeys;
+
+    fn request(&self, _attempt: u32) -> Request {
+        Request::ListKeys(self.ask.clone())
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<ListedKeys> {
+        match answer {
+            Answer::Keys(listed) => Interpretation::Success(listed),
+            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
+            _ => Interpretation::wrong_kind(),
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        self.patience
+    }
+}
+
+/// The smallest key greater than `key`.
+fn successor(key: &[u8]) -> Vec<u8> {
+    [key, b"\0"].concat()
+}

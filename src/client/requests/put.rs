@@ -1,0 +1,516 @@
+//! Quorum writes: puts, deletes and increments. All attempts of a write carry the same operation id.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_lite::future;
+use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
+use starling_core::id::NodeId;
+use starling_core::time::WallTime;
+use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::frame::LARGE_BYTES;
+
+use super::conditional_put::Decided;
+use super::receipt::Receipt;
+use crate::cluster::Cluster;
+use crate::cluster::node_time::NodeTime;
+use crate::cluster::topology_refresh::resynchronise;
+use crate::error::{UnknownOutcome, WriteError};
+use crate::operation::outcome::{AttemptOutcome, OperationOutcome};
+use crate::operation::throttle::Throttle;
+use crate::operation::{self, Failure, Interpretation, Operation, Success, Target};
+use crate::options::WriteOptions;
+
+/// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
+const RESTART_AFTER: Duration = Duration::from_millis(50);
+
+/// Writes with a longer value count as [large](Operation::is_large).
+const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
+
+/// A put, delete or increment. Set any options, then await it.
+///
+/// Created by [`Client::put_with`](crate::Client::put_with), [`Client::put_blind`](crate::Client::put_blind),
+/// [`Client::delete`](crate::Client::delete), [`Client::delete_with`](crate::Client::delete_with) and
+/// [`Client::increment`](crate::Client::increment).
+///
+/// A write takes effect at most once, however often the client retries it: all attempts carry the same
+/// operation id, which the replicas use to deduplicate them. Replicas remember a key's last 64 operations for
+/// one minute, and the client makes no attempts after that minute. Increments are deduplicated by the single
+/// node that receives all their attempts, as long as it does not restart.
+#[derive(Clone)]
+#[must_use = "a write does nothing until it is awaited"]
+pub struct Put {
+    cluster: Arc<Cluster>,
+    key: Bytes,
+    /// The TTL is filled in from `expiry` when the operation starts.
+    mutation: Mutation,
+    /// Whether to fail the write if it has no context. This is needed because nodes treat a delete without a
+    /// context as "delete every current value".
+    requires_context: bool,
+    expiry: Option<Expiry>,
+    /// The id of the operation that this write retries.
+    repeats: Option<OperationId>,
+    /// The estimate of node time from which the caller computed the mutation.
+    computed_at: Option<NodeTime>,
+    /// The node whose time the client has just adopted for this write.
+    synchronised_with: Option<NodeId>,
+    options: WriteOptions,
+}
+
+/// When the value of a put expires.
+#[derive(Clone, Copy)]
+enum Expiry {
+    /// Relative to the start of the write.
+    After(Duration),
+    At(SystemTime),
+}
+
+impl Expiry {
+    /// The expiry as a duration from `started`, which differs from `now` if the write repeats an operation.
+    fn ttl(self, started: WallTime, now: WallTime) -> Duration {
+        match self {
+            Expiry::After(ttl) => Duration::from_millis(now.plus(ttl).0.saturating_sub(started.0)),
+            Expiry::At(moment) => {
+                let since_1970 = moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                since_1970.saturating_sub(Duration::from_millis(started.0))
+            }
+        }
+    }
+}
+
+impl Put {
+    pub(crate) fn new(cluster: Arc<Cluster>, key: Bytes, mutation: Mutation) -> Put {
+        let options = WriteOptions::new(&cluster.options.deadlines);
+        Put {
+            cluster,
+            key,
+            mutation,
+            requires_context: false,
+            expiry: None,
+            repeats: None,
+            computed_at: None,
+            synchronised_with: None,
+            options,
+        }
+    }
+
+    /// Turns the write into a retry of `operation`: a bulk insert of the same value, or a request with the
+    /// same idempotency key. If that was applied, the write is deduplicated and its context is ignored.
+    #[doc(hidden)]
+    pub fn repeating(self, operation: OperationId) -> Put {
+        Put { repeats: Some(operation), ..self }
+    }
+
+    /// Like [`repeating`](Put::repeating), but if the key may have forgotten `operation`, the write changes
+    /// nothing and its outcome is unknown.
+    #[doc(hidden)]
+    pub fn idempotency_key(self, operation: OperationId) -> Put {
+        Put { mutation: self.mutation.at_most_once(), repeats: Some(operation), ..self }
+    }
+
+    /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
+    ///
+    /// [`Level::All`], or a count of at least the number of replicas, implies a [strict](Put::strict) quorum
+    /// for every kind of write, unless you call [`sloppy`](Put::sloppy).
+    pub fn w(mut self, level: Level) -> Put {
+        self.options.w = level;
+        self
+    }
+
+    /// Sets the value's time to live, counted from the start of the write. Once the value expires, reads no
+    /// longer return it and its space is eventually reclaimed.
+    ///
+    /// The TTL belongs to this value, not to the key: later writes do not inherit it, and
+    /// [`update`](crate::Client::update) writes a value that never expires.
+    ///
+    /// Readers may disagree about the exact moment of expiry by as much as the clock skew between nodes.
+    pub fn ttl(mut self, ttl: Duration) -> Put {
+        self.expiry = Some(Expiry::After(ttl));
+        self
+    }
+
+    /// Like [`ttl`](Put::ttl), but takes an absolute time. A time in the past writes a value that has already
+    /// expired.
+    pub fn expires_at(mut self, moment: SystemTime) -> Put {
+        self.expiry = Some(Expiry::At(moment));
+        self
+    }
+
+    /// Uses a sloppy quorum: a hint on another node counts towards [`w`](Put::w) in place of an unreachable
+    /// replica. Reads and backups can miss the write until the hint is delivered. This is the default for
+    /// increments, unless `w` asks for all replicas.
+    pub fn sloppy(mut self) -> Put {
+        self.options.sloppy = Some(true);
+        self
+    }
+
+    /// Uses a strict quorum: only replicas of the key count towards [`w`](Put::w). This is the default for
+    /// puts and deletes.
+    pub fn strict(mut self) -> Put {
+        self.options.sloppy = Some(false);
+        self
+    }
+
+    /// Sets the time limit, including retries. Default: [`Deadlines::request`](crate::Deadlines::request).
+    ///
+    /// While the cluster is overloaded, a write may spend up to 80 % of this time in the client's queue.
+    pub fn deadline(mut self, deadline: Duration) -> Put {
+        self.options.common.deadline = deadline;
+        self
+    }
+
+    /// Sets the maximum number of attempts. Default: as many as fit before the deadline.
+    pub fn attempts(mut self, max: u32) -> Put {
+        self.options.common.attempts = max;
+        self
+    }
+
+    /// Sets how long to keep retrying after a node reports that too few of the key's replicas are available,
+    /// because they are unreachable or their disks are full.
+    ///
+    /// Default: until the deadline, since the replicas may come back. Interactive programs may prefer a short
+    /// wait; the error names the missing replicas.
+    pub fn wait_for_owners(mut self, at_most: Duration) -> Put {
+        self.options.common.wait_for_owners = at_most;
+        self
+    }
+
+    /// Runs the write and returns the result as a protocol response, for proxies and gateways.
+    ///
+    /// The result covers all attempts. If the outcome is unknown, `problem` gives the reason, which may
+    /// differ from the error of the last attempt.
+    pub async fn answer(self) -> Written {
+        let context = self.mutation.context().cloned();
+        // Return the conflicting value only if the write had a context or a condition. A write that had
+        // neither can conflict only because the key is a register (a CAS key). In that case the error message
+        // is more helpful than the value.
+        let wants_found = context.is_some() || self.mutation.is_conditional();
+        match self.run_attempts().await {
+            Ok((_, success)) => success.value,
+            Err(FailedWrite { found: Some(written), .. }) if wants_found => written,
+            Err(FailedWrite { failure, reported, .. }) => {
+                let is_unknown = failure.outcome != OperationOutcome::NotApplied;
+                let reported = if is_unknown { reported } else { ReportedCopies::default() };
+                Written {
+                    outcome: if is_unknown { Outcome::Unknown } else { Outcome::NotApplied },
+                    context,
+                    dot: reported.dot,
+                    siblings: 0,
+                    acks: reported.acks,
+                    hinted: reported.hinted,
+                    problem: Some(failure.unknown_because.unwrap_or(failure.problem)),
+                    found: None,
+                }
+            }
+        }
+    }
+
+    /// Makes the write fail locally if it has no context.
+    pub(crate) fn requiring_context(mut self) -> Put {
+        self.requires_context = true;
+        self
+    }
+
+    /// States that the mutation was computed from this estimate of node time. If the estimate turns out to be
+    /// wrong, the write fails with [`Code::OperationExpired`], and the caller must compute it again.
+    pub(crate) fn computed_at(self, time: NodeTime) -> Put {
+        Put { computed_at: Some(time), ..self }
+    }
+
+    pub(crate) fn options(mut self, options: WriteOptions) -> Put {
+        self.options = options;
+        self
+    }
+
+    pub(crate) async fn run(self) -> Result<Receipt, WriteError> {
+        match self.run_attempts().await {
+            Ok((key, success)) => Ok(Receipt::new(key, success.value, success.node, success.attempt)),
+            Err(failed) => Err(failed.into_error()),
+        }
+    }
+
+    /// Runs a conditional write, or a plain write whose key may turn out to be a register (a CAS key).
+    #[doc(hidden)]
+    pub async fn decide(self) -> Result<Decided, WriteError> {
+        match self.run_attempts().await {
+            Ok((key, mut success)) => Ok(match success.value.found.take() {
+                Some(found) => Decided::NotDone((*found).into()),
+                None => Decided::Done(Receipt::new(key, success.value, success.node, success.attempt)),
+            }),
+            Err(FailedWrite { found: Some(Written { found: Some(found), .. }), .. }) => {
+                Ok(Decided::NotDone((*found).into()))
+            }
+            Err(failed) => Err(failed.into_error()),
+        }
+    }
+
+    /// Runs a conditional write. Returns the response that committed it, or that refused it for good.
+    pub(crate) async fn final_response(self) -> Result<Written, WriteError> {
+        match self.run_attempts().await {
+            Ok((_, success)) => Ok(success.value),
+            Err(FailedWrite { found: Some(refusal), .. }) => Ok(refusal),
+            Err(failed) => Err(failed.into_error()),
+        }
+    }
+
+    /// Runs the write and returns the key with the successful response.
+    ///
+    /// A node rejects a write as expired if the client's estimate of node time is wrong, or if a register (a CAS
+    /// key) changes so often that its replicas cannot tell a new write from a late duplicate. If nothing was
+    /// applied, the write starts over under a new operation id.
+    async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
+        let (cluster, started) = (Arc::clone(&self.cluster), self.cluster.now());
+        let (until, expiry) = (started + self.options.common.deadline, self.expiry);
+        loop {
+            let failed = match self.clone().run_operation().await {
+                Err(failed @ FailedWrite { found: None, .. }) => failed,
+                result => return result,
+            };
+            let Failure { outcome, problem, time_refused_by, .. } = &failed.failure;
+            if problem.code != Code::OperationExpired {
+                return Err(failed);
+            }
+            if *outcome != OperationOutcome::NotApplied {
+                cluster.request_refresh();
+                return Err(failed);
+            }
+            if time_refused_by.is_none() || self.synchronised_with.is_some() {
+                cluster.request_refresh();
+                cluster.platform.sleep(RESTART_AFTER).await;
+            }
+            self.synchronised_with = None;
+            match *time_refused_by {
+                Some(node) => {
+                    let timeout = async {
+                        cluster.platform.sleep_until(until).await;
+                        false
+                    };
+                    let is_done = Box::pin(future::or(resynchronise(&cluster, node), timeout)).await;
+                    self.synchronised_with = is_done.then_some(node);
+                }
+                None => self.repeats = None,
+            }
+            let now = cluster.now();
+            if now >= until || self.computed_at.is_some_and(|time| !time.agrees_with(cluster.time())) {
+                return Err(failed);
+            }
+            self.options.common.deadline = until.since(now);
+            if let Some(Expiry::After(ttl)) = expiry {
+                self.expiry = Some(Expiry::After(ttl.saturating_sub(now.since(started))));
+            }
+        }
+    }
+
+    /// Runs all attempts of one operation.
+    async fn run_operation(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
+        let Put {
+            cluster,
+            key,
+            mutation,
+            requires_context,
+            expiry,
+            repeats,
+            computed_at,
+            synchronised_with,
+            options,
+        } = self;
+        let mut reported = ReportedCopies::default();
+        if requires_context && mutation.is_blind_delete() {
+            let problem = Problem::new(
+                Code::BadRequest,
+                "the context is empty (the read found no value), so there is nothing to delete",
+            );
+            return Err(FailedWrite { failure: Failure::unsent(problem), reported, found: None });
+        }
+        let started = cluster.now();
+        let in_session = mutation.as_replace().is_some();
+        let time = cluster.time();
+        let operation = repeats.unwrap_or_else(|| cluster.next_operation(in_session, time.at(started)));
+        let now = if repeats.is_some() { time.at(started) } else { operation.started };
+        let mutation = mutation.with_ttl(expiry.map(|expiry| expiry.ttl(operation.started, now)));
+        let WriteOptions { w, sloppy, .. } = options;
+        // Increments commute, so by default they stay available on both sides of a partition.
+        let sloppy = sloppy.unwrap_or_else(|| mutation.is_increment() && !asks_for_all_replicas(w, &cluster));
+        let write = Write {
+            key,
+            mutation,
+            operation,
+            attempt: 1 + u32::from(repeats.is_some()),
+            w,
+            sloppy,
+            sent: None,
+        };
+        // After resynchronising, the estimate is right, and only a slow network could fail the check again.
+        let is_checked = write.depends_on_time() && synchronised_with.is_none();
+        let mut found = None;
+        let operation = WriteOperation {
+            write: &write,
+            reported: &mut reported,
+            found: &mut found,
+            cluster: &cluster,
+            time: is_checked.then(|| computed_at.unwrap_or(time)),
+            synchronised_with,
+        };
+        let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
+        let last_start = started + OPERATION_LIFETIME;
+        let result = operation::run(&cluster, target, options.common, Some(last_start), operation).await;
+        match result {
+            Ok(success) => Ok((write.key, success)),
+            Err(failure) => {
+                let found = found.filter(|_| failure.outcome == OperationOutcome::NotApplied);
+                Err(FailedWrite { failure, reported, found })
+            }
+        }
+    }
+}
+
+impl IntoFuture for Put {
+    type Output = Result<Receipt, WriteError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+fn asks_for_all_replicas(w: Level, cluster: &Cluster) -> bool {
+    match w {
+        Level::All => true,
+        Level::Count(count) => usize::from(count) >= cluster.view().topology().replicas.get(),
+        Level::One | Level::Majority => false,
+    }
+}
+
+/// A write in which no attempt succeeded.
+struct FailedWrite {
+    failure: Failure,
+    reported: ReportedCopies,
+    /// If the write's condition failed, the response that carries the key's current state.
+    found: Option<Written>,
+}
+
+impl FailedWrite {
+    fn into_error(self) -> WriteError {
+        let FailedWrite { failure, reported, .. } = self;
+        match failure.outcome {
+            OperationOutcome::NotApplied => WriteError::NotApplied { problem: failure.problem },
+            OperationOutcome::Unknown | OperationOutcome::Committed => {
+                WriteError::Unknown(Box::new(UnknownOutcome {
+                    problem: failure.problem,
+                    dot: reported.dot,
+                    acks: reported.acks,
+                    attempts: failure.attempts,
+                }))
+            }
+        }
+    }
+}
+
+/// The nodes that store the write, according to the coordinators' responses. Only responses with an unknown
+/// outcome are collected here, because an attempt that was not applied stores nothing.
+#[derive(Default)]
+struct ReportedCopies {
+    dot: Option<Dot>,
+    acks: Vec<NodeId>,
+    hinted: Vec<NodeId>,
+}
+
+impl ReportedCopies {
+    fn add(&mut self, written: Written) {
+        self.dot = self.dot.or(written.dot);
+        for (all, new) in [(&mut self.acks, written.acks), (&mut self.hinted, written.hinted)] {
+            all.extend(new);
+            all.sort();
+            all.dedup();
+        }
+    }
+}
+
+struct WriteOperation<'a> {
+    write: &'a Write,
+    reported: &'a mut ReportedCopies,
+    found: &'a mut Option<Written>,
+    cluster: &'a Cluster,
+    /// The estimate of node time that nodes must verify.
+    time: Option<NodeTime>,
+    synchronised_with: Option<NodeId>,
+}
+
+impl Operation for WriteOperation<'_> {
+    type Output = Written;
+
+    fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
+        if self.weight() > 1 {
+            return Some(&cluster.large_write_throttle);
+        }
+        (!self.write.mutation.is_urgent()).then_some(&cluster.write_throttle)
+    }
+
+    fn weight(&self) -> usize {
+        self.write.mutation.value().map(Bytes::len).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(1)
+    }
+
+    fn request(&self, attempt: u32) -> Request {
+        let sent = self.time.map(|time| time.at(self.cluster.now()));
+        Request::Write(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
+    }
+
+    fn interpret(&mut self, answer: Answer) -> Interpretation<Written> {
+        match answer {
+            Answer::Written(written) => {
+                let has_no_result = written.dot.is_none() && written.found.is_none();
+                let lacks_revision = written.found.as_ref().is_some_and(|found| found.revision.is_none());
+                let outcome = match written.outcome {
+                    _ if lacks_revision && self.write.mutation.as_replace().is_some() => {
+                        return Interpretation::wrong_kind();
+                    }
+                    // A successful response to a conditional write must carry either the new dot or, if the
+                    // condition failed, the key's current state.
+                    Outcome::Committed if self.write.mutation.is_conditional() && has_no_result => {
+                        return Interpretation::wrong_kind();
+                    }
+                    Outcome::Committed => return Interpretation::Success(written),
+                    Outcome::Unknown => AttemptOutcome::Unknown,
+                    Outcome::NotApplied => AttemptOutcome::NotApplied,
+                };
+                let no_reason = || Problem::new(Code::Unavailable, "the node gave no reason");
+                let problem = written.problem.clone().unwrap_or_else(no_reason);
+                if written.found.is_some() {
+                    *self.found = Some(written);
+                } else if outcome == AttemptOutcome::Unknown {
+                    self.reported.add(written);
+                }
+                Interpretation::Failure(outcome, problem)
+            }
+            Answer::Refused(problem) => Interpretation::refused_write(problem),
+            _ => Interpretation::wrong_kind(),
+        }
+    }
+
+    fn patience(&self) -> Duration {
+        self.cluster.options.deadlines.patience
+    }
+
+    fn first_node(&self) -> Option<NodeId> {
+        self.synchronised_with
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    fn stays_with_node(&self) -> bool {
+        self.write.mutation.is_increment()
+    }
+
+    fn is_large(&self) -> bool {
+        self.write.mutation.value().is_some_and(|value| value.len() > SMALL_VALUE_BYTES_MAX)
+    }
+
+    fn prefers_first_replica(&self) -> bool {
+        self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite()
+    }
+}

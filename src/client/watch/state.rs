@@ -1,0 +1,209 @@
+//! The client's side of a watch: turns pages, listings and reads into events. It does no I/O, so the client library and
+//! the simulator share it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::expiries::{Expiries, first_expiry};
+use super::filter::{Order, OrderFilter};
+use starling_core::time::WallTime;
+use starling_core::wire::changes::{ChangePage, Checkpoint, PollChanges, WatchCursor};
+use starling_core::wire::client::ReadAnswer;
+use starling_core::wire::keys::{KEYS_MAX, KeyRange, ListKeys, ListedKeys};
+
+/// The maximum total size of the *undecided* keys in a checkpoint: keys that the client still has to read.
+/// They are saved with the cursor, so that a resumed watch still reads them. The limit exists because a
+/// checkpoint must fit into an HTTP header.
+const UNDECIDED_BYTES_MAX: usize = 2 << 10;
+
+/// The state of one watch.
+#[derive(Debug)]
+pub(super) struct WatchState {
+    prefix: Bytes,
+    cursor: Option<WatchCursor>,
+    is_behind: bool,
+    filter: OrderFilter,
+    /// Keys whose current state could not be determined from the logs, and which must be read.
+    undecided: BTreeSet<Bytes>,
+    expiries: Expiries,
+    /// Keys whose expiry timer has fired, each with the time that the timer was set for.
+    expired: BTreeMap<Bytes, WallTime>,
+    scan: Option<Scan>,
+}
+
+/// A pass over the keys that existed before the watch started or was reset.
+#[derive(Debug)]
+struct Scan {
+    purpose: Purpose,
+    /// The range that has not been listed yet.
+    rest: Option<KeyRange>,
+    unread: BTreeSet<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// Sets timers for the values that will expire.
+    Start,
+    /// Also reports values that expired while the watch was not running.
+    Resume,
+    /// Reports every key.
+    Reset,
+}
+
+impl WatchState {
+    /// A watch that starts at the present, or resumes after a checkpoint.
+    #[must_use]
+    pub(super) fn new(prefix: Bytes, after: Option<Checkpoint>) -> WatchState {
+        let purpose = if after.is_some() { Purpose::Resume } else { Purpose::Start };
+        let (cursor, undecided) = after.map(|after| (after.cursor, after.undecided)).unzip();
+        WatchState {
+            cursor,
+            is_behind: true,
+            filter: OrderFilter::default(),
+            undecided: undecided.into_iter().flatten().filter(|key| key.starts_with(&prefix)).collect(),
+            expiries: Expiries::default(),
+            expired: BTreeMap::new(),
+            scan: Some(Scan::new(purpose, &prefix)),
+            prefix,
+        }
+    }
+
+    /// Forgets what was reported. Every existing key will be reported again before the next checkpoint.
+    pub(super) fn reset(&mut self) {
+        let (cursor, scan) = (self.cursor.take(), Some(Scan::new(Purpose::Reset, &self.prefix)));
+        *self = WatchState { cursor, scan, ..WatchState::new(self.prefix.clone(), None) };
+    }
+
+    /// Whether a reset still has keys to report.
+    #[must_use]
+    pub(super) fn is_resetting(&self) -> bool {
+        self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Reset && !scan.is_done())
+    }
+
+    /// The next poll request.
+    #[must_use]
+    pub(super) fn poll(&self) -> PollChanges {
+        PollChanges { prefix: self.prefix.clone(), cursor: self.cursor.clone() }
+    }
+
+    /// Handles the response to a poll, and returns the changes to report.
+    pub(super) fn on_page(&mut self, page: ChangePage) -> Vec<(Bytes, ReadAnswer)> {
+        if page.is_reset {
+            self.reset();
+        }
+        let mut changes = Vec::new();
+        for mut change in page.changes {
+            let lineage = change.lineage.take();
+            let (key, state) = change.into_parts();
+            let order = self.filter.admit_logged(&key, &state, lineage);
+            if self.record(&key, &state, order) {
+                changes.push((key, state));
+            }
+        }
+        self.undecided.extend(page.undecided);
+        // `page.collected` lists garbage-collected keys whose value may have expired. Read each one whose
+        // expiry may not have been reported yet. While resuming, that is all of them, because checkpoints do
+        // not store timers and the scan cannot find a key that no longer has a record.
+        let is_resuming = self.scan.as_ref().is_some_and(|scan| scan.purpose == Purpose::Resume);
+        let must_read =
+            |key: &Bytes| is_resuming || self.expiries.contains(key) || self.expired.contains_key(key);
+        self.undecided.extend(page.collected.into_iter().filter(must_read));
+        while let Some((key, at)) = self.expiries.pop_due(page.cursor.caught_up_at) {
+            self.expired.insert(key, at);
+        }
+        (self.cursor, self.is_behind) = (Some(page.cursor), page.has_more);
+        self.scan.take_if(|scan| scan.is_done() && !page.has_more);
+        self.filter.trim(self.is_behind);
+        changes
+    }
+
+    /// The listing to run now, if any.
+    #[must_use]
+    pub(super) fn listing(&self) -> Option<ListKeys> {
+        let scan = self.scan.as_ref().filter(|scan| scan.unread.is_empty() && !self.is_behind)?;
+        Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX })
+    }
+
+    /// Handles the response to [`listing`](WatchState::listing).
+    pub(super) fn on_listed(&mut self, listed: ListedKeys) {
+        let Some(scan) = &mut self.scan else { return };
+        if scan.purpose == Purpose::Reset {
+            scan.unread.extend(listed.keys);
+        } else {
+            // Listings mark every key with an expiring value as undecided.
+            let key = |place: &u32| listed.keys.get(*place as usize).cloned();
+            scan.unread.extend(listed.undecided.iter().filter_map(key));
+        }
+        let rest = scan.rest.take().zip(listed.through);
+        scan.rest = rest.map(|(rest, last)| KeyRange { from: [&last, &b"\0"[..]].concat().into(), ..rest });
+    }
+
+    /// The keys to read from a majority now, most urgent first. A read returns the key's present state, so it
+    /// would skip any states that the watch has yet to fetch from the logs. Reads therefore wait until the
+    /// watch has caught up. The exception is undecided keys, which are read earlier if they no longer fit in
+    /// a checkpoint.
+    pub(super) fn unread(&self) -> impl Iterator<Item = &Bytes> {
+        let undecided = (!self.is_behind || !self.undecided_keys_fit()).then_some(&self.undecided);
+        let others = self.expired.keys().chain(self.scan.iter().flat_map(|scan| &scan.unread));
+        undecided.into_iter().flatten().chain((!self.is_behind).then_some(others).into_iter().flatten())
+    }
+
+    /// Handles the result of a read. Returns whether to report it.
+    pub(super) fn on_read(&mut self, key: &Bytes, state: &ReadAnswer) -> bool {
+        let (is_undecided, due, expiry) =
+            (self.undecided.remove(key), self.expired.remove(key), first_expiry(state));
+        let scanned = self.scan.as_mut().and_then(|scan| scan.unread.remove(key).then_some(scan.purpose));
+        let may_be_news = is_undecided
+            // If the read still shows the same expiry time, the node's clock has not reached it yet.
+            || due.is_some_and(|due| expiry != Some(due))
+            || (scanned == Some(Purpose::Resume) && expiry.is_none())
+            || (scanned == Some(Purpose::Reset) && !state.values.is_empty());
+        if may_be_news {
+            let order = self.filter.admit_read(key, state, due.is_some());
+            return self.record(key, state, order);
+        }
+        if !self.expiries.contains(key) {
+            self.expiries.set(key, expiry);
+        }
+        false
+    }
+
+    /// Where to resume once the changes returned so far are processed. `None` while keys must be read first.
+    #[must_use]
+    pub(super) fn checkpoint(&self) -> Option<Checkpoint> {
+        let is_ready = if self.is_behind { self.undecided_keys_fit() } else { self.undecided.is_empty() };
+        let cursor = self.cursor.as_ref().filter(|_| is_ready && !self.is_resetting())?.clone();
+        Some(Checkpoint { cursor, undecided: self.undecided.iter().cloned().collect() })
+    }
+
+    /// Acts on the filter's verdict. Returns whether to report the state.
+    fn record(&mut self, key: &Bytes, state: &ReadAnswer, order: Order) -> bool {
+        match order {
+            Order::Newer | Order::Same => {
+                self.expired.remove(key);
+                self.expiries.set(key, first_expiry(state));
+            }
+            Order::Unknown => drop(self.undecided.insert(key.clone())),
+            Order::Older => {}
+        }
+        order == Order::Newer
+    }
+
+    fn undecided_keys_fit(&self) -> bool {
+        let add = |bytes: usize, key: &Bytes| {
+            Some(bytes + size_of::<u64>() + key.len()).filter(|bytes| *bytes <= UNDECIDED_BYTES_MAX)
+        };
+        self.undecided.iter().try_fold(0, add).is_some()
+    }
+}
+
+impl Scan {
+    fn new(purpose: Purpose, prefix: &[u8]) -> Scan {
+        Scan { purpose, rest: Some(KeyRange::of_prefix(prefix)), unread: BTreeSet::new() }
+    }
+
+    fn is_done(&self) -> bool {
+        self.rest.is_none() && self.unread.is_empty()
+    }
+}

@@ -1,0 +1,171 @@
+//! Tests of the client's side of a watch.
+
+use bytes::Bytes;
+
+use super::state::WatchState;
+use starling_core::causality::{ClusterSecret, ContextToken, Dot, Sibling, VersionVector};
+use starling_core::id::{Actor, ClusterId};
+use starling_core::ring::version::RingVersion;
+use starling_core::rng::Rng;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::changes::{ChangePage, KeyChange, Lineage, WatchCursor};
+use starling_core::wire::client::{ListedKeys, ReadAnswer};
+
+const KEY: Bytes = Bytes::from_static(b"k");
+
+/// Builds a dot from a number: the number is the timestamp, and its last digit is the actor.
+fn dot(write: u64) -> Dot {
+    Dot { actor: Actor(write % 10), at: Timestamp(write) }
+}
+
+fn dots(writes: &[u64]) -> VersionVector {
+    writes.iter().copied().map(dot).collect()
+}
+
+fn state(values: &[u64], context: &[u64]) -> ReadAnswer {
+    let secret = ClusterSecret::draw(&mut Rng::from_number(1));
+    let sibling = |write: &u64| Sibling { dot: dot(*write), value: Some(write.to_string().into()) };
+    ReadAnswer {
+        available: true,
+        values: values.iter().map(sibling).collect(),
+        deleted: false,
+        context: Some(ContextToken::seal(&dots(context), &KEY, &secret)),
+        replies: Vec::new(),
+        problem: None,
+        expires: None,
+        others_expire: Vec::new(),
+        revision: None,
+    }
+}
+
+fn expiring(state: ReadAnswer, at: u64) -> ReadAnswer {
+    ReadAnswer { expires: Some(WallTime(at)), ..state }
+}
+
+fn page(now: u64) -> ChangePage {
+    let (cluster, ring, logs) = (ClusterId(1), RingVersion::FIRST, Default::default());
+    let cursor = WatchCursor { cluster, ring, caught_up_at: WallTime(now), logs };
+    let (changes, undecided, collected) = Default::default();
+    ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more: false }
+}
+
+fn watch() -> WatchState {
+    WatchState::new(Bytes::new(), None)
+}
+
+/// Whether a logged state is delivered.
+fn log(watch: &mut WatchState, state: ReadAnswer, lineage: Option<Lineage>) -> bool {
+    !watch.on_page(ChangePage { changes: vec![KeyChange::new(KEY, state, lineage)], ..page(0) }).is_empty()
+}
+
+fn plain(watch: &mut WatchState, values: &[u64], context: &[u64]) -> bool {
+    log(watch, state(values, context), Some(Lineage::Plain(dots(values))))
+}
+
+fn register(watch: &mut WatchState, version: u64, context: &[u64]) -> bool {
+    log(watch, state(&[version], context), Some(Lineage::Register(Timestamp(version))))
+}
+
+/// Whether the read of an undecided key is delivered.
+fn read(watch: &mut WatchState, state: ReadAnswer) -> bool {
+    watch.on_page(ChangePage { undecided: vec![KEY], ..page(0) });
+    watch.on_read(&KEY, &state)
+}
+
+fn reads(watch: &WatchState) -> bool {
+    watch.unread().next().is_some()
+}
+
+#[test]
+fn register_that_forgets_a_writer_does_not_go_backwards() {
+    let watch = &mut watch();
+    assert!(register(watch, 21, &[13, 21]));
+    assert!(register(watch, 31, &[31]));
+    assert!(!register(watch, 21, &[13, 21]) && !register(watch, 31, &[31]) && !reads(watch));
+    assert!(read(watch, state(&[52], &[52])));
+    assert!(!register(watch, 41, &[41]));
+    assert!(!log(watch, state(&[41], &[41]), None), "from a node of version 0.2.0");
+    assert!(register(watch, 61, &[61]));
+}
+
+#[test]
+fn lagging_log_does_not_bring_back_a_superseded_value() {
+    let watch = &mut watch();
+    assert!(plain(watch, &[11], &[11]) && read(watch, state(&[22], &[11, 22])));
+    assert!(!plain(watch, &[11], &[11]) && !reads(watch));
+    assert!(!plain(watch, &[11, 33], &[11, 33]) && reads(watch));
+    assert!(plain(watch, &[22, 33], &[11, 22, 33]));
+    assert!(!read(watch, state(&[22], &[11, 22])), "no majority has 33 yet");
+}
+
+#[test]
+fn order_survives_compaction_and_tombstone_gc() {
+    let watch = &mut watch();
+    assert!(plain(watch, &[22], &[11, 22]) && plain(watch, &[33], &[22, 33]));
+    assert!(!plain(watch, &[22], &[11, 22]));
+    assert!(log(watch, state(&[], &[33, 44]), Some(Lineage::Plain(dots(&[44])))));
+    assert!(plain(watch, &[55], &[55]), "written again after its tombstone was removed");
+    assert!(read(watch, state(&[], &[])));
+    assert!(!plain(watch, &[65], &[65]) && reads(watch), "may be older than the read");
+}
+
+#[test]
+fn checkpoints_carry_undecided_keys_while_the_watch_is_behind() {
+    let mut watch = watch();
+    watch.on_page(ChangePage { undecided: vec![KEY], has_more: true, ..page(0) });
+    assert!(!reads(&watch));
+    let mut resumed = WatchState::new(Bytes::new(), Some(watch.checkpoint().unwrap()));
+    resumed.on_page(page(0));
+    assert!(resumed.checkpoint().is_none() && reads(&resumed));
+    assert!(resumed.on_read(&KEY, &state(&[11], &[11])));
+    assert!(resumed.checkpoint().unwrap().undecided.is_empty());
+
+    let undecided = (0..1_000).map(|number| number.to_string().into()).collect();
+    watch.on_page(ChangePage { undecided, has_more: true, ..page(0) });
+    while watch.checkpoint().is_none() {
+        let key = watch.unread().next().unwrap().clone();
+        watch.on_read(&key, &state(&[11], &[11]));
+    }
+    assert!(watch.checkpoint().unwrap().to_bytes().len() < 2_200);
+}
+
+#[test]
+fn expiry_is_reported_once_although_clocks_differ() {
+    let (watch, value) = (&mut watch(), || expiring(state(&[21], &[13, 21]), 100));
+    assert!(log(watch, value(), None));
+    watch.on_page(page(99));
+    assert!(!reads(watch));
+    watch.on_page(page(100));
+    assert!(reads(watch) && !watch.on_read(&KEY, &value()));
+    watch.on_page(page(101));
+    assert!(reads(watch) && watch.on_read(&KEY, &state(&[], &[21])), "the context has shrunk meanwhile");
+    assert!(!log(watch, expiring(state(&[21], &[21]), 100), None));
+    assert!(!read(watch, state(&[], &[])));
+}
+
+#[test]
+fn only_a_resumed_watch_reports_keys_that_expired_before_it_started() {
+    let mut first = watch();
+    first.on_page(page(0));
+    for (mut watch, is_resumed) in
+        [(WatchState::new(Bytes::new(), first.checkpoint()), true), (watch(), false)]
+    {
+        watch.on_page(ChangePage { collected: vec!["gone".into()], ..page(0) });
+        assert_eq!(reads(&watch) && watch.on_read(&"gone".into(), &state(&[], &[])), is_resumed);
+        assert!(watch.listing().is_some());
+        watch.on_listed(ListedKeys { keys: vec![KEY, "later".into()], undecided: vec![0, 1], through: None });
+        assert_eq!(watch.on_read(&KEY, &state(&[], &[11])), is_resumed);
+        assert!(!watch.on_read(&"later".into(), &expiring(state(&[11], &[11]), 100)));
+        watch.on_page(page(100));
+        assert!(reads(&watch) && watch.on_read(&"later".into(), &state(&[], &[11])));
+    }
+}
+
+#[test]
+fn counter_does_not_return_to_its_total_from_before_an_expiry() {
+    let (watch, total) = (&mut watch(), || expiring(state(&[11], &[11, 22]), 100));
+    assert!(log(watch, total(), None));
+    watch.on_page(page(100));
+    assert!(reads(watch) && watch.on_read(&KEY, &state(&[22], &[11, 22])));
+    assert!(!read(watch, total()), "from a node whose clock is behind");
+}
