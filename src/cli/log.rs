@@ -52,7 +52,7 @@ fn current_targets(target: &str) -> Vec<String> {
     if let Some(rest) = module.strip_prefix("server::disk") {
         vec![format!("starling_store{rest}")]
     } else if let Some(rest) = module.strip_prefix("http") {
-        vec![format!("starling_gateway{rest}")]
+        vec![format!("starling_http{rest}")]
     } else if module == "server" {
         vec!["starling_server".to_owned(), "starling_store".to_owned()]
     } else {
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn targets_of_earlier_releases_still_match() {
-        let targets = ["starling_server::peers", "starling_store::log", "starling_gateway::http1"];
+        let targets = ["starling_server::peers", "starling_store::log", "starling_http::http1"];
         for (directives, expected) in [
             ("starling=debug", [true, true, true]),
             ("starling::server=debug", [true, true, false]),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use starling_bulk::files;
 use starling_core::units::{self, Bare};
-use starling_gateway::tokens::{self, Grant, Tokens};
+use starling_http::tokens::{self, Grant, Tokens};
 use starling_transport::Identity;
 use starling_transport::validity::format_utc;
 

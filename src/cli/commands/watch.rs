@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use futures_lite::future::block_on;
 use starling_bulk::files;
 use starling_client::{Cursor, ReadError, Reading, WatchEvent};
-use starling_gateway::json::EventJson;
+use starling_http::json::EventJson;
 use starling_text::{self as text, to_line};
 
 use crate::args::connection::ConnectionArgs;

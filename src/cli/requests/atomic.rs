@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use starling_client::{AtomicKey, Client, WriteError};
-use starling_gateway::json::ErrorJson;
+use starling_http::json::ErrorJson;
 use starling_text::request::Operation;
 use starling_text::{Text, to_line};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{GcCause, GcStatus, Obstacle};
-use starling_gateway::json::ErrorJson;
+use starling_http::json::ErrorJson;
 
 use crate::output::node_names::NodeNames;
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use starling_bulk::batches::{BYTES_MAX, Batches, sized, value_bytes};
 use starling_client::{Client, ReadError};
 use starling_core::wire::client::{Problem, ReadAnswer};
-use starling_gateway::json::ErrorJson;
+use starling_http::json::ErrorJson;
 use starling_text::request::Operation;
 use starling_text::{self as text, Text, to_line};
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_client::{Code, DeletePrefix, Level, Problem};
-use starling_gateway::json::ErrorJson;
+use starling_http::json::ErrorJson;
 use starling_text::{self as text, to_line};
 
 use crate::args::connection::ConnectionArgs;

@@ -5,8 +5,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use starling_client::{Client, Credentials};
-use starling_gateway::Gateway;
-use starling_gateway::tokens::Tokens;
+use starling_http::Gateway;
+use starling_http::tokens::Tokens;
 use starling_redis::Authenticator;
 
 use super::access_of;

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use futures_lite::future::block_on;
 use starling_client::{Client, Role};
-use starling_gateway::tokens::{self, Tokens};
+use starling_http::tokens::{self, Tokens};
 use starling_lab::cluster::Lab;
 use starling_redis::{Address, Listener, Options};
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use starling_gateway::GatewayConfig;
-use starling_gateway::tokens::Tokens;
+use starling_http::GatewayConfig;
+use starling_http::tokens::Tokens;
 use starling_server::NodeHandle;
 use starling_server::config::{CredentialFiles, ServerConfig, Settings, secrets};
 use starling_transport::{Authority, Credentials, Identity};

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_lite::future::{block_on, zip};
-use starling_gateway::Gateway;
+use starling_http::Gateway;
 use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, Settings};
 use starling_server::{LabTap, NodeHandle, Observer, Recovery, ServerOptions};
 

@@ -8,7 +8,7 @@ use async_io::Timer;
 use async_std::channel::{Receiver, bounded};
 use futures_lite::future::{self, block_on};
 use starling_client::{Client, ConnectOptions, Credentials};
-use starling_gateway::tokens::Tokens;
+use starling_http::tokens::Tokens;
 use starling_redis::{Address, Options, Port};
 use starling_server::NodeHandle;
 use starling_transport::latch::Latch;
@@ -78,7 +78,7 @@ impl RedisService {
         let mut state = self.lock();
         state.tokens = loaded.tokens.clone();
         state.credentials = loaded.credentials.clone();
-        state.seed = node.map(starling_gateway::local_address);
+        state.seed = node.map(starling_http::local_address);
         state.renew_client();
     }
 

@@ -13,7 +13,7 @@ use serde::Serialize;
 use starling_client::Client;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Problem, Status};
-use starling_gateway::json::StatusJson;
+use starling_http::json::StatusJson;
 use starling_text::{parse_wait, to_line};
 
 use self::health::ClusterHealth;

@@ -9,7 +9,7 @@ use starling_client::WriteError;
 use starling_core::causality::Record;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
-use starling_gateway::json::ErrorJson;
+use starling_http::json::ErrorJson;
 use starling_text::request::{Action, Operation};
 use starling_text::to_line;
 use starling_text::{self as text, Text};
