@@ -52,7 +52,10 @@ pub use starling_core::units;
 pub use starling_transport as transport;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use {starling_check as check, starling_cli as cli, starling_lab as lab, starling_sim as sim};
+pub use {
+    starling_check as check, starling_cli as cli, starling_lab as lab, starling_scenario as scenario,
+    starling_sim as sim,
+};
 
 /// The data model and the wire protocol. With the `server` feature, also the node's state machines.
 #[doc(hidden)]

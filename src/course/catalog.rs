@@ -1,7 +1,7 @@
 //! The lessons and scenarios that are built in.
 
 use serde::Serialize;
-use starling_check::scenario::{RENAMED, Scenario};
+use starling_scenario::{RENAMED, Scenario};
 
 use crate::tour::Tour;
 

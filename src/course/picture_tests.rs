@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use starling_check::snapshot::{ProcessState, Snapshot, Verdict};
+use starling_scenario::snapshot::{ProcessState, Snapshot, Verdict};
 use starling_sim::replay::ReplayOptions;
 
 use crate::catalog::{LESSONS, SCENARIOS};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use starling_check::scenario::Scenario;
+use starling_scenario::Scenario;
 use starling_sim::replay::{Replay, ReplayOptions};
 use starling_sim::{Options, Recording};
 

@@ -1,8 +1,8 @@
 //! A scenario as a guided tour. Its comments are the explanations; `docs/lab/scenarios.md` has their format.
 
 use serde::Serialize;
-use starling_check::scenario::Scenario;
-use starling_check::scenario::script::Step;
+use starling_scenario::Scenario;
+use starling_scenario::script::Step;
 
 /// A comment line with one of these prefixes starts a paragraph of metadata.
 const LABELS: [&str; 5] = ["Rule:", "Topic:", "Pattern:", "Takeaway:", "Fails with planted bugs:"];

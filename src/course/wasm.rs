@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use starling_check::scenario::decode;
+use starling_scenario::decode;
 use starling_sim::Options;
 
 thread_local! {

@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use starling_check::scenario::link_faults::LinkFaults;
-use starling_check::scenario::zones::{ZoneList, Zones};
 use starling_client::{Client, ConnectOptions};
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, RingRequest, Status, Topology};
+use starling_scenario::link_faults::LinkFaults;
+use starling_scenario::zones::{ZoneList, Zones};
 
 use self::client_faults::ClientFaults;
 use super::process::{NodeProcess, STOP_DEADLINE, State};

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use starling_check::snapshot::{Message, Operation, OperationEnding, Verdict};
 use starling_core::causality::ContextToken;
 use starling_core::wire::tap::Purpose;
+use starling_scenario::snapshot::{Message, Operation, OperationEnding, Verdict};
 
 /// The number of operations to keep for the page's timeline.
 const OPERATIONS_MAX: usize = 200;

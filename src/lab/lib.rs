@@ -7,7 +7,7 @@
 //!                └── supervisor   kills the nodes if the lab itself is killed
 //! ```
 //!
-//! Commands, link faults and scenarios are defined in [`starling_check::scenario`] and shared with the
+//! Commands, link faults and scenarios are defined in [`starling_scenario`] and shared with the
 //! simulator. [`web`] serves a page that shows the cluster, and replays simulations.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use starling_check::snapshot::Traffic;
 use starling_client::Client;
+use starling_scenario::snapshot::Traffic;
 
 use checker::WriteChecker;
 pub use checker::WriteCounts;

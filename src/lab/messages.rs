@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_check::snapshot::{Labels, Message, MessageLog};
 use starling_core::codec;
 use starling_core::wire::frame::{self, CLIENT_REQUEST_BYTES_MAX, FrameReader};
 use starling_core::wire::tap::{Follow, Sighting};
+use starling_scenario::snapshot::{Labels, Message, MessageLog};
 
 /// The number of messages to keep. The page gets all of them with every snapshot.
 const MESSAGES_MAX: usize = 300;

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use futures_lite::future::zip;
 use serde::Serialize;
-use starling_check::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, Message, NodeSnapshot, Placement, ProcessState, Rings,
-    ShownOperation, Snapshot,
-};
 use starling_client::{Client, ConnectOptions};
 use starling_core::codec;
 use starling_core::ring::entry::Name;
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::{LocalRecord, RingRequest, Status, Topology};
+use starling_scenario::snapshot::{
+    self, ActorNames, FaultyLink, Held, KeySnapshot, Message, NodeSnapshot, Placement, ProcessState, Rings,
+    ShownOperation, Snapshot,
+};
 
 use super::cluster::layout::{Layout, SharedLayout};
 use super::journal::{self, Journal};

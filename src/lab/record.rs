@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use starling_check::scenario::zones::Zones;
 use starling_core::ring::Zone;
+use starling_scenario::zones::Zones;
 use starling_transport::authority::{Authority, AuthorityError, CONFIG_DIR_VARIABLE, development_directory};
 use starling_transport::certificate::{Credentials, CredentialsError};
 use starling_transport::identity::Role;

@@ -5,14 +5,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use starling_check::scenario::command::{Command, WAIT_DEFAULT};
-use starling_check::scenario::requests::Requests;
-use starling_check::scenario::script::SimFault;
-use starling_check::scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
-use starling_check::scenario::{Outcome, Scenario, run_on};
 use starling_client::Client;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Code, Problem};
+use starling_scenario::command::{Command, WAIT_DEFAULT};
+use starling_scenario::requests::Requests;
+use starling_scenario::script::SimFault;
+use starling_scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
+use starling_scenario::{Outcome, Scenario, run_on};
 
 use super::cluster::Lab;
 use super::process::State;

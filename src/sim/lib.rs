@@ -54,8 +54,8 @@ mod workload;
 mod world;
 
 use starling_check::invariants::Invariant;
-use starling_check::scenario::{Outcome as ScenarioOutcome, Scenario};
 use starling_core::time::Moment;
+use starling_scenario::{Outcome as ScenarioOutcome, Scenario};
 
 use failure_trace::FailureTrace;
 pub use options::{Options, Recording};

@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use starling_check::history::{self, Action, Ending, History};
-use starling_check::scenario::Scenario;
-use starling_check::scenario::script::{Step, StepAction};
-use starling_check::snapshot::{
-    Message, Operation, OperationEnding, Placement, ShownOperation, Snapshot, Traffic, Verdict,
-};
 use starling_core::causality::VersionVector;
 use starling_core::time::Moment;
+use starling_scenario::Scenario;
+use starling_scenario::script::{Step, StepAction};
+use starling_scenario::snapshot::{
+    Message, Operation, OperationEnding, Placement, ShownOperation, Snapshot, Traffic, Verdict,
+};
 
 use super::options::{Options, Recording};
 use super::world::recorder::Recorder;
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn frames_distinguish_departed_nodes_from_down_nodes() {
-        use starling_check::snapshot::ProcessState::{Down, Left, Running};
+        use starling_scenario::snapshot::ProcessState::{Down, Left, Running};
         let script = "then leave n1\nthen wait\nthen kill n2\nthen remove n2\nthen wait\nthen wipe n3";
         let replay = Replay::of_scenario(
             &Scenario::parse(script).unwrap(),

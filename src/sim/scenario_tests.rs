@@ -1,6 +1,6 @@
 //! How scenarios run in the simulator: expectations, clients, and steps that fail.
 
-use starling_check::scenario::{Outcome, Scenario};
+use starling_scenario::{Outcome, Scenario};
 
 use super::{Recording, run_scenario};
 

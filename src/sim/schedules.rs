@@ -3,7 +3,7 @@
 //!
 //! A schedule assigns roles to hosts according to their relation to one key, and is a list of [`Step`]s for
 //! those roles. It has no assertions; the usual checkers see its clients' operations. The seed's random
-//! faults continue meanwhile, so no two executions are alike. Unlike a scenario ([`starling_check::scenario`]),
+//! faults continue meanwhile, so no two executions are alike. Unlike a scenario ([`starling_scenario`]),
 //! a schedule makes random choices and can wait for events inside nodes and disks.
 
 mod repair;

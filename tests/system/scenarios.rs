@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use starling::check::scenario::{RENAMED, Scenario};
+use starling::scenario::{RENAMED, Scenario};
 use starling::sim::{Recording, run_scenario};
 
 use crate::program::Place;

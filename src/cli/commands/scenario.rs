@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use starling_check::scenario::{Outcome, RENAMED, Scenario, decode};
 use starling_lab::cluster::Lab;
 use starling_lab::scenario::run_scenario;
+use starling_scenario::{Outcome, RENAMED, Scenario, decode};
 use starling_sim::Recording;
 use starling_text::to_line;
 

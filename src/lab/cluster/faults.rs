@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use starling_check::scenario::link_faults::LinkFaults;
 use starling_client::{AdminError, Client};
 use starling_core::ring::Zone;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{AdminAnswer, AdminRequest, ClientFaultSource, Code, Request};
+use starling_scenario::link_faults::LinkFaults;
 
 use super::super::process::State;
 use super::client_faults::ClientFaults;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use starling_check::scenario::link_faults::LinkFaults;
-use starling_check::scenario::zones::Zones;
+use starling_scenario::link_faults::LinkFaults;
+use starling_scenario::zones::Zones;
 
 use super::super::process::{NodeProcess, State};
 use super::Lab;

@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use starling_check::scenario::command::{FaultChange, Links};
 use starling_core::rng::Rng;
 use starling_core::wire::client::ClientFault;
+use starling_scenario::command::{FaultChange, Links};
 
 use super::fault::{Fault, FaultKind, ScheduledFault};
 use crate::cluster::client_faults::command::{Rule, Writes};
@@ -96,7 +96,7 @@ fn commands(fault: &Fault) -> (String, Option<String>) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use starling_check::scenario::command::Command;
+    use starling_scenario::command::Command;
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use starling_check::scenario::command::{FaultChange, Links};
-use starling_check::scenario::link_faults::LinkFaults;
 use starling_core::rng::Rng;
+use starling_scenario::command::{FaultChange, Links};
+use starling_scenario::link_faults::LinkFaults;
 
 /// A kind of fault, as the command line names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

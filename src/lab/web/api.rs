@@ -7,7 +7,7 @@ use async_std::sync::Mutex;
 use async_std::task::spawn_blocking;
 use bytes::Bytes;
 use serde::Serialize;
-use starling_check::scenario::decode;
+use starling_scenario::decode;
 use starling_text::to_line;
 
 use super::Commands;

@@ -9,17 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_check::history::WriteId;
 use starling_check::invariants::Invariant;
-use starling_check::scenario::zones::Zones;
-use starling_check::snapshot::{
-    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
-    ZoneSnapshot,
-};
 use starling_core::causality::Record;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::Moment;
 use starling_core::wire::client::Fault;
 use starling_core::wire::tap::Sighting;
 use starling_protocol::tap::Tap;
+use starling_scenario::snapshot::{
+    self, ActorNames, FaultyLink, Held, KeySnapshot, NodeSnapshot, ProcessState, Rings, Snapshot,
+    ZoneSnapshot,
+};
+use starling_scenario::zones::Zones;
 
 use super::cluster::Cluster;
 use super::taps::Taps;

@@ -14,13 +14,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_check::scenario::command::{Command, WAIT_DEFAULT};
-use starling_check::scenario::link_faults::LinkFaults;
-use starling_check::scenario::requests::Requests;
-use starling_check::scenario::script::{DiskState, SimFault};
-use starling_check::scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
-use starling_check::scenario::zones::Zones;
-use starling_check::scenario::{Outcome, Scenario, clients, run_on};
 use starling_client::Deadlines;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
@@ -28,6 +21,13 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Problem, RingRequest};
 use starling_protocol::storage::op::Stored;
+use starling_scenario::command::{Command, WAIT_DEFAULT};
+use starling_scenario::link_faults::LinkFaults;
+use starling_scenario::requests::Requests;
+use starling_scenario::script::{DiskState, SimFault};
+use starling_scenario::target::{ReplicaContent, Reply, ScenarioTarget, TargetKind, TargetRequest};
+use starling_scenario::zones::Zones;
+use starling_scenario::{Outcome, Scenario, clients, run_on};
 
 use super::recorder::Recorder;
 use super::{BOOTSTRAP_MAX, Event, RECOVERY_MAX, World, disk_faults};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_check::history::WriteId;
-use starling_check::snapshot::{Labels, MessageLog};
 use starling_core::wire::tap::{Follow, Sighting};
 use starling_protocol::tap::Tap;
+use starling_scenario::snapshot::{Labels, MessageLog};
 
 /// A run keeps its last this many messages about keys, and as many gossip messages.
 const MESSAGES_MAX: usize = 10_000;

@@ -1,10 +1,10 @@
 //! Named clients at the lab's prompt (`put cart milk as alice`), and the journal that the web page shows.
 
-use starling_check::snapshot::Verdict;
 use starling_client::WriteError;
 use starling_core::wire::client::Outcome;
 use starling_lab::journal::Journal;
 use starling_lab::messages::OTHER_CLIENT;
+use starling_scenario::snapshot::Verdict;
 use starling_text::request::{Action, Operation};
 
 use crate::output::escape::without_styles;

@@ -12,11 +12,11 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 
 use nix::sys::signal::SigSet;
-use starling_check::scenario::zones::ZoneList;
 use starling_lab::cluster::Lab;
 use starling_lab::program;
 use starling_lab::record::LabRecord;
 use starling_lab::web;
+use starling_scenario::zones::ZoneList;
 
 use super::events::Events;
 use super::interpreter::Interpreter;

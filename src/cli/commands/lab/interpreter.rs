@@ -6,8 +6,6 @@ use std::sync::atomic::AtomicBool;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
-use starling_check::scenario::command::{Command, VERBS, node};
-use starling_check::scenario::zones::Zones;
 use starling_lab::cluster::client_faults::command::{self as client_faults, Rule};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{ControlReply, ControlRequest};
@@ -17,6 +15,8 @@ use starling_lab::monitor::Monitor;
 use starling_lab::process::State;
 use starling_lab::program;
 use starling_lab::web;
+use starling_scenario::command::{Command, VERBS, node};
+use starling_scenario::zones::Zones;
 use starling_text::request::{self, Operation};
 use starling_text::verbs::Verb;
 use starling_text::words::{self, did_you_mean};

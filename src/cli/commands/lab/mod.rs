@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicBool;
 
 use signal_hook::SigId;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use starling_check::scenario::zones::ZoneList;
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{self, ControlReply, ControlRequest};
 use starling_lab::record::LabRecord;
 use starling_lab::web;
+use starling_scenario::zones::ZoneList;
 
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};

@@ -4,7 +4,6 @@ use std::io::{IsTerminal, Write, stdin};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use starling_check::scenario::command;
 use starling_client::Client;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::entry::{Entry, Name};
@@ -13,6 +12,7 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
 use starling_core::wire::ring::RingWait;
+use starling_scenario::command;
 
 use super::preview::Preview;
 use crate::args::connection::{ConnectionArgs, parse_name};

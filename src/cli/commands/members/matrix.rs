@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use serde::Serialize;
-use starling_check::snapshot;
 use starling_client::Client;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, MemberView, Topology};
+use starling_scenario::snapshot;
 use starling_text::to_line;
 
 use super::health_name;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use starling_check::scenario::command::Command;
 use starling_core::id::NodeId;
 use starling_core::ring::Zone;
 use starling_core::ring::edit::RingEdit;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::wire::client::{Health, Request};
 use starling_protocol::node::Node;
+use starling_scenario::command::Command;
 
 use super::super::cluster::Cluster;
 use super::super::{Event, World};

@@ -3,7 +3,7 @@
 use starling_core::causality::ContextToken;
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome as Written};
 
-use starling_check::scenario::target::TargetOperation;
+use starling_scenario::target::TargetOperation;
 
 use super::*;
 

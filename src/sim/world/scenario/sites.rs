@@ -4,8 +4,8 @@ use starling_core::causality::Condition;
 use starling_core::ring::member::Zone;
 use starling_core::wire::client::{Answer, Outcome as WriteOutcome};
 
-use starling_check::scenario::target::TargetOperation;
 use starling_core::wire::client::{Level, Mutation};
+use starling_scenario::target::TargetOperation;
 
 use super::*;
 

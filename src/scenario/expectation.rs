@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_core::wire::client::{Health, Outcome};
 
-use super::super::snapshot::Verdict;
+use super::snapshot::Verdict;
 use super::target::{ReplicaContent, TargetKind};
 
 /// One `expect` line.

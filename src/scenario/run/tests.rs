@@ -1,3 +1,4 @@
+use starling_check::invariants::Invariant;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{
     Answer, Explanation, Outcome as Verdict, ReadAnswer, ReplicaView, Written,
@@ -7,7 +8,6 @@ use super::super::command::Command;
 use super::super::script::SimFault;
 use super::super::target::TargetKind;
 use super::*;
-use crate::invariants::Invariant;
 
 /// A cluster that acknowledges every write and stores nothing.
 struct Forgetful(VecDeque<(usize, Reply)>);

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::{
+    Action, Basis, Ending, FinalReads, History, LostDisk, Operation, Seen, WriteId,
+};
 use starling_core::causality::{ContextToken, Record, Sibling, VersionVector};
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
 use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Problem, ReadAnswer, Written};
 use starling_core::wire::insert::Insertion;
 
-use super::super::history::{Action, Basis, Ending, FinalReads, History, LostDisk, Operation, Seen, WriteId};
 use super::command::Command;
 use super::expectation::StepResult;
 use super::script::{ClientOperation, ClientRequest, ContextSource, Scenario, Step, StepAction};

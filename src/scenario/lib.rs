@@ -16,6 +16,7 @@
 //! * [`expectation`] compares the result of a step with the expected one.
 //! * [`run`] runs the steps on a [`target::ScenarioTarget`], using [`clients`] to send requests and
 //!   [`report_text`] to format the report.
+//! * [`snapshot`] describes the cluster after a step, for the web page.
 //!
 //! The language is described in `docs/lab/scenarios.md`.
 
@@ -30,6 +31,7 @@ pub mod report_text;
 pub mod requests;
 pub mod run;
 pub mod script;
+pub mod snapshot;
 pub mod target;
 pub mod zones;
 

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use starling_core::wire::client::{Fault, Health, MemberView};
 
-use super::scenario::link_faults;
-use super::scenario::zones::Zones;
+use super::link_faults;
+use super::zones::Zones;
 pub use key::{ActorNames, Held, KeySnapshot};
 pub use messages::{Labels, Message, MessageLog};
 pub use operation::{Operation, OperationEnding, ShownOperation, Verdict};

@@ -15,7 +15,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::Scenario;
+    use crate::Scenario;
 
     #[test]
     fn reads_scenarios_in_common_encodings() {

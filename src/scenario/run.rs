@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use starling_check::invariants::{self, Violation};
 use starling_core::wire::client::Level;
 
-use super::super::invariants::{self, Violation};
-use super::super::snapshot::{Operation, OperationEnding};
 use super::clients::Clients;
 use super::expectation::StepResult;
 use super::report_text;
 use super::script::{Scenario, Step, StepAction, StepStart};
+use super::snapshot::{Operation, OperationEnding};
 use super::target::{ReplicaContent, Reply, ScenarioTarget, TargetOperation, TargetRequest};
 
 /// How long a key's replicas may take to converge after the last step.
