@@ -8,7 +8,6 @@
 //! | `prompt` | the interactive prompt of the shell and the lab |
 //! | `cluster` | the state of a cluster: node statuses, ring changes, waiting for both |
 //! | `requests` | runs operations on keys, and formats their results |
-//! | `child` | forwards signals to a user's command, and tracks its descendants |
 //! | `args` | flags that several commands share |
 //! | `failure`, `output` | exit codes; lines, tables and progress bars |
 
@@ -26,7 +25,6 @@ macro_rules! eprintln {
 }
 
 mod args;
-mod child;
 mod cluster;
 mod commands;
 mod executor;
@@ -37,6 +35,7 @@ mod output;
 mod prompt;
 mod requests;
 
+use starling_job::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
@@ -101,8 +100,8 @@ enum Command {
     #[command(name = starling_lab::supervisor::COMMAND, hide = true)]
     LabSupervisor,
     /// Kill a job whose lease is no longer being renewed
-    #[command(name = lease::WATCHDOG_COMMAND, hide = true)]
-    LeaseWatchdog(lease::WatchdogArgs),
+    #[command(name = WATCHDOG_COMMAND, hide = true)]
+    LeaseWatchdog(WatchdogArgs),
     /// Run a detached lab
     #[command(name = lab::DETACHED_LAB_COMMAND, hide = true)]
     DetachedLab(lab::DetachedLabArgs),
@@ -171,7 +170,7 @@ impl Command {
             Command::Increment(args) => args.run(),
             Command::Expire(args) => args.run(),
             Command::Lease(args) => args.run(),
-            Command::LeaseWatchdog(args) => args.run(),
+            Command::LeaseWatchdog(args) => lease::run_watchdog(&args),
             Command::List(args) => args.run(),
             Command::Watch(args) => args.run(),
             Command::Shell(args) => args.run(),

@@ -9,6 +9,9 @@
 //!
 //! Commands, link faults and scenarios are defined in [`starling_scenario`] and shared with the
 //! simulator. [`web`] serves a page that shows the cluster, and replays simulations.
+//!
+//! The prompt reuses the output of `starling members`, `ring` and the shell, so its interpreter is part of the
+//! command line, in `src/cli/commands/lab`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
@@ -19,7 +22,6 @@ pub mod load;
 pub mod messages;
 pub mod monitor;
 pub mod process;
-pub mod process_table;
 pub mod program;
 pub mod record;
 pub mod scenario;

@@ -15,8 +15,8 @@ use std::process::{Child, ChildStdin, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use starling_job::process_table::Process;
 
-use super::process_table::Process;
 use super::program;
 use super::record::LabError;
 

@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
-use starling::lab::process_table::Process;
+use starling_job::process_table::Process;
 
 use crate::program::{Node, Place, eventually, runs, signal};
 use crate::terminal::AtTerminal;

@@ -8,19 +8,17 @@
 //! The lab is a separate process so that Ctrl-C reaches only the command, which can then still use the
 //! cluster while it shuts down.
 
-mod job;
-
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
 
+use starling_job::signals::Signals;
 use starling_lab::control::{self, ControlRequest};
 use starling_lab::record::LabRecord;
 
 use super::chaos::Chaos;
 use super::detached::{self, Lifetime};
 use super::{LabArgs, TemporaryDirectory};
-use crate::child::signals::Signals;
 use crate::executor::THREADS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
 
@@ -56,7 +54,7 @@ fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signa
     lab.notes.iter().for_each(|note| eprintln!("lab: {note}"));
     let chaos = args.chaos.map(|seed| Chaos::start(&lab.dir, seed, nodes.clone()));
     chaos.iter().for_each(Chaos::wait_for_first_fault);
-    let code = job::run(&mut command, signals, lab.process.id());
+    let code = starling_job::exec::run(&mut command, signals, lab.process.id()).map_err(Failure::Failed);
     chaos.into_iter().for_each(Chaos::stop);
     if let (Ok(code @ 1..), Some(seed)) = (&code, args.chaos) {
         eprintln!(

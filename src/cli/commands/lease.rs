@@ -1,7 +1,4 @@
-//! `starling lease`: acquires a lease, and renews it while a [`job`] runs.
-
-mod job;
-mod watchdog;
+//! `starling lease`: acquires a lease, and renews it while a [job](starling_job::lease) runs.
 
 use std::ffi::OsString;
 use std::thread::{JoinHandle, sleep, spawn};
@@ -9,27 +6,24 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use starling_client::{Acquired, Client, Code, Found, Lease, WriteError};
-use starling_lab::process_table::Process;
+use starling_job::POLL_INTERVAL;
+use starling_job::lease::{GRACE_DEFAULT, Job, JobOptions};
+use starling_job::process_table::Process;
+use starling_job::signals::Signals;
+use starling_job::watchdog::WatchdogArgs;
 use starling_text::{parse_ttl, parse_wait};
 
-use self::job::Job;
-pub(crate) use self::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
 use crate::args::connection::ConnectionArgs;
-use crate::child::signals::Signals;
+use crate::executor::THREADS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
+use crate::output;
 use crate::requests::session::Session;
-
-/// How often the job and pending signals are checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum delay between attempts to acquire a lease.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// The minimum time between SIGTERM and SIGKILL when a running job loses its lease.
 const GRACE_MIN: Duration = Duration::from_millis(500);
-
-/// The time between SIGTERM and SIGKILL without `--grace`. It equals systemd's default stop timeout.
-const GRACE_DEFAULT: Duration = Duration::from_secs(90);
 
 /// Run a command while holding a lease
 #[derive(Debug, clap::Args)]
@@ -80,6 +74,12 @@ pub(crate) struct LeaseArgs {
     command: Vec<OsString>,
 }
 
+/// Runs the hidden command that `starling lease` starts its watchdog with.
+pub(crate) fn run_watchdog(args: &WatchdogArgs) -> CommandResult {
+    args.watch(output::error_line)
+        .map_err(|error| Failure::Failed(format!("the lease watchdog failed: {error}")))
+}
+
 impl LeaseArgs {
     pub(crate) fn run(self) -> CommandResult {
         self.hold().map_err(|failure| match failure {
@@ -100,7 +100,7 @@ impl LeaseArgs {
         let signals = Signals::catch(self.foreground).map_err(Failure::failed)?;
         let session = Session::connect(&self.connection)?;
         let mut lease = self.acquire(session.client(), &signals)?;
-        let exit_code = Job::start(self, &lease).and_then(|job| self.supervise(job, &mut lease, &signals));
+        let exit_code = self.start_job(&lease).and_then(|job| self.supervise(job, &mut lease, &signals));
         // Do not release a lease that is about to expire anyway: the request could block on an unreachable
         // cluster.
         if lease.remaining() > self.eviction_notice()
@@ -115,6 +115,15 @@ impl LeaseArgs {
             0 => Ok(()),
             code => Err(Failure::Command(code)),
         }
+    }
+
+    fn start_job(&self, lease: &Lease) -> Result<Job<'_>, Failure> {
+        let mut starling = starling_lab::program::command().map_err(Failure::failed)?;
+        starling.env_remove(THREADS_VARIABLE);
+        let LeaseArgs { name, command, grace, foreground, .. } = self;
+        let options =
+            JobOptions { name, command, grace: *grace, foreground: *foreground, warn: output::error_line };
+        Job::start(starling, options, lease).map_err(Failure::Failed)
     }
 
     /// How long before the lease's expiry the job gets SIGTERM, if the lease has not been renewed by then.
@@ -193,7 +202,7 @@ impl LeaseArgs {
             if let Some(finished) = renewal.take_if(|renewal| renewal.is_finished()) {
                 if let Ok((renewed, Ok(is_held))) = finished.join() {
                     *lease = renewed;
-                    if is_held { job.watchdog.extend(lease) } else { job.evict(GRACE_MIN) }
+                    if is_held { job.extend(lease) } else { job.evict(GRACE_MIN) }
                 }
                 renew_at = next(lease);
             } else if renewal.is_none() && Instant::now() >= renew_at && !lease.remaining().is_zero() {
@@ -209,7 +218,7 @@ impl LeaseArgs {
                 job.evict(GRACE_DEFAULT.max(self.grace.unwrap_or_default()));
             }
         }
-        job.finish()
+        job.finish().map_err(Failure::Failed)
     }
 }
 

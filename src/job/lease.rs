@@ -1,5 +1,7 @@
 //! Supervises a job: the command that runs under a lease, and all of its descendants.
 
+use std::ffi::OsString;
+use std::process::Command;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
@@ -7,13 +9,15 @@ use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGKILL, SIGTERM, SIGUSR1,
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::{Pid, getpgrp};
 use starling_client::Lease;
-use starling_lab::process_table::Process;
 
-use super::watchdog::{Report, Watchdog};
-use super::{GRACE_DEFAULT, LeaseArgs, POLL_INTERVAL};
-use crate::child::processes::Descendants;
-use crate::child::signals::Received;
-use crate::failure::Failure;
+use crate::process_table::Process;
+use crate::processes::Descendants;
+use crate::signals::Received;
+use crate::watchdog::{Report, Watchdog};
+use crate::{POLL_INTERVAL, Warn};
+
+/// The time between SIGTERM and SIGKILL without `--grace`. It equals systemd's default stop timeout.
+pub const GRACE_DEFAULT: Duration = Duration::from_secs(90);
 
 /// How long descendants may outlive the command before the user is told about them.
 const LINGER_NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -21,9 +25,21 @@ const LINGER_NOTICE_AFTER: Duration = Duration::from_secs(1);
 /// The maximum number of processes named in that notice.
 const NAMED_PROCESSES_MAX: usize = 5;
 
-pub(super) struct Job<'a> {
-    args: &'a LeaseArgs,
-    pub(super) watchdog: Watchdog,
+pub struct JobOptions<'a> {
+    /// The name of the lease.
+    pub name: &'a str,
+    /// The command and its arguments.
+    pub command: &'a [OsString],
+    /// How long the job may take to shut down after a stop signal.
+    pub grace: Option<Duration>,
+    /// Whether the command shares this process's group, and so its terminal.
+    pub foreground: bool,
+    pub warn: Warn,
+}
+
+pub struct Job<'a> {
+    options: JobOptions<'a>,
+    watchdog: Watchdog,
     /// Set while the command runs.
     command: Option<Pid>,
     exit_code: Option<u8>,
@@ -39,11 +55,12 @@ pub(super) struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    pub(super) fn start(args: &'a LeaseArgs, lease: &Lease) -> Result<Job<'a>, Failure> {
-        let watchdog = Watchdog::start(args, lease)
-            .map_err(|error| Failure::Failed(format!("cannot start the lease watchdog: {error}")))?;
+    /// Starts the job. `starling` runs the binary that has the watchdog's hidden command.
+    pub fn start(starling: Command, options: JobOptions<'a>, lease: &Lease) -> Result<Job<'a>, String> {
+        let watchdog = Watchdog::start(starling, &options, lease)
+            .map_err(|error| format!("cannot start the lease watchdog: {error}"))?;
         let mut job = Job {
-            args,
+            options,
             watchdog,
             command: None,
             exit_code: None,
@@ -62,7 +79,7 @@ impl<'a> Job<'a> {
     }
 
     /// Waits for up to [`POLL_INTERVAL`]. Returns false once the watchdog has exited.
-    pub(super) fn poll(&mut self) -> bool {
+    pub fn poll(&mut self) -> bool {
         self.watchdog.tree.track();
         let now = Instant::now();
         if self.kill_at.is_some_and(|at| at <= now) {
@@ -78,34 +95,35 @@ impl<'a> Job<'a> {
         true
     }
 
+    /// Extends the job's deadline after a renewal.
+    pub fn extend(&mut self, lease: &Lease) {
+        self.watchdog.extend(lease);
+    }
+
     /// Returns the exit code of the command. No process of the job is left afterwards.
-    pub(super) fn finish(self) -> Result<u8, Failure> {
-        let name = &self.args.name;
+    pub fn finish(self) -> Result<u8, String> {
+        let name = &self.options.name;
         match (self.watchdog.finish(), self.exit_code) {
-            _ if self.is_evicted => {
-                Err(Failure::Failed(format!("could not renew the lease {name}, so the job was stopped")))
-            }
+            _ if self.is_evicted => Err(format!("could not renew the lease {name}, so the job was stopped")),
             (true, Some(code)) => Ok(code),
-            _ => {
-                Err(Failure::Failed(format!("the watchdog of the lease {name} died, so the job was killed")))
-            }
+            _ => Err(format!("the watchdog of the lease {name} died, so the job was killed")),
         }
     }
 
-    pub(super) fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
+    pub fn forward(&mut self, Received { signal, is_from_terminal }: Received) {
         match (signal, self.command) {
             (SIGUSR1 | SIGUSR2, Some(command)) => drop(kill(command, signal)),
             (SIGUSR1 | SIGUSR2, None) => {}
             // Many services reload their configuration on SIGHUP, so SIGHUP stops the job only if the command
             // dies from it.
             (SIGHUP, Some(command)) => {
-                let send = if self.args.foreground { kill::<Signal> } else { killpg::<Signal> };
+                let send = if self.options.foreground { kill::<Signal> } else { killpg::<Signal> };
                 let _ = send(command, SIGHUP).and_then(|()| send(command, SIGCONT));
             }
             (SIGHUP, None) => self.stop(SIGTERM),
             // The terminal has already sent this Ctrl-C to the command, so do not send it again. The command
             // may well keep running, so no kill timer starts yet.
-            _ if is_from_terminal && self.args.foreground => {
+            _ if is_from_terminal && self.options.foreground => {
                 let is_missed = |process: &Process| process.group != getpgrp() || process.may_ignore(signal);
                 self.missed = self.descendants().processes.into_iter().filter(is_missed).collect();
                 self.is_stopping = true;
@@ -116,7 +134,7 @@ impl<'a> Job<'a> {
     }
 
     /// Stops the job because the lease is ending, and kills it after `grace` at the latest.
-    pub(super) fn evict(&mut self, grace: Duration) {
+    pub fn evict(&mut self, grace: Duration) {
         if !std::mem::replace(&mut self.is_evicted, true) {
             self.stop(SIGTERM);
         }
@@ -151,7 +169,7 @@ impl<'a> Job<'a> {
         let is_missed = |process: &Process| signal != SIGTERM && process.may_ignore(signal);
         self.missed = descendants.processes.into_iter().filter(is_missed).collect();
         self.is_stopping = true;
-        if let Some(grace) = self.args.grace {
+        if let Some(grace) = self.options.grace {
             self.kill_within(grace);
         }
     }
@@ -165,7 +183,7 @@ impl<'a> Job<'a> {
                 process.signal(SIGTERM);
                 process.signal(SIGCONT);
             }
-            self.kill_within(self.args.grace.unwrap_or(GRACE_DEFAULT));
+            self.kill_within(self.options.grace.unwrap_or(GRACE_DEFAULT));
         }
     }
 
@@ -185,11 +203,11 @@ impl<'a> Job<'a> {
             names.push(format!("{} more", processes.len() - names.len()));
         }
         if !names.is_empty() {
-            eprintln!(
+            (self.options.warn)(format_args!(
                 "starling: the command has exited; holding the lease {} while its descendants run: {}",
-                self.args.name,
+                self.options.name,
                 names.join(", ")
-            );
+            ));
         }
     }
 }

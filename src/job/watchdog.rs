@@ -5,7 +5,7 @@
 //!                ◀──reports────
 //! ```
 //!
-//! The watchdog [tracks](crate::child::processes) the command's descendants, including orphans, and exits
+//! The watchdog [tracks](crate::processes) the command's descendants, including orphans, and exits
 //! when the last one has exited. It kills them all if `starling lease` dies, or if the lease expires without
 //! a renewal, for example because `starling lease` is suspended.
 
@@ -26,16 +26,15 @@ use rustix::process::{WaitOptions, wait};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Lease;
-use starling_lab::process_table::Process;
 use starling_text::to_line;
 
-use super::{LeaseArgs, POLL_INTERVAL};
-use crate::child::processes::{ProcessTree, become_subreaper};
-use crate::executor::THREADS_VARIABLE;
-use crate::failure::{CommandResult, Failure};
+use crate::lease::JobOptions;
+use crate::process_table::Process;
+use crate::processes::{ProcessTree, become_subreaper};
+use crate::{POLL_INTERVAL, Warn};
 
 /// The hidden command that runs a watchdog.
-pub(crate) const WATCHDOG_COMMAND: &str = "lease-watchdog";
+pub const WATCHDOG_COMMAND: &str = "lease-watchdog";
 
 /// A message from the watchdog to `starling lease`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,18 +64,20 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     /// Starts a watchdog, which starts the command.
-    pub(super) fn start(args: &LeaseArgs, lease: &Lease) -> io::Result<Watchdog> {
+    pub(super) fn start(
+        mut command: Command,
+        options: &JobOptions<'_>,
+        lease: &Lease,
+    ) -> io::Result<Watchdog> {
         // If the watchdog is killed, its descendants are reparented to this process.
         become_subreaper()?;
         let ((deadline_reader, deadlines), (reports, report_writer)) = (io::pipe()?, io::pipe()?);
         fcntl(&deadline_reader, FcntlArg::F_SETFD(FdFlag::empty()))?;
         fcntl(&report_writer, FcntlArg::F_SETFD(FdFlag::empty()))?;
-        let mut command = starling_lab::program::command()?;
         command.arg(WATCHDOG_COMMAND).arg(deadline_of(lease)?.to_string());
         command.args([deadline_reader.as_raw_fd(), report_writer.as_raw_fd()].map(|fd| fd.to_string()));
-        command.env("STARLING_LEASE", &args.name).env("STARLING_LEASE_TOKEN", lease.token().to_string());
-        command.env_remove(THREADS_VARIABLE);
-        if args.foreground {
+        command.env("STARLING_LEASE", options.name).env("STARLING_LEASE_TOKEN", lease.token().to_string());
+        if options.foreground {
             command.arg("--foreground");
         } else {
             command.process_group(0);
@@ -86,7 +87,7 @@ impl Watchdog {
                 command.stdin(Stdio::null());
             }
         }
-        let child = command.arg("--").args(&args.command).spawn()?;
+        let child = command.arg("--").args(options.command).spawn()?;
         let pid = Pid::from_raw(child.id().cast_signed());
         let started = Process::find(pid).map_or(0, |process| process.started);
         Ok(Watchdog { child, tree: ProcessTree::new(pid), started, deadlines, reports: receive(reports) })
@@ -125,7 +126,7 @@ impl Watchdog {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct WatchdogArgs {
+pub struct WatchdogArgs {
     /// When to kill the job, in milliseconds since boot
     deadline: u64,
     /// The pipe on which later deadlines arrive
@@ -139,11 +140,7 @@ pub(crate) struct WatchdogArgs {
 }
 
 impl WatchdogArgs {
-    pub(crate) fn run(self) -> CommandResult {
-        self.watch().map_err(|error| Failure::Failed(format!("the lease watchdog failed: {error}")))
-    }
-
-    fn watch(&self) -> io::Result<()> {
+    pub fn watch(&self, warn: Warn) -> io::Result<()> {
         let deadlines = adopt(self.deadlines, false)?;
         let mut reports = adopt(self.reports, true)?;
         become_subreaper()?;
@@ -151,7 +148,7 @@ impl WatchdogArgs {
             send(&mut reports, &Report::Expired);
             return Ok(());
         }
-        let Some(command) = self.spawn(&mut reports)? else { return Ok(()) };
+        let Some(command) = self.spawn(&mut reports, warn)? else { return Ok(()) };
         let mut tree = ProcessTree::new(Pid::this());
         tree.add_group(command);
         let mut command = Some(command);
@@ -177,7 +174,7 @@ impl WatchdogArgs {
     }
 
     /// Starts the command. Returns `None` after reporting that it cannot be run.
-    fn spawn(&self, reports: &mut File) -> io::Result<Option<Pid>> {
+    fn spawn(&self, reports: &mut File, warn: Warn) -> io::Result<Option<Pid>> {
         let (program, arguments) = self.command.split_first().ok_or(ErrorKind::InvalidInput)?;
         let mut command = Command::new(program);
         if !self.foreground {
@@ -193,7 +190,7 @@ impl WatchdogArgs {
         match &spawned {
             &Ok(pid) => send(reports, &Report::Started { pid }),
             Err(error) => {
-                eprintln!("starling: cannot run {}: {error}", program.to_string_lossy());
+                warn(format_args!("starling: cannot run {}: {error}", program.to_string_lossy()));
                 send(
                     reports,
                     &Report::Exited { code: if error.kind() == ErrorKind::NotFound { 127 } else { 126 } },

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use starling_lab::process_table::Process;
+
+use crate::process_table::Process;
 
 const HAS_SUBREAPERS: bool = cfg!(target_os = "linux");
 

@@ -11,17 +11,17 @@ use self::queue::Queue;
 /// `nohup` does with SIGHUP, it stays ignored.
 const FORWARDED: [Signal; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-pub(crate) struct Signals(Queue);
+pub struct Signals(Queue);
 
-pub(crate) struct Received {
-    pub(crate) signal: Signal,
+pub struct Received {
+    pub signal: Signal,
     /// Whether the terminal sent the signal, in which case the whole foreground process group received it.
-    pub(crate) is_from_terminal: bool,
+    pub is_from_terminal: bool,
 }
 
 impl Signals {
     /// Must be called before the first thread is spawned, because threads inherit the signal mask.
-    pub(crate) fn catch(is_foreground: bool) -> std::io::Result<Signals> {
+    pub fn catch(is_foreground: bool) -> std::io::Result<Signals> {
         if !is_foreground {
             // Block Ctrl-Z, which would suspend this process and its lease renewals while the job keeps
             // running.
@@ -34,12 +34,12 @@ impl Signals {
     }
 
     /// Drains the pending signals.
-    pub(crate) fn pending(&self) -> impl Iterator<Item = Received> {
+    pub fn pending(&self) -> impl Iterator<Item = Received> {
         std::iter::from_fn(|| self.0.pop())
     }
 
     /// Drains the pending signals, and returns whether one of them cancels a job that has not started yet.
-    pub(crate) fn is_cancelled(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         self.pending().any(|received| !matches!(received.signal, SIGUSR1 | SIGUSR2))
     }
 }
@@ -50,9 +50,9 @@ mod queue {
     use nix::sys::signal::{SigSet, Signal};
     use nix::sys::signalfd::{SfdFlags, SignalFd};
     use nix::unistd::Pid;
-    use starling_lab::process_table::Process;
 
     use super::{FORWARDED, Received};
+    use crate::process_table::Process;
 
     pub(super) struct Queue(SignalFd);
 

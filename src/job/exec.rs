@@ -8,13 +8,11 @@ use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGTERM};
 use nix::sys::signal::{SigSet, SigmaskHow, kill};
 use nix::unistd::Pid;
 use rustix::process::{WaitOptions, wait};
-use starling_lab::process_table::Process;
 
-use crate::child::processes::{ProcessTree, become_subreaper};
-use crate::child::signals::{Received, Signals};
-use crate::failure::Failure;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use crate::POLL_INTERVAL;
+use crate::process_table::Process;
+use crate::processes::{ProcessTree, become_subreaper};
+use crate::signals::{Received, Signals};
 
 /// How long leftover processes get to exit after each signal.
 const GRACE: Duration = Duration::from_secs(5);
@@ -29,12 +27,12 @@ struct Job {
 }
 
 /// Returns the command's exit code, or 128 plus the number of the signal that killed it.
-pub(super) fn run(command: &mut Command, signals: &Signals, lab: u32) -> Result<u8, Failure> {
+pub fn run(command: &mut Command, signals: &Signals, lab: u32) -> Result<u8, String> {
     if let Some(Received { signal, .. }) = signals.pending().next() {
         return Ok(128 + signal as u8);
     }
-    become_subreaper().map_err(Failure::failed)?;
-    let shell = spawn(command).map_err(|error| Failure::Failed(format!("cannot run /bin/sh: {error}")))?;
+    become_subreaper().map_err(|error| error.to_string())?;
+    let shell = spawn(command).map_err(|error| format!("cannot run /bin/sh: {error}"))?;
     let (tree, lab) = (ProcessTree::new(Pid::this()), Pid::from_raw(lab.cast_signed()));
     let mut job = Job { shell, exit_code: None, tree, lab };
     let mut last_signal = None;
