@@ -22,7 +22,7 @@ use starling_scenario::zones::{ZoneList, Zones};
 
 use self::client_faults::ClientFaults;
 use super::process::{NodeProcess, STOP_DEADLINE, State};
-use super::record::{LabError, LabLock, LabRecord, free_addresses, is_free};
+use super::record::{LabError, LabLock, LabRecord};
 use super::supervisor::Supervisor;
 
 /// How long a node may take to respond after it is started.
@@ -39,9 +39,6 @@ const LEFT: &str = "has left the cluster";
 
 /// The name in the certificate of the lab's own clients, which client faults do not affect.
 const OWN_CLIENT: &str = "lab-internal";
-
-/// How many ports are tried for a node.
-const PORT_ATTEMPTS: usize = 3;
 
 /// A running lab. Dropping it kills the nodes; [`shutdown`](Lab::shutdown) stops them gracefully.
 #[derive(Debug)]
@@ -128,7 +125,8 @@ impl Lab {
             let nodes = nodes.unwrap_or(5);
             LabRecord::new(nodes, replicas.unwrap_or(3), &assign(nodes)?.unwrap_or_default())?
         };
-        let nodes = record.nodes.iter().map(|node| NodeProcess::new(&dir, &node.name)).collect();
+        let nodes = record.nodes.iter().map(|node| NodeProcess::new(&dir, &node.name, Some(node.address)));
+        let nodes = nodes.collect::<Result<_, _>>()?;
         let (faults, clients) = (LinkFaults::default(), BTreeMap::new());
         Ok(Lab {
             dir,
@@ -168,31 +166,11 @@ impl Lab {
 
     /// Starts all nodes and waits until they can all reach each other. `say` receives progress messages.
     pub fn start(&mut self, say: &mut dyn FnMut(&str)) -> Result<(), LabError> {
-        for _ in 1..PORT_ATTEMPTS {
-            let started = self.start_all(say);
-            if started.is_ok() || !self.has_lost_port() {
-                return started;
+        for (node, process) in self.record.nodes.iter_mut().zip(&self.nodes) {
+            let former = std::mem::replace(&mut node.address, process.address());
+            if former != node.address && former.port() != 0 {
+                say(&format!("moving {} to {}: its old port is in use", node.name, node.address));
             }
-            say("another process has taken a port; restarting all nodes");
-            self.stop(&self.record.names());
-        }
-        self.start_all(say)
-    }
-
-    /// Whether a node exited because another process had taken its port.
-    fn has_lost_port(&mut self) -> bool {
-        self.nodes.iter_mut().any(|node| {
-            matches!(node.state(&mut self.supervisor), State::Failed(_))
-                && (node.log_tail().contains("is in use") || node.has_lost_http_port())
-        })
-    }
-
-    fn start_all(&mut self, say: &mut dyn FnMut(&str)) -> Result<(), LabError> {
-        let without_port: Vec<usize> =
-            (0..self.nodes.len()).filter(|index| !is_free(self.record.nodes[*index].address)).collect();
-        for (index, fresh) in without_port.iter().zip(free_addresses(without_port.len())?) {
-            say(&format!("moving {} to {fresh}: its old port is in use", self.nodes[*index].name));
-            self.record.nodes[*index].address = fresh;
         }
         // Save the lab record before any node starts. If the lab were killed with nodes started but no record
         // saved, the next start would generate a new cluster name and find data that belongs to the old one.
@@ -204,58 +182,39 @@ impl Lab {
     }
 
     fn start_process(&mut self, index: usize) -> Result<(), LabError> {
-        let address = self.record.nodes[index].address;
         self.clients.remove(&self.nodes[index].name);
-        self.nodes[index].start(&self.record, address, &mut self.supervisor)?;
+        self.nodes[index].start(&self.record, &mut self.supervisor)?;
         self.publish_layout();
         Ok(())
     }
 
-    /// Starts one node and waits until it responds. If the node's port is taken, moves the node to another
-    /// port.
+    /// Starts one node and waits until it responds.
     fn start_and_wait(&mut self, index: usize) -> Result<(), LabError> {
         if self.nodes[index].state(&mut self.supervisor) == State::Left {
             let name = &self.nodes[index].name;
             let why = format!("{name} has left the cluster: `add {name}` starts a new node with this name");
             return Err(LabError::Process(why));
         }
-        for _ in 0..PORT_ATTEMPTS {
-            if !is_free(self.record.nodes[index].address) {
-                self.move_node(index)?;
+        self.start_process(index)?;
+        let deadline = Instant::now() + START_DEADLINE;
+        loop {
+            match self.nodes[index].state(&mut self.supervisor) {
+                State::Running { .. } => {}
+                // The node was removed while it was down, and found out on startup.
+                State::Left => return Ok(()),
+                State::Failed(how) => return Err(self.failed(index, &how)),
+                _ => return Err(self.failed(index, "was stopped during startup")),
             }
-            self.start_process(index)?;
-            let deadline = Instant::now() + START_DEADLINE;
-            loop {
-                match self.nodes[index].state(&mut self.supervisor) {
-                    State::Running { .. } => {}
-                    // The node was removed while it was down, and found out on startup.
-                    State::Left => return Ok(()),
-                    // Another process took the port meanwhile.
-                    _ if !is_free(self.record.nodes[index].address) => break,
-                    _ if self.nodes[index].has_lost_http_port() => break,
-                    State::Failed(how) => return Err(self.failed(index, &how)),
-                    _ => return Err(self.failed(index, "was stopped during startup")),
-                }
-                let name = self.nodes[index].name.clone();
-                if self.status_of(&name).is_ok() {
-                    self.nodes[index].clear_lost_marker();
-                    return Ok(());
-                }
-                if Instant::now() > deadline || self.is_interrupted() {
-                    return Err(self.failed(index, "started, but is not responding"));
-                }
-                std::thread::sleep(POLL);
+            let name = self.nodes[index].name.clone();
+            if self.status_of(&name).is_ok() {
+                self.nodes[index].clear_lost_marker();
+                return Ok(());
             }
+            if Instant::now() > deadline || self.is_interrupted() {
+                return Err(self.failed(index, "started, but is not responding"));
+            }
+            std::thread::sleep(POLL);
         }
-        Err(self.failed(index, "could not start: no free port was found"))
-    }
-
-    /// Gives a node a free port.
-    fn move_node(&mut self, index: usize) -> Result<(), LabError> {
-        if let Some(fresh) = free_addresses(1)?.first() {
-            self.record.nodes[index].address = *fresh;
-        }
-        self.record.save(&self.dir)
     }
 
     fn failed(&self, index: usize, how: &str) -> LabError {
@@ -485,11 +444,11 @@ impl Lab {
         killed
     }
 
-    /// Starts a stopped node without waiting for it. Does nothing if its port has been taken.
+    /// Starts a stopped node without waiting for it.
     pub fn start_without_waiting(&mut self, name: &str) -> Result<(), LabError> {
         let index = self.nodes.iter().position(|node| node.name == name);
         let index = index.ok_or_else(|| LabError::Process(format!("there is no node {name}")))?;
-        if is_free(self.record.nodes[index].address) { self.start_process(index) } else { Ok(()) }
+        self.start_process(index)
     }
 
     /// The nodes that exited unexpectedly, with their exit status and last log lines.

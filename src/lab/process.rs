@@ -1,7 +1,7 @@
 //! A lab node's process, which can be stopped, killed, paused and restarted.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use starling_transport::reservation::{RESERVED_PORT_VARIABLE, ReservedPort};
 
 use super::program;
 use super::record::{LabError, LabRecord};
@@ -67,8 +68,8 @@ pub struct NodeProcess {
     paused: bool,
     /// Whether to start the node with `--join manual`.
     waits_to_join: bool,
-    /// The TCP port of the last start, or 0 before the first. A restart keeps it unless another process has taken it.
-    http_port: u16,
+    quic_port: ReservedPort,
+    http_port: ReservedPort,
     /// The state to report while there is no process.
     ended: State,
 }
@@ -81,25 +82,28 @@ struct Running {
     socket: Arc<UnixStream>,
 }
 
-/// Returns `preferred` if that loopback port is free, and otherwise one that the system chooses.
-fn free_tcp_port(preferred: u16) -> std::io::Result<u16> {
-    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    Ok(bind(preferred).or_else(|_| bind(0))?.local_addr()?.port())
-}
-
 impl NodeProcess {
-    /// Creates a handle for the named node of the lab in `dir`, without starting it.
-    #[must_use]
-    pub fn new(dir: &Path, name: &str) -> NodeProcess {
-        NodeProcess {
+    /// Creates a handle for the named node of the lab in `dir`, without starting it, and reserves its ports.
+    /// The node keeps its `former` address, unless that is in use.
+    pub fn new(dir: &Path, name: &str, former: Option<SocketAddr>) -> Result<NodeProcess, LabError> {
+        let failed = |error| LabError::Process(format!("cannot reserve a port for {name}: {error}"));
+        let kept = former.and_then(|address| ReservedPort::udp(address.port()).ok());
+        Ok(NodeProcess {
             name: name.to_owned(),
             directory: dir.join(name),
             running: None,
             paused: false,
             waits_to_join: false,
-            http_port: 0,
+            quic_port: kept.map_or_else(|| ReservedPort::udp(0), Ok).map_err(failed)?,
+            http_port: ReservedPort::tcp().map_err(failed)?,
             ended: State::Down("not started".to_owned()),
-        }
+        })
+    }
+
+    /// The address on which the node listens for QUIC.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.quic_port.address()
     }
 
     /// The path of the node's log file.
@@ -196,12 +200,7 @@ impl NodeProcess {
     }
 
     /// Starts the process.
-    pub fn start(
-        &mut self,
-        record: &LabRecord,
-        address: SocketAddr,
-        supervisor: &mut Supervisor,
-    ) -> Result<(), LabError> {
+    pub fn start(&mut self, record: &LabRecord, supervisor: &mut Supervisor) -> Result<(), LabError> {
         let failed =
             |error: std::io::Error| LabError::Process(format!("cannot start {}: {error}", self.name));
         let data = self.directory.join("data");
@@ -211,11 +210,10 @@ impl NodeProcess {
         let mut command = program::command().map_err(failed)?;
         command.arg("node").arg("--data").arg(data);
         command.args(["--name", &self.name, "--cluster", &record.cluster, "--faults", "--exit-with-stdin"]);
-        command.args(["--listen", &address.to_string(), "--replicas", &record.replicas.to_string()]);
+        command.args(["--listen", &self.address().to_string(), "--replicas", &record.replicas.to_string()]);
         let tokens = self.directory.with_file_name(TOKENS_FILE);
         File::options().create(true).append(true).open(&tokens).map_err(failed)?;
-        self.http_port = free_tcp_port(self.http_port).map_err(failed)?;
-        command.args(["--http", &format!("127.0.0.1:{}", self.http_port), "--tokens"]).arg(tokens);
+        command.args(["--http", &self.http_port.address().to_string(), "--tokens"]).arg(tokens);
         if record.nodes.iter().any(|node| node.name == self.name && !node.joined) {
             command.args(["--found", &record.initial_members().to_string()]);
         }
@@ -234,6 +232,7 @@ impl NodeProcess {
         let (socket, stdin) = UnixStream::pair().map_err(failed)?;
         let child = command
             .env(variable, config_dir)
+            .env(RESERVED_PORT_VARIABLE, "1")
             .env(CLOCK_FILE_VARIABLE, self.clock_file())
             .stdin(OwnedFd::from(stdin))
             .stdout(log.try_clone().map_err(failed)?)
@@ -265,12 +264,6 @@ impl NodeProcess {
     #[must_use]
     pub fn socket(&self) -> Option<Arc<UnixStream>> {
         self.running.as_ref().map(|running| Arc::clone(&running.socket))
-    }
-
-    /// Whether the log says that another process took the HTTP port while the node was starting.
-    #[must_use]
-    pub fn has_lost_http_port(&self) -> bool {
-        self.log_tail().contains(&format!("cannot listen on TCP 127.0.0.1:{}:", self.http_port))
     }
 
     /// The current state.

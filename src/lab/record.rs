@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -140,7 +140,7 @@ pub(super) fn holder(dir: &Path) -> Option<String> {
 }
 
 impl LabRecord {
-    /// Describes a new lab with nodes n1, n2, ... on free ports.
+    /// Describes a new lab with nodes n1, n2, ..., which have no ports yet.
     pub fn new(nodes: u16, replicas: u8, zones: &Zones) -> Result<LabRecord, LabError> {
         let mut random = [0; 6];
         getrandom::fill(&mut random)
@@ -151,11 +151,10 @@ impl LabRecord {
         let config_dir = authority.parent().unwrap_or(&authority);
         let config_dir = std::path::absolute(config_dir)
             .map_err(|error| LabError::File { path: config_dir.to_owned(), error })?;
-        let addresses = free_addresses(usize::from(nodes))?;
-        let nodes = addresses.into_iter().enumerate();
-        let nodes = nodes
-            .map(|(at, address)| {
-                let name = format!("n{}", at + 1);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let nodes = (1..=nodes)
+            .map(|number| {
+                let name = format!("n{number}");
                 NodeRecord { zone: zones.of(&name).cloned(), name, address, joined: false }
             })
             .collect();
@@ -234,20 +233,6 @@ impl LabRecord {
     }
 }
 
-/// Finds free loopback ports. They are all bound at the same time, so they are distinct.
-pub fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, LabError> {
-    let failed = |error| LabError::File { path: PathBuf::from("127.0.0.1"), error };
-    let sockets =
-        (0..count).map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<Vec<_>, _>>();
-    sockets.map_err(failed)?.iter().map(|socket| socket.local_addr().map_err(failed)).collect()
-}
-
-/// Whether an address can be bound now.
-#[must_use]
-pub fn is_free(address: SocketAddr) -> bool {
-    UdpSocket::bind(address).is_ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -278,13 +263,5 @@ mod tests {
         assert!(error.contains(&format!("process {}", std::process::id())), "{error}");
         drop(lock);
         LabLock::take(dir.path()).unwrap();
-    }
-
-    #[test]
-    fn free_addresses_differ() {
-        let mut addresses = free_addresses(5).unwrap();
-        addresses.sort();
-        addresses.dedup();
-        assert_eq!(addresses.len(), 5);
     }
 }

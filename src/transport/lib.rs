@@ -34,6 +34,7 @@ pub mod link;
 pub mod listener;
 mod outbox;
 pub mod pem;
+pub mod reservation;
 pub mod runtime;
 pub mod scope;
 mod socket;

@@ -74,6 +74,7 @@ pub(super) fn open(listen: SocketAddr) -> io::Result<UdpSocket> {
             "small receive buffer: packets will be lost under load; raise {BUFFER_SYSCTL}"
         );
     }
+    socket.set_reuse_address(super::reservation::is_reserved(listen))?;
     socket.bind(&listen.into())?;
     Ok(socket.into())
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_std::task::{JoinHandle, block_on, spawn};
-use program::{Node, Place, Ran, eventually, free_address, signal};
+use program::{Node, Place, Ran, eventually, signal, unreserved_address};
 use starling::client::{Authority, Client, ConnectOptions, Role};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -104,7 +104,7 @@ fn nodes_of_two_versions_serve_together() {
         std::env::var("STARLING_OLD").expect("STARLING_OLD must be the path of an older binary"),
     );
     let new = Path::new(env!("CARGO_BIN_EXE_starling"));
-    let addresses = NAMES.map(|_| free_address().to_string()).to_vec();
+    let addresses = NAMES.map(|_| unreserved_address().to_string()).to_vec();
     let mut cluster = Cluster { place: Place::new(), addresses, nodes: BTreeMap::new() };
     for name in NAMES {
         cluster.start(name, &old, &["--found", "3"]);

@@ -1,13 +1,16 @@
 //! Runs the `starling` binary. Every test has its own configuration directory.
 #![allow(dead_code, reason = "not every test file uses all of it")]
 
+use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use starling::transport::reservation::{RESERVED_PORT_VARIABLE, ReservedPort};
 
 /// A temporary directory for all files of a test.
 pub(crate) struct Place {
@@ -48,7 +51,10 @@ impl Place {
     /// A command that runs `program`, for example an earlier release.
     pub(crate) fn command_of(&self, program: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
-        command.args(arguments).env("STARLING_CONFIG_DIR", self.path("config"));
+        command
+            .args(arguments)
+            .env("STARLING_CONFIG_DIR", self.path("config"))
+            .env(RESERVED_PORT_VARIABLE, "1");
         command
     }
 
@@ -57,7 +63,17 @@ impl Place {
     }
 
     pub(crate) fn run_with(&self, arguments: &[&str], input: &str) -> Ran {
+        Place::run_command(self.command(arguments), input)
+    }
+
+    /// Like `run`, but the program does not share its port with a [reservation](free_address) or another node.
+    pub(crate) fn run_unreserved(&self, arguments: &[&str]) -> Ran {
         let mut command = self.command(arguments);
+        command.env_remove(RESERVED_PORT_VARIABLE);
+        Place::run_command(command, "")
+    }
+
+    fn run_command(mut command: Command, input: &str) -> Ran {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
@@ -184,8 +200,30 @@ pub(crate) fn environment_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
+thread_local! {
+    /// The ports of the test that runs in this thread.
+    static RESERVED_PORTS: RefCell<Vec<ReservedPort>> = const { RefCell::new(Vec::new()) };
+}
+
+fn keep_until_the_test_ends(port: ReservedPort) -> SocketAddr {
+    let address = port.address();
+    RESERVED_PORTS.with_borrow_mut(|ports| ports.push(port));
+    address
+}
+
+/// A UDP address for a node, which no other process is given until the test ends.
 pub(crate) fn free_address() -> SocketAddr {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    keep_until_the_test_ends(ReservedPort::udp(0).unwrap())
+}
+
+/// A UDP address that is free now, for earlier releases, which cannot bind a reserved port.
+pub(crate) fn unreserved_address() -> SocketAddr {
+    ReservedPort::udp(0).unwrap().address()
+}
+
+/// Like [`free_address`], for TCP.
+pub(crate) fn free_tcp_address() -> SocketAddr {
+    keep_until_the_test_ends(ReservedPort::tcp().unwrap())
 }
 
 #[track_caller]

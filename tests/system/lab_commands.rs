@@ -1,8 +1,12 @@
 //! Tests of the lab with real processes: its commands, and that no process outlives it.
 
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::Value;
+use socket2::{Domain, Socket, Type};
+use starling::lab::record::LabRecord;
 
 use crate::lab::TestLab;
 use crate::program::{Place, Ran, eventually, runs, signal};
@@ -241,7 +245,8 @@ fn taken_port_is_replaced() {
     place.run_with(&["lab", "--dir", &dir, "--nodes", "3"], "put k v w=all\n").ok();
     let record: Value = serde_json::from_slice(&std::fs::read(place.path("lab/lab.json")).unwrap()).unwrap();
     let address = record["nodes"][1]["address"].as_str().unwrap();
-    let _thief = std::net::UdpSocket::bind(address).unwrap();
+    // If this fails, another process has taken the port already.
+    let _thief = UdpSocket::bind(address);
     let ran = place.run_with(&["lab", "--dir", &dir, "--json"], "status\nget k r=all\n").ok();
     let lines = ran.json_lines();
     assert_ne!(lines[1]["address"], address);
@@ -362,46 +367,19 @@ fn members_of_a_lab_are_replaced_leave_and_come_back() {
 }
 
 #[test]
-fn lab_starts_although_another_process_takes_a_port() {
-    // Try several times, because on a busy machine the node may bind its port before the test does.
-    assert!((0..5).any(|_| takes_a_port_of_a_starting_lab()));
-}
-
-/// Binds a node's port after the lab has chosen it, but before the node starts. Returns false if the node has
-/// already bound it.
-fn takes_a_port_of_a_starting_lab() -> bool {
-    let place = Place::new();
-    let dir = place.text("lab");
-    let mut starting = place.command(&["lab", "--dir", &dir, "--nodes", "3", "--detach"]).spawn().unwrap();
-    let lab = Detached { place: &place, dir };
-    let record = place.path("lab/lab.json");
-    eventually("the lab has chosen its ports", || record.exists());
-    let address = || {
-        let record: Value = serde_json::from_slice(&std::fs::read(&record).unwrap()).unwrap();
-        record["nodes"][2]["address"].as_str().unwrap().to_owned()
-    };
-    let taken = address();
-    let socket = std::net::UdpSocket::bind(&taken);
-    assert!(starting.wait().unwrap().success());
-    assert!(lab.status().iter().all(|node| node["serving"] == true));
-    assert_eq!(address() != taken, socket.is_ok());
-    socket.is_ok()
-}
-
-#[test]
-fn node_keeps_its_http_port_unless_another_process_takes_it() {
+fn node_keeps_its_ports_while_it_is_down() {
     let lab = TestLab::start(1);
-    let address = || {
+    let addresses = || {
         let printed = lab.command("http").ok().out;
-        printed.split_whitespace().find_map(|word| word.strip_prefix("N1=http://")).unwrap().to_owned()
+        let http = printed.split_whitespace().find_map(|word| word.strip_prefix("N1=http://")).unwrap();
+        (LabRecord::load(lab.dir().as_ref()).unwrap().nodes[0].address, http.parse::<SocketAddr>().unwrap())
     };
-    let first = address();
+    let (quic, http) = addresses();
     lab.command("kill n1").ok();
+    assert!(UdpSocket::bind(quic).is_err());
+    assert!(Socket::new(Domain::IPV4, Type::STREAM, None).unwrap().bind(&http.into()).is_err());
+    assert!(TcpStream::connect_timeout(&http, Duration::from_secs(1)).is_err());
     lab.command("restart n1").ok();
-    assert_eq!(address(), first);
-
-    lab.command("kill n1").ok();
-    let _taken = std::net::TcpListener::bind(&first).unwrap();
-    lab.command("restart n1").ok();
-    assert_ne!(address(), first);
+    assert_eq!(addresses(), (quic, http));
+    TcpStream::connect(http).unwrap();
 }

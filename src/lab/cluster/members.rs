@@ -13,7 +13,7 @@ use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{Code, RingAnswer, RingRequest, Status};
 
 use super::super::process::{NodeProcess, State};
-use super::super::record::{LabError, NodeRecord, free_addresses};
+use super::super::record::{LabError, NodeRecord};
 use super::Lab;
 
 /// How long a command waits for a membership change to start. After that the command returns, and the lab's
@@ -241,10 +241,10 @@ impl Lab {
             Some(index) if self.has_left(index)? => index,
             Some(_) => return Err(format!("a node named {name} already exists")),
             None => {
-                let addresses = free_addresses(1).map_err(|error| error.to_string())?;
-                let record = |address| NodeRecord { name: name.clone(), address, joined: true, zone: None };
-                self.record.nodes.extend(addresses.into_iter().map(record));
-                self.nodes.push(NodeProcess::new(&self.dir, &name));
+                let process = NodeProcess::new(&self.dir, &name, None).map_err(|error| error.to_string())?;
+                let address = process.address();
+                self.record.nodes.push(NodeRecord { name: name.clone(), address, joined: true, zone: None });
+                self.nodes.push(process);
                 self.nodes.len() - 1
             }
         };

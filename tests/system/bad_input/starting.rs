@@ -55,7 +55,7 @@ fn start_fails_when_the_port_is_in_use() {
     let (data, address) = (target.place.text("other"), target.address.clone());
     let node = ["node", "--data", &data, "--name", "n2", "--listen", &address];
     let port = target.address().port();
-    target.place.run(&node).failed(1, &format!("UDP port {port} at 127.0.0.1 is in use"));
+    target.place.run_unreserved(&node).failed(1, &format!("UDP port {port} at 127.0.0.1 is in use"));
     target.assert_unharmed();
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::cluster::{Cluster, Http};
 use super::wait;
 use crate::browser::Browser;
 use crate::lab::poll;
-use crate::program::{PATIENCE, Place, eventually, free_address, is_installed, signal};
+use crate::program::{PATIENCE, Place, eventually, free_address, free_tcp_address, is_installed, signal};
 
 /// An HTTP/1.1 connection that stays open between requests.
 struct KeepAlive<S>(BufReader<S>);
@@ -154,7 +154,7 @@ fn event_source_survives_an_overloaded_node_and_a_restart() {
     let place = Place::new();
     let (tokens, data, listen) = (place.text("tokens"), place.text("data"), free_address().to_string());
     let token = place.run(&["token", "add", "app", "--file", &tokens]).ok().out.trim().to_owned();
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = free_tcp_address().to_string();
     let config =
         place.write("node.toml", format!("[http]\nlisten = '{address}'\nconnections_max = 4").as_bytes());
     let start = || {

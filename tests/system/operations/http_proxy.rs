@@ -6,14 +6,14 @@ use std::process::Command;
 
 use super::Process;
 use super::cluster::{Cluster, Http};
-use crate::program::{eventually, is_installed};
+use crate::program::{eventually, free_tcp_address, is_installed};
 
 /// Debian installs nginx outside the `PATH` of ordinary users.
 const NGINX: &str = "/usr/sbin/nginx";
 
 /// Starts nginx with the documented configuration and these two upstream servers.
 fn start_nginx(cluster: &Cluster, upstreams: [&str; 2]) -> (Process, Http) {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = free_tcp_address().to_string();
     let manual = include_str!("../../../docs/operations/http.md");
     let documented = manual.split_once("```nginx").unwrap().1.split_once("```").unwrap().0;
     let documented = documented

@@ -11,7 +11,7 @@ use starling::protocol::rng::Rng;
 use starling::transport::{Authority, Role};
 
 use super::profiles::Profile;
-use crate::program::{Node, PATIENCE, Place, eventually, free_address, signal};
+use crate::program::{Node, PATIENCE, Place, eventually, free_address, signal, unreserved_address};
 
 /// How many times the node runs during a recording. All runs but the last end with `kill -9`.
 const RUNS: usize = 3;
@@ -108,9 +108,11 @@ impl Writer {
 
 /// Starts a node on this data directory. `STARLING_OLD` overrides the binary under test.
 fn start(place: &Place, data: &str, environment: &[(&str, String)]) -> Result<(Node, Client), String> {
-    let program =
-        std::env::var_os("STARLING_OLD").map_or(env!("CARGO_BIN_EXE_starling").into(), PathBuf::from);
-    let (address, data, config) = (free_address(), place.text(data), place.text("node.toml"));
+    let (program, address) = match std::env::var_os("STARLING_OLD") {
+        Some(old) => (PathBuf::from(old), unreserved_address()),
+        None => (env!("CARGO_BIN_EXE_starling").into(), free_address()),
+    };
+    let (data, config) = (place.text(data), place.text("node.toml"));
     let listen = address.to_string();
     let mut command = place.command_of(
         &program,
