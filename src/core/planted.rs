@@ -7,9 +7,25 @@
 
 use std::cell::Cell;
 
-/// A planted bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Planted {
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident,)*) => {
+        /// A planted bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Planted {
+            $($(#[$doc])* $bug,)*
+        }
+
+        /// The bug with this name.
+        pub fn named(name: &str) -> Option<Planted> {
+            match name {
+                $(stringify!($bug) => Some(Planted::$bug),)*
+                _ => None,
+            }
+        }
+    };
+}
+
+bugs! {
     ActorSurvives,
     ActorInTheBackup,
     BareWrite,

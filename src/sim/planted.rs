@@ -60,11 +60,6 @@ pub(super) enum PlantMode {
     Alone(Planted),
 }
 
-/// The bug's number in `docs/reference/planted-bugs.md`.
-pub(super) fn number_of(bug: Planted) -> &'static str {
-    catalog::entry(bug).number
-}
-
 /// Injects a run's planted bug from outside the node. Does nothing in a run without one.
 pub(super) struct BugInjector {
     entry: Option<&'static Entry>,

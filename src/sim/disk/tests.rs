@@ -147,7 +147,7 @@ fn corruption_is_found_by_reads_or_scrub_and_can_be_repaired() {
     assert_eq!(reasons.len(), 2, "{reasons:?}");
 }
 
-/// With planted bug 30 the log is truncated instead, which loses acknowledged writes.
+/// With the planted bug `LogCutInTheMiddle` the log is truncated instead, which loses acknowledged writes.
 #[test]
 fn mid_log_corruption_fails_recovery_unless_the_bug_is_planted() {
     let (mut refused, mut cut) = (0, 0);

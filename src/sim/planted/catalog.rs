@@ -2,23 +2,34 @@
 //!
 //! It drives the searches for seeds that expose each bug, and `docs/reference/planted-bugs.md` is generated from it.
 
+/// Defines a module's `ENTRIES`, and one test for each, so that the searches run in parallel.
+macro_rules! entries {
+    ($($bug:ident { $($field:ident: $value:expr,)* })*) => {
+        pub(super) const ENTRIES: &[crate::planted::catalog::Entry] =
+            &[$(crate::planted::catalog::Entry { bug: crate::planted::Planted::$bug, $($field: $value),* }),*];
+
+        $(
+            #[test]
+            #[expect(non_snake_case, reason = "the test has the name of its bug")]
+            fn $bug() {
+                crate::planted::tests::hunt(crate::planted::Planted::$bug);
+            }
+        )*
+    };
+}
+
 mod features;
 mod ring_changes;
 mod shared_keys;
 
 use starling_check::invariants::Invariant;
 
-use self::features::FEATURES;
-use self::ring_changes::RING_CHANGES;
-use self::shared_keys::SHARED_KEYS;
 use super::Planted;
 use super::profiles::{self, Profile};
 
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) bug: Planted,
-    /// Its number in `docs/reference/planted-bugs.md`. Most bugs from our own model have the prefix "own".
-    pub(super) number: &'static str,
     pub(super) name: &'static str,
     /// The store that shipped it, or another source.
     pub(super) seen_in: &'static str,
@@ -27,6 +38,9 @@ pub(super) struct Entry {
     pub(super) checkers: &'static [Invariant],
     /// The maximum number of seeds that a search may need to find the bug, whichever seed it starts from.
     pub(super) budget: u64,
+    /// Where the default search starts: a seed that is known to expose the bug. If a protocol change means
+    /// that it no longer does, the search continues from there.
+    pub(super) first_seed: u64,
 }
 
 use Invariant::{
@@ -38,533 +52,477 @@ use Invariant::{
 
 const OWN: &str = "our own model";
 
-/// The bugs of the core protocol. The submodules list the others.
-const CATALOG: &[Entry] = &[
-    Entry {
-        bug: Planted::ActorSurvives,
-        number: "1",
+// The bugs of the core protocol. The submodules list the others.
+entries! {
+    ActorSurvives {
         name: "a node reuses its actor after a restart",
         seen_in: "Riak kv#679",
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue],
         budget: 200,
-    },
+        first_seed: 10,
+    }
     // The profile restores a backup of a cleanly stopped node, which ordinary runs do not. The check for stale data
     // directories is disabled. With it, the node would exit before the bug did any harm.
-    Entry {
-        bug: Planted::ActorInTheBackup,
-        number: "1b",
+    ActorInTheBackup {
         name: "a node reuses its actor after a clean backup is restored",
         seen_in: "Riak kv#679",
         profile: profiles::BACKUPS,
         checkers: &[NoLostWrite, OneDotOneValue],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::BareWrite,
-        number: "3",
+        first_seed: 7,
+    }
+    BareWrite {
         name: "the coordinator replicates only the new write, not the merged record",
         seen_in: "dotted version vector theory",
         profile: profiles::SWARM,
         checkers: &[NoLostWrite, RegularReads, NoResurrection],
         budget: 50,
-    },
+        first_seed: 0,
+    }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
-    Entry {
-        bug: Planted::DurableBeforeTheSync,
-        number: "4",
+    DurableBeforeTheSync {
         name: "a write is acknowledged before the log is synced",
         seen_in: "sled's default of 500 ms",
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue, Incarnations],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::ReadBeforeDurable,
-        number: "5",
+        first_seed: 0,
+    }
+    ReadBeforeDurable {
         name: "a read returns data that is applied but not yet durable",
         seen_in: "scylladb#6299",
         profile: profiles::READ_AND_CRASH,
         checkers: &[DurableReads, RegularReads, NoLostWrite],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::HintForStrict,
-        number: "6",
+        first_seed: 192,
+    }
+    HintForStrict {
         name: "a hint counts towards a strict write quorum",
         seen_in: "Dynamo's sloppy quorum",
         profile: profiles::HINTS,
         checkers: &[RegularReads],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::HintTriedOnce,
-        number: "7",
+        first_seed: 0,
+    }
+    HintTriedOnce {
         name: "a hint is dropped after one delivery attempt",
         seen_in: "scylladb#7976",
         profile: profiles::HINTS,
         checkers: &[HintsDrain],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::PutCoordinatedTwice,
-        number: "11",
+        first_seed: 0,
+    }
+    PutCoordinatedTwice {
         name: "a forwarded put is coordinated twice",
         seen_in: "Riak kv#1046",
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::RetryIsANewPut,
-        number: "12",
+        first_seed: 51,
+    }
+    RetryIsANewPut {
         name: "a retry creates a second sibling",
         seen_in: "Cassandra's counters",
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::UnknownAsNotApplied,
-        number: "13",
+        first_seed: 36,
+    }
+    UnknownAsNotApplied {
         name: "an unknown outcome is reported as not applied",
         seen_in: "scylladb#7258",
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::SumsOutliveACrash,
-        number: "14",
+        first_seed: 0,
+    }
+    SumsOutliveACrash {
         name: "the hash tree does not match the records after a crash",
         seen_in: "Riak AAE",
         profile: profiles::CRASHES_AMONG_MANY,
         checkers: &[Convergence],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::LimitOnRepairs,
-        number: "15",
+        first_seed: 57,
+    }
+    LimitOnRepairs {
         name: "the sibling limit also applies to repairs",
         seen_in: "Riak kv#1156",
         profile: profiles::SIBLINGS,
         checkers: &[Convergence, Liveness],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::FutureRefused,
-        number: "16",
+        first_seed: 4,
+    }
+    FutureRefused {
         name: "a record with a timestamp ahead of the local clock is rejected",
         seen_in: OWN,
         profile: profiles::SKEW,
         checkers: &[Convergence, Liveness],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::OneDotForTwoPuts,
-        number: "17",
+        first_seed: 0,
+    }
+    OneDotForTwoPuts {
         name: "two puts in the same millisecond get the same dot",
         seen_in: "Riak 7954772f",
         profile: profiles::BUSY,
         checkers: &[OneDotOneValue],
         budget: 50,
-    },
+        first_seed: 0,
+    }
     // The dot checker is disabled, to show that the client history is enough.
-    Entry {
-        bug: Planted::EqualDotsDropped,
-        number: "17b",
+    EqualDotsDropped {
         name: "of two values with the same dot, one is silently dropped (dot checker disabled)",
         seen_in: "Riak 7954772f",
         profile: profiles::BUSY,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::DeadForgotten,
-        number: "18",
+        first_seed: 0,
+    }
+    DeadForgotten {
         name: "nodes stop gossiping to members that are down, so a partition never heals",
         seen_in: "memberlist#222",
         profile: profiles::LONG_PARTITIONS,
         checkers: &[Liveness],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::IncarnationStays,
-        number: "19",
+        first_seed: 0,
+    }
+    IncarnationStays {
         name: "the incarnation is not raised on restart",
         seen_in: "scylladb#3331",
         profile: profiles::CRASHES,
         checkers: &[Incarnations],
         budget: 20,
-    },
+        first_seed: 0,
+    }
     // Such a request is only delayed by a second, so the profile requires responses within 800 ms.
-    Entry {
-        bug: Planted::HearsayRoutes,
-        number: "21",
+    HearsayRoutes {
         name: "a node that gossip reports as alive is assumed to be reachable",
         seen_in: "scylladb#8488",
         profile: profiles::HURRY_BEHIND_CUTS,
         checkers: &[Liveness],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::LaterClockWins,
-        number: "25",
+        first_seed: 0,
+    }
+    LaterClockWins {
         name: "a merge keeps only the value with the later wall-clock time",
         seen_in: "aphyr on last-writer-wins",
         profile: profiles::CONFLICTS,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::ContextOfSiblings,
-        number: "26",
+        first_seed: 0,
+    }
+    ContextOfSiblings {
         name: "a put returns the record's whole context although siblings remain",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::ContextOfAnotherKey,
-        number: "27",
+        first_seed: 0,
+    }
+    ContextOfAnotherKey {
         name: "another key's context is accepted",
         seen_in: OWN,
         profile: profiles::WRONG_CONTEXTS,
         checkers: &[NoLostWrite, RegularReads, Outcomes, ExactSiblings],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::ForgedContext,
-        number: "27b",
+        first_seed: 0,
+    }
+    ForgedContext {
         name: "a forged context is accepted",
         seen_in: OWN,
         profile: profiles::WRONG_CONTEXTS,
         checkers: &[NoLostWrite, RegularReads, Outcomes, ExactSiblings],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::LastAttemptDecides,
-        number: "31",
+        first_seed: 0,
+    }
+    LastAttemptDecides {
         name: "an operation reports the outcome of its last attempt only",
         seen_in: OWN,
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::LostAsAbsent,
-        number: "32",
+        first_seed: 0,
+    }
+    LostAsAbsent {
         name: "a lost record is reported as absent",
         seen_in: OWN,
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::ClockFollowsTheWall,
-        number: "own 1",
+        first_seed: 37,
+    }
+    ClockFollowsTheWall {
         name: "an actor's clock follows the wall clock backwards",
         seen_in: OWN,
         profile: profiles::JUMPS,
         checkers: &[OneDotOneValue],
         budget: 100,
-    },
+        first_seed: 0,
+    }
     // A node picks a new actor at every start, which makes this harmless. The profile therefore drops a record before
     // it reaches a replica's disk, and the replica acknowledges it with the entry from its old record.
-    Entry {
-        bug: Planted::AckUnchecked,
-        number: "own 2",
+    AckUnchecked {
         name: "the context entry in an acknowledgement is not checked",
         seen_in: OWN,
         profile: profiles::UNMERGED_ACKS,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-    },
+        first_seed: 0,
+    }
     // Operations still succeed. The bug is found by counting how often an attempt is forwarded.
-    Entry {
-        bug: Planted::ForwardedAgain,
-        number: "own 3",
+    ForwardedAgain {
         name: "a forwarded request is forwarded again, in a cycle",
         seen_in: OWN,
         profile: profiles::MINORITY_SKEW,
         checkers: &[NoMalfunction, Liveness],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::StrangersAnswer,
-        number: "own 4",
+        first_seed: 0,
+    }
+    StrangersAnswer {
         name: "a node replies for a slot that it is not a replica of",
         seen_in: OWN,
         profile: profiles::ABSENCES,
         checkers: &[NoLostWrite, RegularReads],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::LoggedAsNotApplied,
-        number: "own 5",
+        first_seed: 0,
+    }
+    LoggedAsNotApplied {
         name: "a coordinator reports not applied after it has logged the write",
         seen_in: OWN,
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::AtomicInNameOnly,
-        number: "own 6",
+        first_seed: 0,
+    }
+    AtomicInNameOnly {
         name: "an atomic read returns before its write-back",
         seen_in: "Attiya, Bar-Noy and Dolev, 1995",
         profile: profiles::ATOMIC,
         checkers: &[AtomicReads],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::GcWithoutAll,
-        number: "8",
+        first_seed: 223,
+    }
+    GcWithoutAll {
         name: "a tombstone is garbage-collected while a replica is down",
         seen_in: "Cassandra's gc_grace",
         profile: profiles::GC_ROUNDS,
         checkers: &[NoResurrection, RegularReads, Convergence, Liveness, ExactSiblings],
         budget: 400,
-    },
+        first_seed: 4,
+    }
     // The hint's GC epoch is a second defence, so the profile delivers hints under an epoch that no round has reached.
-    Entry {
-        bug: Planted::HintsAreNoObstacle,
-        number: "9",
+    HintsAreNoObstacle {
         name: "a tombstone is garbage-collected while a hint holds an older dot",
         seen_in: "scylladb#23712",
         profile: profiles::COLLECTED_HINTS,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-    },
+        first_seed: 11,
+    }
     // The GC epoch in the recreated key's record is a second defence against this bug.
-    Entry {
-        bug: Planted::LateMeetsRecreated,
-        number: "10",
+    LateMeetsRecreated {
         name: "a delayed record from before tombstone GC is merged into the recreated key",
         seen_in: "Riak kv#1094",
         profile: profiles::ECHOES,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::LateAccepted,
-        number: "28",
+        first_seed: 14,
+    }
+    LateAccepted {
         name: "a delayed repair is accepted after tombstone GC",
         seen_in: OWN,
         profile: profiles::ECHOES,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-    },
+        first_seed: 0,
+    }
     // The store must lag so far that a delete, its tombstone GC and a new write are flushed together.
-    Entry {
-        bug: Planted::FlushMerges,
-        number: "29",
+    FlushMerges {
         name: "log replay or a memtable flush merges records instead of replacing them",
         seen_in: OWN,
         profile: profiles::LAGGING_GC,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-    },
+        first_seed: 9,
+    }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
-    Entry {
-        bug: Planted::LogCutInTheMiddle,
-        number: "30",
+    LogCutInTheMiddle {
         name: "the log is truncated at a corrupt entry in the middle",
         seen_in: OWN,
         profile: profiles::CORRUPT_LOGS,
         checkers: &[NoLostWrite, RegularReads, DurableReads, HonestContexts, Incarnations],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::ActorKept,
-        number: "2",
+        first_seed: 0,
+    }
+    ActorKept {
         name: "a node keeps its actor after losing that actor's writes",
         seen_in: "Riak kv#1643",
         profile: profiles::ROT,
         checkers: &[NoLostWrite, RegularReads, HonestContexts],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::UnreadableAnswers,
-        number: "32b",
+        first_seed: 0,
+    }
+    UnreadableAnswers {
         name: "a replica that is not readable reports lost keys as absent",
         seen_in: OWN,
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::ReadableBeforeRebuild,
-        number: "own 7",
+        first_seed: 0,
+    }
+    ReadableBeforeRebuild {
         name: "a replica becomes readable as soon as the others know of its data loss, before the rebuild",
         seen_in: OWN,
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
-    },
+        first_seed: 301,
+    }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
-    Entry {
-        bug: Planted::BackupsUnnoticed,
-        number: "own 8",
+    BackupsUnnoticed {
         name: "members do not remember a node's log position, so a stale backup goes undetected",
         seen_in: OWN,
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
         budget: 200,
-    },
+        first_seed: 0,
+    }
     // The checker requires a stale copy to be detected if it is missing a write that a client was told it had.
-    Entry {
-        bug: Planted::SilentAcks,
-        number: "own 9",
+    SilentAcks {
         name: "an acknowledgement omits the sender's log position",
         seen_in: OWN,
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::AskersRemembered,
-        number: "own 10",
+        first_seed: 19,
+    }
+    AskersRemembered {
         name: "a clone's boot claim is recorded, so the original is mistaken for the stale copy",
         seen_in: OWN,
         profile: profiles::CLONES,
         checkers: &[NoMalfunction],
         budget: 200,
-    },
+        first_seed: 0,
+    }
     // The checker for resurrected values ignores majority reads, so these clients read from all replicas.
-    Entry {
-        bug: Planted::AttemptsAfterGc,
-        number: "own 11",
+    AttemptsAfterGc {
         name: "a retry is executed after tombstone GC has removed all trace of the first attempt",
         seen_in: OWN,
         profile: profiles::LATE_ATTEMPTS,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::ContextsKept,
-        number: "own 12",
+        first_seed: 39,
+    }
+    ContextsKept {
         name: "contexts keep actors that no longer write",
         seen_in: OWN,
         profile: profiles::SHORT_CONTEXTS,
         checkers: &[Liveness],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::RecordsUnbounded,
-        number: "own 13",
+        first_seed: 0,
+    }
+    RecordsUnbounded {
         name: "the size of a value is limited, but the size of the record is not",
         seen_in: OWN,
         profile: profiles::SMALL_RECORDS,
         checkers: &[Bounds],
         budget: 50,
-    },
+        first_seed: 0,
+    }
     // Disks are slow, because with a fast one the scan ends before the node is asked to hold new hints.
-    Entry {
-        bug: Planted::HintsBeforeTheScan,
-        number: "own 14",
+    HintsBeforeTheScan {
         name: "a restarted node accepts new hints before it has scanned its existing ones",
         seen_in: OWN,
         profile: profiles::FEW_HINTS,
         checkers: &[Bounds],
         budget: 400,
-    },
+        first_seed: 490,
+    }
     // This is hard to catch, because anti-entropy soon repairs the missing records.
-    Entry {
-        bug: Planted::RebuildOfOnePage,
-        number: "own 15",
+    RebuildOfOnePage {
         name: "a rebuild stops after the first page of a slot",
         seen_in: OWN,
         profile: profiles::CROWDED_LOSSES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 1_000,
-    },
-    Entry {
-        bug: Planted::SessionOfOnePage,
-        number: "own 16",
+        first_seed: 1158,
+    }
+    SessionOfOnePage {
         name: "anti-entropy compares only the first page of a slot",
         seen_in: OWN,
         profile: profiles::CROWDED_ABSENCES,
         checkers: &[Convergence],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::HintScanOfOnePage,
-        number: "own 17",
+        first_seed: 0,
+    }
+    HintScanOfOnePage {
         name: "the hint scan after a restart stops after the first page",
         seen_in: OWN,
         profile: profiles::CROWDED_HINTS,
         checkers: &[HintsKnown],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::HoldersKept,
-        number: "own 18",
+        first_seed: 3,
+    }
+    HoldersKept {
         name: "nodes are never removed from the hint-holder list",
         seen_in: OWN,
         profile: profiles::GC_IN_THE_END,
         checkers: &[DeletionsForgotten],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::RepliesDropped,
-        number: "own 19",
+        first_seed: 0,
+    }
+    RepliesDropped {
         name: "the disk executes a read but never replies",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[RequestsEnd],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::AcksNameEverybody,
-        number: "own 20",
+        first_seed: 0,
+    }
+    AcksNameEverybody {
         name: "a write response lists nodes that have not acknowledged the write",
         seen_in: OWN,
         profile: profiles::BUSY,
         checkers: &[HonestAnswers],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::HintedWhenAsked,
-        number: "own 21",
+        first_seed: 0,
+    }
+    HintedWhenAsked {
         name: "a write response lists a hint holder that has not acknowledged the hint",
         seen_in: OWN,
         profile: profiles::HINTS,
         checkers: &[HonestAnswers],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::ZonesUntold,
-        number: "own 23",
+        first_seed: 0,
+    }
+    ZonesUntold {
         name: "placement ignores zones",
         seen_in: OWN,
         profile: profiles::SWARM,
         checkers: &[ZonesSpread],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::ClocksAveraged,
-        number: "own 24",
+        first_seed: 0,
+    }
+    ClocksAveraged {
         name: "node time is the mean of all clocks, not the median",
         seen_in: OWN,
         profile: profiles::MINORITY_SKEW,
         checkers: &[CommonTime],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::FencedLivesOn,
-        number: "own 25",
+        first_seed: 0,
+    }
+    FencedLivesOn {
         name: "a process keeps running after it learns that its node was recovered elsewhere",
         seen_in: OWN,
         profile: profiles::ZOMBIES,
         checkers: &[OneProcess],
         budget: 50,
-    },
-];
+        first_seed: 5,
+    }
+}
 
 pub(super) fn all() -> impl Iterator<Item = &'static Entry> {
-    CATALOG.iter().chain(RING_CHANGES).chain(FEATURES).chain(SHARED_KEYS)
+    [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES].into_iter().flatten()
 }
 
 pub(super) fn entry(bug: Planted) -> &'static Entry {

@@ -125,7 +125,7 @@ fn stale_bytes_of_recycled_segment_are_ignored() {
     assert_eq!(another_log.segment(7, &recycled), Ok(false));
 }
 
-/// Catches planted bug 30, which truncates the log at a bad entry in the middle.
+/// Catches the planted bug `LogCutInTheMiddle`, which truncates the log at a bad entry in the middle.
 #[test]
 fn flipped_bit_makes_log_untrusted_unless_in_last_group() {
     let bytes = written(1, 1, &[2, 1, 2]);

@@ -5,296 +5,264 @@ use starling_check::invariants::Invariant::{
     Watches,
 };
 
-use super::{Entry, OWN};
-use crate::planted::{Planted, profiles};
+use super::OWN;
+use crate::planted::profiles;
 
-pub(super) const FEATURES: &[Entry] = &[
-    Entry {
-        bug: Planted::ListingOfOneReplica,
-        number: "own 38",
+entries! {
+    ListingOfOneReplica {
         name: "a listing returns the keys of a single replica",
         seen_in: OWN,
         profile: profiles::LISTINGS,
         checkers: &[ListedKeys],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::ListingBehindAPage,
-        number: "own 39",
+        first_seed: 0,
+    }
+    ListingBehindAPage {
         name: "a listing continues past the end of a replica's page, although that replica has more keys",
         seen_in: OWN,
         profile: profiles::SHORT_LISTINGS,
         checkers: &[ListedKeys],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::IndexNotReplayed,
-        number: "own 40",
+        first_seed: 0,
+    }
+    IndexNotReplayed {
         name: "log replay does not update the key index",
         seen_in: OWN,
         profile: profiles::LISTINGS_AFTER_CRASHES,
         checkers: &[ListedKeys],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::ExpiriesNotMerged,
-        number: "own 41",
+        first_seed: 0,
+    }
+    ExpiriesNotMerged {
         name: "a merge keeps a value but drops its expiry time",
         seen_in: OWN,
         profile: profiles::EXPIRATIONS,
         checkers: &[Expiry],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::CollectedBeforeExpiry,
-        number: "own 42",
+        first_seed: 0,
+    }
+    CollectedBeforeExpiry {
         name: "a value with a TTL is garbage-collected before it expires",
         seen_in: OWN,
         profile: profiles::EXPIRATIONS,
         checkers: &[Expiry],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::IncrementsForgotten,
-        number: "own 43",
+        first_seed: 0,
+    }
+    IncrementsForgotten {
         name: "a restarted node treats a retried increment as a new one",
         seen_in: OWN,
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::IncrementsAskedTwice,
-        number: "own 44",
+        first_seed: 96,
+    }
+    IncrementsAskedTwice {
         name: "an increment is forwarded to a second replica while the first may still execute it",
         seen_in: OWN,
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::OnePartialSumForAll,
-        number: "own 45",
+        first_seed: 212,
+    }
+    OnePartialSumForAll {
         name: "a replica adds to another replica's partial sum",
         seen_in: OWN,
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::IncrementsToTheDead,
-        number: "own 46",
+        first_seed: 29,
+    }
+    IncrementsToTheDead {
         name: "a replica acknowledges increments of a deleted counter",
         seen_in: OWN,
         profile: profiles::INCREMENTS_TO_LATE_REPLICAS,
         checkers: &[Counters],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::ConditionalWritesRepeated,
-        number: "own 47",
+        first_seed: 480,
+    }
+    ConditionalWritesRepeated {
         name: "a retried conditional write has its condition evaluated again",
         seen_in: OWN,
         profile: profiles::REGISTERS,
         checkers: &[Registers],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::VotesAgainstPromises,
-        number: "own 48",
+        first_seed: 0,
+    }
+    VotesAgainstPromises {
         name: "votes for a ballot count although the replicas have promised a higher one",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::UnsettledStatesShown,
-        number: "own 49",
+        first_seed: 0,
+    }
+    UnsettledStatesShown {
         name: "a read returns a register state that has not been chosen",
         seen_in: OWN,
         profile: profiles::REGISTERS,
         checkers: &[Registers],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::BallotsBeginAnew,
-        number: "own 50",
+        first_seed: 124,
+    }
+    BallotsBeginAnew {
         name: "a register's ballots start over after tombstone GC",
         seen_in: OWN,
         profile: profiles::COLLECTED_REGISTERS,
         checkers: &[Registers],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::PlainWritesOfRegisters,
-        number: "own 51",
+        first_seed: 0,
+    }
+    PlainWritesOfRegisters {
         name: "replicas acknowledge plain writes after they have promised a ballot",
         seen_in: OWN,
         profile: profiles::YOUNG_REGISTERS,
         checkers: &[Registers],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::RefusedByOlderStates,
-        number: "own 52",
+        first_seed: 0,
+    }
+    RefusedByOlderStates {
         name: "a conditional write is rejected based on a state that another node has already changed",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::ContextOfLaterStates,
-        number: "own 53",
+        first_seed: 406,
+    }
+    ContextOfLaterStates {
         name: "a retried conditional write returns the context of later writes",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
         budget: 1_000,
-    },
-    Entry {
-        bug: Planted::RegistersBeginWithoutMarks,
-        number: "own 54",
+        first_seed: 1071,
+    }
+    RegistersBeginWithoutMarks {
         name: "a new register forgets the key's earlier plain writes, so their retries are applied again",
         seen_in: OWN,
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
         budget: 400,
-    },
-    Entry {
-        bug: Planted::WatchComparesWithPresent,
-        number: "own 55",
+        first_seed: 144,
+    }
+    WatchComparesWithPresent {
         name: "a watch compares changes with the replicas' current records, not those at its cursor",
         seen_in: OWN,
         profile: profiles::WATCHES,
         checkers: &[Watches],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::WatchIgnoresGaps,
-        number: "own 56",
+        first_seed: 0,
+    }
+    WatchIgnoresGaps {
         name: "a watch ignores gaps in the replicas' change histories",
         seen_in: OWN,
         profile: profiles::SHORT_HISTORIES,
         checkers: &[Watches],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::WatchDeliversUnordered,
-        number: "own 64",
+        first_seed: 0,
+    }
+    WatchDeliversUnordered {
         name: "a watch delivers every state whose context has an unseen write",
         seen_in: OWN,
         profile: profiles::WATCHED_CONFLICTS,
         checkers: &[Watches],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::WatchShowsProposals,
-        number: "own 65",
+        first_seed: 16,
+    }
+    WatchShowsProposals {
         name: "a watch reports register states that only a minority has accepted",
         seen_in: OWN,
         profile: profiles::WATCHED_REGISTERS,
         checkers: &[Watches],
         budget: 100,
-    },
-    Entry {
-        bug: Planted::ExpiredKeysListed,
-        number: "own 66",
+        first_seed: 0,
+    }
+    ExpiredKeysListed {
         name: "a listing includes expired keys",
         seen_in: OWN,
         profile: profiles::LISTED_FEATURES,
         checkers: &[ListedKeys],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::CountersUnlisted,
-        number: "own 67",
+        first_seed: 0,
+    }
+    CountersUnlisted {
         name: "a listing omits counters",
         seen_in: OWN,
         profile: profiles::LISTED_FEATURES,
         checkers: &[ListedKeys],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::DeletedRegistersListed,
-        number: "own 68",
+        first_seed: 0,
+    }
+    DeletedRegistersListed {
         name: "a listing includes deleted registers",
         seen_in: OWN,
         profile: profiles::LISTED_FEATURES,
         checkers: &[ListedKeys],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::WatchIgnoresExpiry,
-        number: "own 77",
+        first_seed: 0,
+    }
+    WatchIgnoresExpiry {
         name: "a watch sets no expiry timers",
         seen_in: OWN,
         profile: profiles::WATCHED_EXPIRATIONS,
         checkers: &[Watches],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::AnyRecordIsEqual,
-        number: "own 57",
+        first_seed: 0,
+    }
+    AnyRecordIsEqual {
         name: "a replica confirms the coordinator's record without comparing hashes",
         seen_in: OWN,
         profile: profiles::CONFLICTS,
         checkers: &[RegularReads],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::InsertAsksOneReplica,
-        number: "own 58",
+        first_seed: 0,
+    }
+    InsertAsksOneReplica {
         name: "a bulk insert treats a key as new although only the coordinator is missing it",
         seen_in: OWN,
         profile: profiles::INSERTS,
         checkers: &[Inserts],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::InsertCountsRefusals,
-        number: "own 59",
+        first_seed: 0,
+    }
+    InsertCountsRefusals {
         name: "a replica's reply to a bulk insert also acknowledges the records that it rejected",
         seen_in: OWN,
         profile: profiles::INSERTS_ON_FULL_DISKS,
         checkers: &[HonestAnswers],
         budget: 50,
-    },
-    Entry {
-        bug: Planted::DirectRepliesNotCompared,
-        number: "own 60",
+        first_seed: 0,
+    }
+    DirectRepliesNotCompared {
         name: "a client does not compare the hashes in a direct read",
         seen_in: OWN,
         profile: profiles::DIRECT_READS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::UnreadableReadDirectly,
-        number: "own 61",
+        first_seed: 0,
+    }
+    UnreadableReadDirectly {
         name: "a replica that is not readable serves a direct read",
         seen_in: OWN,
         profile: profiles::DIRECT_READS_OF_LOST_DISKS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 200,
-    },
-    Entry {
-        bug: Planted::StrangersReadDirectly,
-        number: "own 62",
+        first_seed: 3,
+    }
+    StrangersReadDirectly {
         name: "a node serves a direct read for a slot that it is not a replica of",
         seen_in: OWN,
         profile: profiles::DIRECT_READS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 20,
-    },
-    Entry {
-        bug: Planted::JointSlotsReadDirectly,
-        number: "own 63",
+        first_seed: 0,
+    }
+    JointSlotsReadDirectly {
         name: "in the joint stage, a direct read uses only the old replicas",
         seen_in: OWN,
         profile: profiles::DIRECT_READS_IN_RING_CHANGES,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 100,
-    },
-];
+        first_seed: 10,
+    }
+}
