@@ -194,8 +194,7 @@ pub struct Settings {
     #[serde(default)]
     pub replication: ReplicationSettings,
     /// Anti-entropy.
-    #[serde(default)]
-    #[serde(rename = "exchange")]
+    #[serde(default, rename = "exchange")]
     pub antientropy: AntiEntropySettings,
     /// Hinted handoff.
     #[serde(default)]

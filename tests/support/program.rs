@@ -157,6 +157,21 @@ impl Ran {
     }
 }
 
+/// A process that is killed when dropped.
+pub(crate) struct Process(pub(crate) Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Blocks on a client request.
+pub(crate) fn wait<F: IntoFuture>(request: F) -> F::Output {
+    futures_lite::future::block_on(request.into_future())
+}
+
 pub(crate) struct Node {
     pub(crate) child: Child,
     log: Arc<Mutex<String>>,

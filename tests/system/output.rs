@@ -5,31 +5,21 @@ use std::cell::Cell;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::program::{Place, eventually, free_address, signal};
+use crate::program::{Place, Process, eventually, free_address, signal};
 use crate::terminal::AtTerminal;
 
 /// The escape character that starts every colour sequence.
 const ESCAPE: char = '\x1b';
 
-/// Kills a process when dropped.
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Starts a node that logs to `log`. Returns it with a function that writes a key and returns whether that succeeded.
-fn node_logging_to(place: &Place, log: OwnedFd, level: &str) -> (Killed, impl Fn() -> bool) {
+fn node_logging_to(place: &Place, log: OwnedFd, level: &str) -> (Process, impl Fn() -> bool) {
     let address = free_address().to_string();
     let data = place.text("data");
     let mut command =
         place.command(&["node", "--data", &data, "--name", "n1", "--listen", &address, "--log", level]);
-    let node = Killed(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
+    let node = Process(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
     // Uses a new key each time: a key accepts only a limited number of concurrent values.
     let keys = Cell::new(0);
     let put = move || {
@@ -114,7 +104,7 @@ fn lab_with_closed_output_exits_and_removes_its_directory() {
         .stdin(Stdio::piped())
         .stdout(std::io::pipe().unwrap().1)
         .stderr(Stdio::null());
-    let mut lab = Killed(lab.spawn().unwrap());
+    let mut lab = Process(lab.spawn().unwrap());
     // Standard input stays open, so the lab notices that its output is closed only when it prints its first
     // reply.
     let mut input = lab.0.stdin.take().unwrap();
@@ -127,7 +117,7 @@ fn lab_with_closed_output_exits_and_removes_its_directory() {
 fn on_a_terminal(command: &mut Command, last: &str) -> String {
     let terminal = nix::pty::openpty(None, None).unwrap();
     let side = || Stdio::from(terminal.slave.try_clone().unwrap());
-    let child = Killed(
+    let child = Process(
         command.env("TERM", "xterm").stdin(Stdio::null()).stdout(side()).stderr(side()).spawn().unwrap(),
     );
     command.stdout(Stdio::null()).stderr(Stdio::null());

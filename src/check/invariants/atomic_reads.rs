@@ -21,7 +21,7 @@
 //!
 //! Linear time has a price. The check misses a violation that depends on a write that no read returns, but that an
 //! atomic read must have seen because it omits the value that the write replaced. Finding that takes a search.
-//! `tests/outside` bounds how often this happens, and shows why atomic reads of siblings are not linearizable.
+//! `tests/checkers` bounds how often this happens, and shows why atomic reads of siblings are not linearizable.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use starling::client::{Acquired, Bytes, Client, Condition, Reading};
 
-use super::cluster::Cluster;
-use super::{Process, Writer, wait};
+use super::Writer;
+use crate::deployment::Cluster;
 use crate::lab::TestLab;
-use crate::program::{PATIENCE, Place, eventually, signal};
+use crate::program::{PATIENCE, Place, Process, eventually, signal, wait};
 
 /// Every key with its values and their expiry.
 fn contents(client: &Client) -> BTreeMap<Bytes, (Vec<Bytes>, Option<SystemTime>)> {

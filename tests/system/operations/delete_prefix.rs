@@ -5,10 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 use starling::client::{Acquired, Client, Code, Condition, Level};
 
-use super::cluster::Cluster;
-use super::wait;
+use crate::deployment::Cluster;
 use crate::lab::poll;
-use crate::program::PATIENCE;
+use crate::program::{PATIENCE, wait};
 use crate::terminal::AtTerminal;
 
 const HOUR: Duration = Duration::from_secs(3_600);

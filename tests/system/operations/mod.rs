@@ -1,41 +1,18 @@
-//! Features for operators and for other languages, on real nodes: HTTP, watches, monitoring, backups and live
-//! reloads.
+//! Features for operators, on real nodes: watches, monitoring, backups, scopes and live reloads.
 #![allow(clippy::disallowed_types, reason = "these tests do not depend on the order of a map")]
 
 mod backup;
-mod cluster;
 mod delete_prefix;
-mod foreign_clients;
-mod http;
-mod http_connections;
-mod http_idempotency;
-mod http_proxy;
 mod monitoring;
 mod reload;
 mod scopes;
 mod watch;
 
-use std::process::Child;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use crate::program::eventually;
-
-/// Blocks on a client request.
-fn wait<F: IntoFuture>(request: F) -> F::Output {
-    futures_lite::future::block_on(request.into_future())
-}
-
-/// A process that is killed when dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Calls a function with 1, 2, 3 and so on in the background, about 50 times a second.
 struct Writer {

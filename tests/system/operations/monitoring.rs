@@ -6,10 +6,9 @@ use std::process::Command;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::Process;
-use super::cluster::{Cluster, Http};
+use crate::deployment::{Cluster, Http};
 use crate::lab::poll;
-use crate::program::{eventually, is_installed};
+use crate::program::{Process, eventually, is_installed};
 
 const ALERTS: &str = include_str!("../../../deploy/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../deploy/monitoring/grafana.json");

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::{Writer, wait};
-use crate::program::{PATIENCE, eventually, signal};
+use super::Writer;
+use crate::deployment::Cluster;
+use crate::program::{PATIENCE, eventually, signal, wait};
 
 /// Waits until `status` prints as many `settings:` lines as there are `parts`, and its output contains each
 /// part.

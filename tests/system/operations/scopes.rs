@@ -3,8 +3,8 @@
 use async_std::task::block_on;
 use starling::client::{Client, Code, ConnectOptions, Credentials, WatchEvent};
 
-use super::cluster::{Cluster, Http};
-use super::foreign_clients::output;
+use crate::deployment::{Cluster, Http};
+use crate::http::foreign_clients::output;
 use crate::program::{eventually, is_installed};
 
 fn cluster_with_keys() -> Cluster {

@@ -8,10 +8,10 @@ use async_std::future::timeout;
 use serde_json::{Value, json};
 use starling::client::{Changes, Condition, Cursor, WatchEvent};
 
-use super::cluster::Cluster;
-use super::{Process, Writer, wait};
+use super::Writer;
+use crate::deployment::Cluster;
 use crate::lab::{TestLab, poll};
-use crate::program::{PATIENCE, Place, eventually};
+use crate::program::{PATIENCE, Place, Process, eventually, wait};
 
 /// Collects changes (as `key=value`) and resets, up to the first checkpoint after `last`.
 fn read_until(changes: &mut Changes, last: Option<&str>) -> (Vec<String>, Cursor) {

@@ -13,21 +13,11 @@ mod storage;
 mod transactions;
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use self::connection::Connection;
 use crate::lab::TestLab;
-use crate::program::Place;
-
-/// A process that is killed when dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::program::{Place, Process};
 
 /// A running `starling gateway`.
 struct Gateway {

@@ -94,7 +94,7 @@ fn faults_hit_http_clients_and_are_counted_across_nodes() {
 fn faults_hit_http3_clients() {
     if !is_installed(
         &["python3", "-c", "import curl_cffi"],
-        "pip install -r tests/system/operations/requirements.txt",
+        "pip install -r tests/system/http/requirements.txt",
     ) {
         return;
     }

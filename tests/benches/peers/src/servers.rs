@@ -51,7 +51,7 @@ impl Program {
     /// The path of the store's executable, or `None` if it is not installed. Starling is built from source.
     pub(crate) fn find(self) -> Result<Option<PathBuf>, Error> {
         if self == Program::Starling {
-            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
             let target = source.join("target");
             let mut build = Command::new("cargo");
             build.args(["build", "--release", "--locked", "--bin", "starling", "--target-dir"]).arg(&target);

@@ -8,7 +8,7 @@ use starling::client::{Client, ConnectOptions, Credentials};
 use ureq::http::{HeaderMap, Request};
 
 use crate::lab::poll;
-use crate::program::{Node, PATIENCE, Place, Ran, eventually, free_address};
+use crate::program::{Node, PATIENCE, Place, Ran, eventually, free_address, wait};
 
 /// The files of a node or client `NAME` are `NAME.toml`, `NAME.ca`, `NAME.pem`, `NAME.key` and `NAME.secrets`.
 pub(crate) struct Cluster {
@@ -100,7 +100,7 @@ impl Cluster {
     pub(crate) fn client(&self) -> Client {
         let seeds: Vec<_> = self.addresses.iter().map(|address| address.parse().unwrap()).collect();
         poll("a client connects", || {
-            super::wait(Client::connect(ConnectOptions::new(seeds.clone(), self.credentials()))).ok()
+            wait(Client::connect(ConnectOptions::new(seeds.clone(), self.credentials()))).ok()
         })
     }
 

@@ -4,7 +4,6 @@
 //! unknown names. A renamed field would therefore be dropped silently. Rename it in Rust only, and keep its old
 //! name with `#[serde(rename = "...")]`. After adding or removing a field on purpose, `STARLING_BLESS=1` rewrites
 //! the golden file.
-#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::collections::BTreeSet;
 use std::fs;

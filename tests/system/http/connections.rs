@@ -13,11 +13,12 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use starling::client::{Client, Code, ConnectOptions, Credentials, WriteError};
 use time::{Duration, OffsetDateTime};
 
-use super::cluster::{Cluster, Http};
-use super::wait;
 use crate::browser::Browser;
+use crate::deployment::{Cluster, Http};
 use crate::lab::poll;
-use crate::program::{PATIENCE, Place, eventually, free_address, free_tcp_address, is_installed, signal};
+use crate::program::{
+    PATIENCE, Place, eventually, free_address, free_tcp_address, is_installed, signal, wait,
+};
 
 /// An HTTP/1.1 connection that stays open between requests.
 struct KeepAlive<S>(BufReader<S>);

@@ -23,7 +23,7 @@
 //! ordered. This is Lamport's proposition that a regular register without new-old inversion is atomic. On
 //! chains, the checker and the tester must agree.
 //!
-//! `STARLING_OUTSIDE=20 cargo test --release --test outside` checks twenty times as many histories.
+//! `STARLING_OUTSIDE=20 cargo test --release --test checkers` checks twenty times as many histories.
 
 mod oracle;
 mod random_histories;

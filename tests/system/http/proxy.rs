@@ -4,9 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
-use super::Process;
-use super::cluster::{Cluster, Http};
-use crate::program::{eventually, free_tcp_address, is_installed};
+use crate::deployment::{Cluster, Http};
+use crate::program::{Process, eventually, free_tcp_address, is_installed};
 
 /// Debian installs nginx outside the `PATH` of ordinary users.
 const NGINX: &str = "/usr/sbin/nginx";

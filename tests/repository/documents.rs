@@ -1,11 +1,5 @@
 //! Checks the documentation against the code: the files, tests, scenarios and metrics that it names exist, its
 //! links resolve, and its Rust examples are taken from tested files.
-#![allow(clippy::unwrap_used, reason = "tests may panic")]
-#![allow(clippy::disallowed_methods, reason = "tests wait with real deadlines")]
-
-#[cfg(feature = "cli")]
-#[path = "support/program.rs"]
-mod program;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -131,7 +125,7 @@ fn scenarios_on_the_patterns_page_exist() {
 const SCENARIO_LIST: &str = "\
 # List of scenarios
 
-<!-- Generated from tests/scenarios by `STARLING_BLESS=1 cargo test --test documents`. -->
+<!-- Generated from tests/scenarios by `STARLING_BLESS=1 cargo test --test repository documents::`. -->
 
 Run a [scenario](../lab/scenarios.md) with `starling sim --scenario tests/scenarios/NAME.scenario`. Those marked *sim*
 do not run on real processes.
@@ -257,7 +251,6 @@ fn rust_examples_in_docs_are_excerpts_of_tested_files() {
 }
 
 /// The names of all fields in a JSON value, at any depth.
-#[cfg(feature = "cli")]
 fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
     if let serde_json::Value::Object(object) = value {
         for (name, value) in object {
@@ -270,14 +263,13 @@ fn fields(value: &serde_json::Value, found: &mut BTreeSet<String>) {
     }
 }
 
-#[cfg(feature = "cli")]
 #[test]
 fn manual_lists_all_status_fields() {
     let text = read("docs/operations/status-fields.md") + &read("docs/reference/metrics.md");
     let first_cells = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let listed: BTreeSet<String> = first_cells.flat_map(quoted).collect();
 
-    let place = program::Place::new();
+    let place = crate::program::Place::new();
     let (_node, address) = place.lone_node();
     let mut reported = BTreeSet::new();
     for object in place.run(&["status", "--json", "--connect", &address]).ok().json_lines() {
@@ -303,7 +295,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
-/// `tests/tidy.rs` checks the links that have no anchor.
+/// `tests/repository/tidy.rs` checks the links that have no anchor.
 #[test]
 fn links_to_headings_resolve() {
     let mut documents = vec!["README.md".to_owned()];

@@ -6,13 +6,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use super::cluster::Cluster;
 use crate::browser::Browser;
+use crate::deployment::Cluster;
 use crate::lab::TestLab;
 use crate::program::{eventually, is_installed};
 
 #[track_caller]
-pub(super) fn output(program: &str, arguments: &[&str]) -> String {
+pub(crate) fn output(program: &str, arguments: &[&str]) -> String {
     let ran = Command::new(program).args(arguments).env("no_proxy", "*").output().unwrap();
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     String::from_utf8(ran.stdout).unwrap()
@@ -21,13 +21,11 @@ pub(super) fn output(program: &str, arguments: &[&str]) -> String {
 #[test]
 fn python_speaks_http3_on_the_node_port() {
     let imports = "import aioquic, curl_cffi, openapi_spec_validator";
-    if is_installed(&["python3", "-c", imports], "pip install -r tests/system/operations/requirements.txt") {
+    if is_installed(&["python3", "-c", imports], "pip install -r tests/system/http/requirements.txt") {
         let cluster = Cluster::start(1, "");
         let port = cluster.addresses[0].rsplit(':').next().unwrap();
-        let line = format!(
-            "tests/system/operations/http3_clients.py {port} {} @ops.ca @ops.pem @ops.key",
-            cluster.token
-        );
+        let line =
+            format!("tests/system/http/http3_clients.py {port} {} @ops.ca @ops.pem @ops.key", cluster.token);
         cluster.with_words(&line, |words| output("python3", words));
         assert_eq!(cluster.run("get fruit").ok().out, "apple\n");
         let stop = format!("{line} {}", cluster.nodes[0].child.id());
@@ -38,10 +36,10 @@ fn python_speaks_http3_on_the_node_port() {
 #[test]
 fn client_generated_from_the_openapi_document_reads_and_writes() {
     let import = ["python3", "-c", "import openapi_python_client"];
-    if is_installed(&import, "pip install -r tests/system/operations/requirements.txt") {
+    if is_installed(&import, "pip install -r tests/system/http/requirements.txt") {
         let cluster = Cluster::start(1, "");
         let (url, token) = (cluster.http(0).url, &cluster.token);
-        let line = format!("tests/system/operations/http_generated_client.py {url} {token} @");
+        let line = format!("tests/system/http/generated_client.py {url} {token} @");
         cluster.with_words(&line, |words| output("python3", words));
     }
 }

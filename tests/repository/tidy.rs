@@ -74,7 +74,7 @@ fn nothing_is_left_unfinished() {
     let mut found = Vec::new();
     for folder in ["src", "tests"] {
         for (path, text) in sources(folder) {
-            if path == "tests/tidy.rs" {
+            if path == "tests/repository/tidy.rs" {
                 continue;
             }
             for (at, line) in text.lines().enumerate() {

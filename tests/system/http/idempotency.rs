@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use super::cluster::Cluster;
+use crate::deployment::Cluster;
 
 /// A version 7 UUID from a clock that is off by some seconds.
 fn uuid(number: usize, offset: i64) -> String {

@@ -1,7 +1,5 @@
 //! Checks the files in `deploy/`: the example configuration loads and states the real defaults, and the systemd unit
 //! is valid.
-#![cfg(feature = "server")]
-#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::fs;
 use std::path::PathBuf;

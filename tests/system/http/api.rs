@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::json;
 
-use super::cluster::{Cluster, Http};
+use crate::deployment::{Cluster, Http};
 use crate::program::eventually;
 
 #[test]
