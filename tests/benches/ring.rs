@@ -7,8 +7,8 @@
 pub mod support;
 
 use std::hint::black_box;
+use std::time::{Duration, Instant};
 
-use criterion::{Criterion, criterion_group, criterion_main};
 use starling::protocol::ring::{Replicas, Ring, RingMember, SLOTS, Slot};
 use support::{equal, members, movement, overload};
 use xxhash_rust::xxh3::xxh3_64;
@@ -92,37 +92,34 @@ fn compare() {
     }
 }
 
-fn ring(criterion: &mut Criterion) {
+/// Prints the median and the range of the time per call, over several samples of `calls` calls.
+#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+fn time<T>(name: &str, calls: u32, mut call: impl FnMut() -> T) {
+    let mut samples: [Duration; 21] = std::array::from_fn(|_| {
+        let started = Instant::now();
+        (0..calls).for_each(|_| drop(black_box(call())));
+        started.elapsed() / calls
+    });
+    samples.sort_unstable();
+    let [fastest, .., slowest] = samples;
+    println!("{name}: {:.1?} ({fastest:.1?} to {slowest:.1?})", samples[samples.len() / 2]);
+}
+
+fn main() {
     compare();
-    let mut group = criterion.benchmark_group("ring");
-    group.sample_size(20);
     for count in [3, 10, 100, 1_000] {
         let all = equal(count, 1);
-        group.bench_function(format!("build/{count}"), |bencher| {
-            bencher.iter(|| Ring::build(black_box(&all), Replicas::THREE));
-        });
+        time(&format!("build, {count} members"), 5, || Ring::build(black_box(&all), Replicas::THREE));
     }
     for zones in [2, 3, 5] {
         let all = members(1_000, 1, |_, rng| (rng.below(zones), 1 + rng.below(4) as u16));
-        group.bench_function(format!("build/1000 weighted in {zones} zones"), |bencher| {
-            bencher.iter(|| Ring::build(black_box(&all), Replicas::THREE));
-        });
+        let name = format!("build, 1000 weighted members in {zones} zones");
+        time(&name, 5, || Ring::build(black_box(&all), Replicas::THREE));
     }
     let ring = Ring::build(&equal(1_000, 1), Replicas::THREE);
     let keys: Vec<String> = (0..1_024).map(|number| format!("user:{number:016}")).collect();
-    let mut next = 0;
-    group.bench_function("lookup/key to replicas", |bencher| {
-        bencher.iter(|| {
-            next = (next + 1) % keys.len();
-            black_box(ring.replicas_of_key(black_box(keys[next].as_bytes())))[0]
-        });
-    });
+    let mut keys = keys.iter().cycle();
+    time("replicas of a key", 1_000_000, || keys.next().map(|key| ring.replicas_of_key(key.as_bytes())[0]));
     let mut slots = Slot::all().cycle();
-    group.bench_function("preference list/1000", |bencher| {
-        bencher.iter(|| slots.next().map(|slot| ring.preference(slot)));
-    });
-    group.finish();
+    time("preference list, 1000 members", 1_000, || slots.next().map(|slot| ring.preference(slot)));
 }
-
-criterion_group!(benches, ring);
-criterion_main!(benches);
