@@ -6,6 +6,7 @@
 
 mod description;
 pub mod secrets;
+mod table_macros;
 mod tables;
 
 use std::net::{SocketAddr, ToSocketAddrs};

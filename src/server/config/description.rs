@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use starling_core::causality::ClusterSecret;
-use starling_core::config::NodeConfig;
 
 use super::secrets::BOOTSTRAP;
+use super::table_macros::TakesEffect;
+use super::tables::{
+    AntiEntropySettings, DiskSettings, HintSettings, LimitSettings, MembershipSettings, ReplicationSettings,
+};
 use super::{ServerConfig, Settings};
 
 fn by_name(settings: &[(&str, &dyn Display)]) -> BTreeMap<String, String> {
@@ -17,12 +20,7 @@ impl ServerConfig {
     /// The settings that a running node applies without a restart.
     #[must_use]
     pub fn live_settings(&self) -> BTreeMap<String, String> {
-        let ServerConfig {
-            node: NodeConfig { limits, replication, antientropy, hints, secrets, .. },
-            disk,
-            log,
-            ..
-        } = self;
+        let (secrets, log) = (&self.node.secrets, &self.log);
         let secrets = if secrets.is_empty() { &[None] } else { &secrets[..] };
         let secrets = secrets
             .iter()
@@ -33,31 +31,8 @@ impl ServerConfig {
             ("http.origins", &format!("{:?}", self.http.origins)),
             ("http.connections_max", &self.http.connections_max),
             ("log.level", &log.level),
-            ("disk.checkpoint_bytes", &disk.checkpoint_bytes),
-            ("disk.memtable_bytes", &disk.memtable_bytes),
-            ("disk.backlog_bytes_max", &disk.backlog_bytes_max),
-            ("disk.free_space_floor_bytes", &disk.free_space_floor),
-            ("disk.warm_up_max_ms", &disk.warm_up_max.as_millis()),
-            ("disk.history_bytes", &disk.history_bytes),
-            ("disk.compact_percent", &disk.compact_percent),
-            ("disk.compact_floor_bytes", &disk.compact_floor_bytes),
-            ("disk.compact_bytes_per_second", &disk.compact_bytes_per_second),
-            ("limits.key_bytes_max", &limits.key_bytes_max),
-            ("limits.value_bytes_max", &limits.value_bytes_max),
-            ("limits.record_bytes_max", &limits.record_bytes_max),
-            ("limits.siblings_max", &limits.siblings_max),
-            ("limits.context_entries_max", &limits.context_entries_max),
-            ("replication.requests_max", &replication.requests_max),
-            ("replication.resend_after_ms", &replication.resend_after.as_millis()),
-            ("replication.hedge_min_ms", &replication.hedge_min.as_millis()),
-            ("replication.staleness_sample_per_mille", &replication.staleness_sample_per_mille),
-            ("exchange.keys_per_second", &antientropy.keys_per_second),
-            ("exchange.bytes_per_second", &antientropy.bytes_per_second),
-            ("hints.bytes_max", &hints.bytes_max),
-            ("hints.bytes_per_target_max", &hints.bytes_per_target_max),
-            ("hints.replay_every_ms", &hints.replay_every.as_millis()),
-            ("hints.replay_batch", &hints.replay_batch),
         ]);
+        settings.extend(self.tuning(TakesEffect::Live));
         for (name, value, default) in self.ignored.all() {
             settings.insert(name.to_owned(), value.unwrap_or(default).to_string());
         }
@@ -67,24 +42,30 @@ impl ServerConfig {
     /// The settings that are only read at startup and are usually the same on all nodes.
     #[must_use]
     pub fn start_settings(&self) -> BTreeMap<String, String> {
-        let ServerConfig { node: NodeConfig { membership, antientropy, .. }, disk, log, .. } = self;
-        by_name(&[
+        let mut settings = by_name(&[
             ("http.http3", &self.http.http3),
             ("redis.prefix", &format!("{:?}", self.redis.prefix)),
             ("redis.connections_max", &self.redis.connections_max),
             ("faults", &self.faults),
-            ("log.format", &format!("{:?}", log.format).to_lowercase()),
-            ("disk.segment_bytes", &disk.segment_bytes),
-            ("disk.checkpoint_interval_ms", &disk.checkpoint_interval.as_millis()),
-            ("disk.cache_bytes", &disk.cache_bytes),
-            ("disk.scrub_bytes_per_second", &disk.scrub_bytes_per_second),
-            ("membership.period_ms", &membership.period.as_millis()),
-            ("membership.observers", &membership.observers),
-            ("membership.silence_max_ms", &membership.silence_max.as_millis()),
-            ("membership.suspicion_ms", &membership.suspicion.as_millis()),
-            ("membership.book_max", &membership.book_max),
-            ("exchange.cycle_ms", &antientropy.cycle.as_millis()),
-        ])
+            ("log.format", &format!("{:?}", self.log.format).to_lowercase()),
+        ]);
+        settings.extend(self.tuning(TakesEffect::AtStart));
+        settings
+    }
+
+    fn tuning(&self, wanted: TakesEffect) -> impl Iterator<Item = (String, String)> {
+        let tables = [
+            DiskSettings::describe(&self.disk),
+            LimitSettings::describe(&self.node.limits),
+            MembershipSettings::describe(&self.node.membership),
+            ReplicationSettings::describe(&self.node.replication),
+            AntiEntropySettings::describe(&self.node.antientropy),
+            HintSettings::describe(&self.node.hints),
+        ];
+        tables
+            .into_iter()
+            .flatten()
+            .filter_map(move |(name, value, when)| (when == wanted).then_some((name, value)))
     }
 }
 

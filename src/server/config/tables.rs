@@ -1,30 +1,12 @@
 //! The tables of the configuration file, with their validation and defaults.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use serde::Deserialize;
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
 use starling_store::DiskOptions;
 
+use super::table_macros::{settings_table, tuning_table};
 use super::{ConfigError, HttpConfig, LogFormat, RedisConfig, listen_address};
-
-macro_rules! settings_table {
-    ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty),+ $(,)? }) => {
-        $(#[$meta])*
-        #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-        #[serde(deny_unknown_fields)]
-        pub struct $name {
-            $($(#[$field_meta])* pub $field: Option<$type>),+
-        }
-
-        impl $name {
-            pub(super) fn or(self, other: $name) -> $name {
-                $name { $($field: self.$field.or(other.$field)),+ }
-            }
-        }
-    };
-}
 
 settings_table! {
     /// The table `[log]`; see [`LogConfig`](super::LogConfig).
@@ -35,109 +17,103 @@ settings_table! {
         level: String,
     }
 }
-settings_table! {
-    /// The table `[disk]`; see [`DiskOptions`].
-    DiskSettings {
+tuning_table! {
+    "disk": DiskSettings => DiskOptions {
         /// Size of a log segment in bytes.
-        segment_bytes: u64,
+        segment_bytes: u64 => segment_bytes (AtStart),
         /// Make a checkpoint after this many bytes of log.
-        checkpoint_bytes: u64,
+        checkpoint_bytes: u64 => checkpoint_bytes (Live),
         /// Make a checkpoint after this time.
-        checkpoint_interval_ms: u64,
+        checkpoint_interval_ms: u64 => checkpoint_interval (AtStart),
         /// Flush the memtable when it exceeds this size.
-        memtable_bytes: u64,
+        memtable_bytes: u64 => memtable_bytes (Live),
         /// Refuse updates when the memtable and the unsynced log exceed this size.
-        backlog_bytes_max: u64,
+        backlog_bytes_max: u64 => backlog_bytes_max (Live),
         /// Refuse writes when the file system has fewer free bytes than this.
-        free_space_floor_bytes: u64,
+        free_space_floor_bytes: u64 => free_space_floor (Live),
         /// Maximum time that startup spends reading the store before the node serves.
-        warm_up_max_ms: u64,
+        warm_up_max_ms: u64 => warm_up_max (Live),
         /// Memory for the memtable, the record cache and sled's pages.
-        cache_bytes: u64,
+        cache_bytes: u64 => cache_bytes (AtStart),
         /// Memory for the change history, from which watches resume.
-        history_bytes: u64,
+        history_bytes: u64 => history_bytes (Live),
         /// Obsolete; see [`IgnoredSettings`].
         large_record_bytes: u64,
         /// Obsolete; see [`IgnoredSettings`].
         blocks_from_records: u64,
         /// Compact the value log when its size exceeds this percentage of its live data.
-        compact_percent: u64,
+        compact_percent: u64 => compact_percent (Live),
         /// Do not compact a value log that is smaller than this.
-        compact_floor_bytes: u64,
+        compact_floor_bytes: u64 => compact_floor_bytes (Live),
         /// Rate limit for compaction, in bytes moved.
-        compact_bytes_per_second: u64,
+        compact_bytes_per_second: u64 => compact_bytes_per_second (Live),
         /// Rate limit for the scrub, in bytes of live data.
-        scrub_bytes_per_second: u64,
+        scrub_bytes_per_second: u64 => scrub_bytes_per_second (AtStart),
     }
 }
-settings_table! {
-    /// The table `[limits]`; see [`Limits`].
-    LimitSettings {
+tuning_table! {
+    "limits": LimitSettings => Limits {
         /// Maximum length of a key in bytes.
-        key_bytes_max: usize,
+        key_bytes_max: usize => key_bytes_max (Live),
         /// Maximum length of a value in bytes.
-        value_bytes_max: usize,
+        value_bytes_max: usize => value_bytes_max (Live),
         /// Maximum size of a record in bytes.
-        record_bytes_max: u64,
+        record_bytes_max: u64 => record_bytes_max (Live),
         /// Maximum number of concurrent values of a key.
-        siblings_max: usize,
+        siblings_max: usize => siblings_max (Live),
         /// Maximum number of actors in a context.
-        context_entries_max: usize,
+        context_entries_max: usize => context_entries_max (Live),
     }
 }
-settings_table! {
-    /// The table `[membership]`; see [`MembershipConfig`].
-    MembershipSettings {
+tuning_table! {
+    "membership": MembershipSettings => MembershipConfig {
         /// Interval between gossip rounds.
-        period_ms: u64,
+        period_ms: u64 => period (AtStart),
         /// Number of nodes that monitor each node.
-        observers: usize,
+        observers: usize => observers (AtStart),
         /// How long a node may be silent before it is probed through other nodes.
-        silence_max_ms: u64,
+        silence_max_ms: u64 => silence_max (AtStart),
         /// How long a node is suspect before it counts as down.
-        suspicion_ms: u64,
+        suspicion_ms: u64 => suspicion (AtStart),
         /// Maximum number of departed or failed members to remember.
-        book_max: usize,
+        book_max: usize => book_max (AtStart),
     }
 }
-settings_table! {
-    /// The table `[replication]`; see [`ReplicationConfig`].
-    ReplicationSettings {
+tuning_table! {
+    "replication": ReplicationSettings => ReplicationConfig {
         /// Maximum number of concurrent requests.
-        requests_max: usize,
+        requests_max: usize => requests_max (Live),
         /// Time after which an unanswered message is resent.
-        resend_after_ms: u64,
+        resend_after_ms: u64 => resend_after (Live),
         /// Minimum delay before a read from a slow replica is hedged.
-        hedge_min_ms: u64,
+        hedge_min_ms: u64 => hedge_min (Live),
         /// Of every thousand single-replica reads, how many are checked for staleness against a majority
         /// read.
-        staleness_sample_per_mille: u32,
+        staleness_sample_per_mille: u32 => staleness_sample_per_mille (Live),
     }
 }
 
-settings_table! {
-    /// The table `[antientropy]`; see [`AntiEntropyConfig`].
-    AntiEntropySettings {
+tuning_table! {
+    "exchange": AntiEntropySettings => AntiEntropyConfig {
         /// Interval between anti-entropy sessions with a replica that was in sync.
-        cycle_ms: u64,
+        cycle_ms: u64 => cycle (AtStart),
         /// Maximum number of records sent per second.
-        keys_per_second: u64,
+        keys_per_second: u64 => keys_per_second (Live),
         /// Maximum number of bytes sent per second.
-        bytes_per_second: u64,
+        bytes_per_second: u64 => bytes_per_second (Live),
     }
 }
 
-settings_table! {
-    /// The table `[hints]`; see [`HintConfig`].
-    HintSettings {
+tuning_table! {
+    "hints": HintSettings => HintConfig {
         /// Maximum size of all hints in bytes.
-        bytes_max: u64,
+        bytes_max: u64 => bytes_max (Live),
         /// Maximum size of the hints for one replica in bytes.
-        bytes_per_target_max: u64,
+        bytes_per_target_max: u64 => bytes_per_target_max (Live),
         /// Interval between checks for hints that can be replayed.
-        replay_every_ms: u64,
+        replay_every_ms: u64 => replay_every (Live),
         /// Maximum number of hints replayed after each check.
-        replay_batch: usize,
+        replay_batch: usize => replay_batch (Live),
     }
 }
 
@@ -222,14 +198,7 @@ impl RedisSettings {
 
 impl LimitSettings {
     pub(super) fn resolve(self) -> Result<Limits, ConfigError> {
-        let default = Limits::default();
-        let limits = Limits {
-            key_bytes_max: self.key_bytes_max.unwrap_or(default.key_bytes_max),
-            value_bytes_max: self.value_bytes_max.unwrap_or(default.value_bytes_max),
-            record_bytes_max: self.record_bytes_max.unwrap_or(default.record_bytes_max),
-            siblings_max: self.siblings_max.unwrap_or(default.siblings_max),
-            context_entries_max: self.context_entries_max.unwrap_or(default.context_entries_max),
-        };
+        let limits = self.with_defaults();
         limits.check().map_err(|reason| ConfigError::Setting { setting: "limits", reason })?;
         Ok(limits)
     }
@@ -237,13 +206,11 @@ impl LimitSettings {
 
 impl MembershipSettings {
     pub(super) fn resolve(self) -> Result<MembershipConfig, ConfigError> {
-        let default = MembershipConfig::default();
         if self.period_ms == Some(0) || self.observers == Some(0) {
             let reason = "period_ms and observers must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "membership", reason });
         }
-        let period = self.period_ms.map_or(default.period, Duration::from_millis);
-        let silence_max = self.silence_max_ms.map_or(default.silence_max, Duration::from_millis);
+        let config @ MembershipConfig { period, silence_max, .. } = self.with_defaults();
         if silence_max < period {
             let reason = format!(
                 "silence_max_ms is {} but must be at least period_ms = {}, or healthy nodes would be \
@@ -253,72 +220,47 @@ impl MembershipSettings {
             );
             return Err(ConfigError::Setting { setting: "membership", reason });
         }
-        Ok(MembershipConfig {
-            period,
-            observers: self.observers.unwrap_or(default.observers),
-            silence_max,
-            suspicion: self.suspicion_ms.map_or(default.suspicion, Duration::from_millis),
-            book_max: self.book_max.unwrap_or(default.book_max),
-        })
+        Ok(config)
     }
 }
 
 impl ReplicationSettings {
     pub(super) fn resolve(self) -> Result<ReplicationConfig, ConfigError> {
-        let default = ReplicationConfig::default();
         if self.requests_max == Some(0) || self.resend_after_ms == Some(0) {
             let reason = "requests_max and resend_after_ms must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "replication", reason });
         }
-        let staleness_sample_per_mille =
-            self.staleness_sample_per_mille.unwrap_or(default.staleness_sample_per_mille);
-        if staleness_sample_per_mille > 1_000 {
+        if self.staleness_sample_per_mille > Some(1_000) {
             let reason = "staleness_sample_per_mille must be at most 1000".to_owned();
             return Err(ConfigError::Setting { setting: "replication", reason });
         }
-        Ok(ReplicationConfig {
-            staleness_sample_per_mille,
-            requests_max: self.requests_max.unwrap_or(default.requests_max),
-            resend_after: self.resend_after_ms.map_or(default.resend_after, Duration::from_millis),
-            hedge_min: self.hedge_min_ms.map_or(default.hedge_min, Duration::from_millis),
-        })
+        Ok(self.with_defaults())
     }
 }
 
 impl AntiEntropySettings {
     pub(super) fn resolve(self) -> Result<AntiEntropyConfig, ConfigError> {
-        let default = AntiEntropyConfig::default();
         if [self.cycle_ms, self.keys_per_second, self.bytes_per_second].contains(&Some(0)) {
             let reason = "cycle_ms, keys_per_second and bytes_per_second must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "exchange", reason });
         }
-        Ok(AntiEntropyConfig {
-            cycle: self.cycle_ms.map_or(default.cycle, Duration::from_millis),
-            keys_per_second: self.keys_per_second.unwrap_or(default.keys_per_second),
-            bytes_per_second: self.bytes_per_second.unwrap_or(default.bytes_per_second),
-        })
+        Ok(self.with_defaults())
     }
 }
 
 impl HintSettings {
     pub(super) fn resolve(self) -> Result<HintConfig, ConfigError> {
-        let default = HintConfig::default();
         let wrong = |reason: &str| ConfigError::Setting { setting: "hints", reason: reason.to_owned() };
         if self.replay_every_ms == Some(0) || self.replay_batch == Some(0) {
             return Err(wrong(
                 "replay_every_ms and replay_batch must be at least 1; to disable hints, set bytes_max = 0",
             ));
         }
-        let bytes_max = self.bytes_max.unwrap_or(default.bytes_max);
+        let config @ HintConfig { bytes_max, .. } = self.with_defaults();
         if self.bytes_per_target_max.is_some_and(|bytes| bytes > bytes_max) {
             return Err(wrong("bytes_per_target_max must be at most bytes_max"));
         }
-        Ok(HintConfig {
-            bytes_max,
-            bytes_per_target_max: self.bytes_per_target_max.unwrap_or(bytes_max / 2),
-            replay_every: self.replay_every_ms.map_or(default.replay_every, Duration::from_millis),
-            replay_batch: self.replay_batch.unwrap_or(default.replay_batch),
-        })
+        Ok(HintConfig { bytes_per_target_max: self.bytes_per_target_max.unwrap_or(bytes_max / 2), ..config })
     }
 }
 
@@ -358,7 +300,6 @@ impl DiskSettings {
     }
 
     pub(super) fn resolve(self) -> Result<DiskOptions, ConfigError> {
-        let default = DiskOptions::default();
         if self.segment_bytes.is_some_and(|bytes| bytes < 64 << 10) {
             let reason = "must be at least 65536".to_owned();
             return Err(ConfigError::Setting { setting: "disk.segment_bytes", reason });
@@ -368,25 +309,6 @@ impl DiskSettings {
                 "must be at least 1; to compact only when space is short, set compact_percent = 0".to_owned();
             return Err(ConfigError::Setting { setting: "disk.compact_bytes_per_second", reason });
         }
-        Ok(DiskOptions {
-            segment_bytes: self.segment_bytes.unwrap_or(default.segment_bytes),
-            checkpoint_bytes: self.checkpoint_bytes.unwrap_or(default.checkpoint_bytes),
-            checkpoint_interval: self
-                .checkpoint_interval_ms
-                .map_or(default.checkpoint_interval, Duration::from_millis),
-            memtable_bytes: self.memtable_bytes.unwrap_or(default.memtable_bytes),
-            backlog_bytes_max: self.backlog_bytes_max.unwrap_or(default.backlog_bytes_max),
-            free_space_floor: self.free_space_floor_bytes.unwrap_or(default.free_space_floor),
-            warm_up_max: self.warm_up_max_ms.map_or(default.warm_up_max, Duration::from_millis),
-            cache_bytes: self.cache_bytes.unwrap_or(default.cache_bytes),
-            history_bytes: self.history_bytes.unwrap_or(default.history_bytes),
-            compact_percent: self.compact_percent.unwrap_or(default.compact_percent),
-            compact_floor_bytes: self.compact_floor_bytes.unwrap_or(default.compact_floor_bytes),
-            compact_bytes_per_second: self
-                .compact_bytes_per_second
-                .unwrap_or(default.compact_bytes_per_second),
-            scrub_bytes_per_second: self.scrub_bytes_per_second.unwrap_or(default.scrub_bytes_per_second),
-            ..default
-        })
+        Ok(self.with_defaults())
     }
 }
