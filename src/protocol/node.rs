@@ -8,7 +8,7 @@
 //! | `requests` | peer messages and client requests |
 //! | `disk` | disk replies and log syncs |
 //! | `membership` | effects of [membership](crate::membership), and new rings |
-//! | `antientropy`, `gc_status`, `hints` | [anti-entropy](crate::antientropy), [tombstone GC](crate::gc), hinted handoff |
+//! | `antientropy`, `gc`, `hints` | [anti-entropy](crate::antientropy), [tombstone GC](crate::gc), hinted handoff |
 //! | `recovery` | effects of slot [recovery](crate::recovery) |
 //! | `ring` | [ring changes](crate::ring_change) |
 //! | `start` | loading persisted state, and the first outputs |

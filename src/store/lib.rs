@@ -453,7 +453,7 @@ impl Disk {
             let why = if *corrupt > 0 { CorruptionKind::Corrupt } else { CorruptionKind::Mismatch };
             if self.suspect_slots.mark(*slot, why) {
                 self.suspect_slots.count_corrupt(*corrupt);
-                tracing::error!(%slot, corrupt, "a slot in the store has corrupt or missing records");
+                tracing::error!(%slot, damaged = corrupt, "a slot in the store has corrupt or missing records");
             }
         }
         let was_verified = self.scrub.is_verified();

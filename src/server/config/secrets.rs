@@ -1,5 +1,5 @@
 //! The file of secrets with which nodes sign the causal contexts that they give to clients. Each line is
-//! either 64 hexadecimal digits or the word `bootstrap`, which refers to the secret generated at bootstrap.
+//! either 64 hexadecimal digits or the word `founding`, which refers to the secret generated at bootstrap.
 //! The first secret signs new contexts, and all of them are accepted when verifying.
 
 use std::path::Path;
