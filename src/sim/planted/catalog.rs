@@ -60,7 +60,7 @@ entries! {
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue],
         budget: 200,
-        first_seed: 10,
+        first_seed: 14,
     }
     // The profile restores a backup of a cleanly stopped node, which ordinary runs do not. The check for stale data
     // directories is disabled. With it, the node would exit before the bug did any harm.
@@ -70,7 +70,7 @@ entries! {
         profile: profiles::BACKUPS,
         checkers: &[NoLostWrite, OneDotOneValue],
         budget: 200,
-        first_seed: 7,
+        first_seed: 16,
     }
     BareWrite {
         name: "the coordinator replicates only the new write, not the merged record",
@@ -87,7 +87,7 @@ entries! {
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue, Incarnations],
         budget: 100,
-        first_seed: 0,
+        first_seed: 1,
     }
     ReadBeforeDurable {
         name: "a read returns data that is applied but not yet durable",
@@ -119,7 +119,7 @@ entries! {
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-        first_seed: 51,
+        first_seed: 59,
     }
     RetryIsANewPut {
         name: "a retry creates a second sibling",
@@ -127,7 +127,7 @@ entries! {
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-        first_seed: 36,
+        first_seed: 51,
     }
     UnknownAsNotApplied {
         name: "an unknown outcome is reported as not applied",
@@ -143,7 +143,7 @@ entries! {
         profile: profiles::CRASHES_AMONG_MANY,
         checkers: &[Convergence],
         budget: 400,
-        first_seed: 57,
+        first_seed: 141,
     }
     LimitOnRepairs {
         name: "the sibling limit also applies to repairs",
@@ -151,7 +151,7 @@ entries! {
         profile: profiles::SIBLINGS,
         checkers: &[Convergence, Liveness],
         budget: 100,
-        first_seed: 4,
+        first_seed: 5,
     }
     FutureRefused {
         name: "a record with a timestamp ahead of the local clock is rejected",
@@ -201,7 +201,7 @@ entries! {
         profile: profiles::HURRY_BEHIND_CUTS,
         checkers: &[Liveness],
         budget: 200,
-        first_seed: 0,
+        first_seed: 2,
     }
     LaterClockWins {
         name: "a merge keeps only the value with the later wall-clock time",
@@ -300,7 +300,7 @@ entries! {
         profile: profiles::ATOMIC,
         checkers: &[AtomicReads],
         budget: 400,
-        first_seed: 223,
+        first_seed: 242,
     }
     GcWithoutAll {
         name: "a tombstone is garbage-collected while a replica is down",
@@ -308,7 +308,7 @@ entries! {
         profile: profiles::GC_ROUNDS,
         checkers: &[NoResurrection, RegularReads, Convergence, Liveness, ExactSiblings],
         budget: 400,
-        first_seed: 4,
+        first_seed: 8,
     }
     // The hint's GC epoch is a second defence, so the profile delivers hints under an epoch that no round has reached.
     HintsAreNoObstacle {
@@ -343,7 +343,7 @@ entries! {
         profile: profiles::LAGGING_GC,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-        first_seed: 9,
+        first_seed: 10,
     }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     LogCutInTheMiddle {
@@ -360,7 +360,7 @@ entries! {
         profile: profiles::ROT,
         checkers: &[NoLostWrite, RegularReads, HonestContexts],
         budget: 400,
-        first_seed: 0,
+        first_seed: 1,
     }
     UnreadableAnswers {
         name: "a replica that is not readable reports lost keys as absent",
@@ -368,7 +368,7 @@ entries! {
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
-        first_seed: 0,
+        first_seed: 6,
     }
     ReadableBeforeRebuild {
         name: "a replica becomes readable as soon as the others know of its data loss, before the rebuild",
@@ -376,7 +376,7 @@ entries! {
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
-        first_seed: 301,
+        first_seed: 476,
     }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     BackupsUnnoticed {
@@ -394,7 +394,7 @@ entries! {
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
         budget: 200,
-        first_seed: 19,
+        first_seed: 22,
     }
     AskersRemembered {
         name: "a clone's boot claim is recorded, so the original is mistaken for the stale copy",
@@ -402,7 +402,7 @@ entries! {
         profile: profiles::CLONES,
         checkers: &[NoMalfunction],
         budget: 200,
-        first_seed: 0,
+        first_seed: 2,
     }
     // The checker for resurrected values ignores majority reads, so these clients read from all replicas.
     AttemptsAfterGc {
@@ -411,7 +411,7 @@ entries! {
         profile: profiles::LATE_ATTEMPTS,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-        first_seed: 39,
+        first_seed: 50,
     }
     ContextsKept {
         name: "contexts keep actors that no longer write",
@@ -436,7 +436,7 @@ entries! {
         profile: profiles::FEW_HINTS,
         checkers: &[Bounds],
         budget: 400,
-        first_seed: 490,
+        first_seed: 505,
     }
     // This is hard to catch, because anti-entropy soon repairs the missing records.
     RebuildOfOnePage {
@@ -445,7 +445,7 @@ entries! {
         profile: profiles::CROWDED_LOSSES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 1_000,
-        first_seed: 1158,
+        first_seed: 1284,
     }
     SessionOfOnePage {
         name: "anti-entropy compares only the first page of a slot",
@@ -501,7 +501,7 @@ entries! {
         profile: profiles::SWARM,
         checkers: &[ZonesSpread],
         budget: 50,
-        first_seed: 0,
+        first_seed: 2,
     }
     ClocksAveraged {
         name: "node time is the mean of all clocks, not the median",

@@ -55,7 +55,7 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 200,
-        first_seed: 96,
+        first_seed: 114,
     }
     IncrementsAskedTwice {
         name: "an increment is forwarded to a second replica while the first may still execute it",
@@ -63,7 +63,7 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 200,
-        first_seed: 212,
+        first_seed: 215,
     }
     OnePartialSumForAll {
         name: "a replica adds to another replica's partial sum",
@@ -71,7 +71,7 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 100,
-        first_seed: 29,
+        first_seed: 35,
     }
     IncrementsToTheDead {
         name: "a replica acknowledges increments of a deleted counter",
@@ -79,7 +79,7 @@ entries! {
         profile: profiles::INCREMENTS_TO_LATE_REPLICAS,
         checkers: &[Counters],
         budget: 400,
-        first_seed: 480,
+        first_seed: 525,
     }
     ConditionalWritesRepeated {
         name: "a retried conditional write has its condition evaluated again",
@@ -103,7 +103,7 @@ entries! {
         profile: profiles::REGISTERS,
         checkers: &[Registers],
         budget: 200,
-        first_seed: 124,
+        first_seed: 182,
     }
     BallotsBeginAnew {
         name: "a register's ballots start over after tombstone GC",
@@ -127,7 +127,7 @@ entries! {
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
         budget: 400,
-        first_seed: 406,
+        first_seed: 497,
     }
     ContextOfLaterStates {
         name: "a retried conditional write returns the context of later writes",
@@ -135,7 +135,7 @@ entries! {
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
         budget: 1_000,
-        first_seed: 1071,
+        first_seed: 1281,
     }
     RegistersBeginWithoutMarks {
         name: "a new register forgets the key's earlier plain writes, so their retries are applied again",
@@ -159,7 +159,7 @@ entries! {
         profile: profiles::SHORT_HISTORIES,
         checkers: &[Watches],
         budget: 50,
-        first_seed: 0,
+        first_seed: 1,
     }
     WatchDeliversUnordered {
         name: "a watch delivers every state whose context has an unseen write",
@@ -167,7 +167,7 @@ entries! {
         profile: profiles::WATCHED_CONFLICTS,
         checkers: &[Watches],
         budget: 100,
-        first_seed: 16,
+        first_seed: 27,
     }
     WatchShowsProposals {
         name: "a watch reports register states that only a minority has accepted",
@@ -215,7 +215,7 @@ entries! {
         profile: profiles::CONFLICTS,
         checkers: &[RegularReads],
         budget: 50,
-        first_seed: 0,
+        first_seed: 1,
     }
     InsertAsksOneReplica {
         name: "a bulk insert treats a key as new although only the coordinator is missing it",
@@ -247,7 +247,7 @@ entries! {
         profile: profiles::DIRECT_READS_OF_LOST_DISKS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 200,
-        first_seed: 3,
+        first_seed: 9,
     }
     StrangersReadDirectly {
         name: "a node serves a direct read for a slot that it is not a replica of",

@@ -15,7 +15,7 @@ entries! {
         profile: profiles::DEPARTURES,
         checkers: &[NoLostWrite, DurableReads],
         budget: 200,
-        first_seed: 84,
+        first_seed: 95,
     }
     NewReplicasUnsynchronised {
         name: "reads move to a joining node before it has synchronised",
@@ -23,7 +23,7 @@ entries! {
         profile: profiles::RING_CHANGES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 100,
-        first_seed: 32,
+        first_seed: 56,
     }
     JointQuorumOfNewReplicas {
         name: "a write needs a quorum only in the new ring",
@@ -47,7 +47,7 @@ entries! {
         profile: profiles::RING_CHANGES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 200,
-        first_seed: 122,
+        first_seed: 126,
     }
     JointReadsAskOldReplicas {
         name: "in the joint stage, a read uses only the old replicas",
@@ -103,7 +103,7 @@ entries! {
         profile: profiles::RING_GC,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-        first_seed: 138,
+        first_seed: 141,
     }
     AnyDigestServed {
         name: "a replica serves requests that carry a different slot digest",
@@ -119,7 +119,7 @@ entries! {
         profile: profiles::FIVE_REPLICAS,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 400,
-        first_seed: 16,
+        first_seed: 23,
     }
     AnyDigestCopied {
         name: "slots are copied from replicas that have a different ring digest",
@@ -127,7 +127,7 @@ entries! {
         profile: profiles::RING_SCHEDULES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 400,
-        first_seed: 0,
+        first_seed: 1,
     }
     JointQuorumOfUnion {
         name: "a write in the joint stage needs one majority of all old and new replicas together",

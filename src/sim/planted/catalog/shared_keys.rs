@@ -12,7 +12,7 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 100,
-        first_seed: 14,
+        first_seed: 16,
     }
     CollectedWithExpiredSibling {
         name: "tombstone GC removes a permanent value together with its expired sibling",
@@ -36,7 +36,7 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 50,
-        first_seed: 5,
+        first_seed: 6,
     }
     RegistersBeginWithoutExpiries {
         name: "a plain value loses its expiry when its key becomes a register",
@@ -44,7 +44,7 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 200,
-        first_seed: 0,
+        first_seed: 2,
     }
     VersionIgnoresSiblings {
         name: "a CAS on a version replaces concurrent values that its client has not read",
@@ -52,7 +52,7 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 200,
-        first_seed: 17,
+        first_seed: 40,
     }
     SumsKeepTheirVersions {
         name: "a CAS on a version overwrites a concurrent increment",
