@@ -1,6 +1,6 @@
 // The copies of the followed key: which nodes hold one, in what role, and how the copies have changed.
 
-import { lastChange, nextReplicasOf, replicasOf, replicasIn } from "./placement.js";
+import { lastChange, nextReplicasOf, replicasIn, replicasOf } from "./placement.js";
 import { followedKey, state } from "./store.js";
 import { covers } from "./vectors.js";
 

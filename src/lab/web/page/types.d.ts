@@ -1,4 +1,4 @@
-// The JSON that the lab sends. The fields are documented in check/snapshot, sim/replay.rs and course/.
+// The JSON that the lab sends. The fields are documented in scenario/snapshot, sim/replay.rs and course/.
 
 interface Snapshot {
   nodes: Member[];

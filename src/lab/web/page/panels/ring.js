@@ -1,7 +1,7 @@
 // The ring in detail: the way from a key to its replicas, the slots around it, and what a ring change moves.
 
 import { abridged, grouped, headRow, html, row, update } from "../dom.js";
-import { fingerprint, gainers, lastChange, replicasIn, placements, SLOTS, slotsOwned } from "../placement.js";
+import { fingerprint, gainers, lastChange, placements, replicasIn, SLOTS, slotsOwned } from "../placement.js";
 import { badge, prose, value } from "../prose.js";
 import { followedKey, hue, shownPanel, state, subscribe } from "../store.js";
 
