@@ -131,7 +131,7 @@ impl Cluster {
         platform: Arc<dyn Platform>,
         options: Settings,
         view: ClusterView,
-        time: NodeTime,
+        time: Estimator,
         rng: Rng,
     ) -> Cluster {
         Cluster {
@@ -142,7 +142,7 @@ impl Cluster {
             large_write_throttle: Throttle::for_large_writes(),
             response_sizes: Arc::default(),
             atomic_queues: Queues::default(),
-            time: Mutex::new(Estimator { estimate: time, dissenter: None }),
+            time: Mutex::new(time),
             session: Mutex::default(),
             platform,
             host_names: Mutex::default(),

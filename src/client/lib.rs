@@ -119,6 +119,7 @@ pub use starling_transport::{
 };
 
 use cluster::Cluster;
+use cluster::node_time::Estimator;
 use cluster::view::ClusterView;
 use platform::{Platform, Settings};
 use requests::update::Round;
@@ -176,6 +177,13 @@ impl Client {
         rng: Rng,
     ) -> Result<Client, ConnectError> {
         let found = cluster::discovery::find(&*platform, &options.seeds, options.deadlines.connect).await?;
+        let known_time = match options.via {
+            _ if found.topology.knows_time() => Some(found.time),
+            // A client that is pinned to one node contacts no other.
+            Some(_) => None,
+            None => cluster::discovery::time_of_others(&*platform, &found.topology).await,
+        };
+        let time = Estimator::new(known_time.unwrap_or(found.time), known_time.is_some());
         let node = found.topology.node;
         let view = ClusterView::new(&*platform, found.topology, None).await;
         if let Some(wanted) = &options.via
@@ -184,7 +192,7 @@ impl Client {
             let names = view.topology().members.iter().map(|member| member.entry.name.clone());
             return Err(ConnectError::NoSuchNode { wanted: wanted.clone(), known: names.collect() });
         }
-        let cluster = Arc::new(Cluster::new(platform, options, view, found.time, rng));
+        let cluster = Arc::new(Cluster::new(platform, options, view, time, rng));
         cluster.add_link(node, found.link);
         let refresh = cluster::topology_refresh::run(Arc::downgrade(&cluster), Arc::clone(&cluster.platform));
         cluster.platform.spawn(Box::pin(refresh));

@@ -17,6 +17,10 @@ use crate::platform::{Link, Platform};
 /// healthy first seed is usually the only one contacted, and short enough that a dead seed costs little.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
 
+/// How many other members are asked for the time, and for how long, if the first node does not know it.
+const TIME_SOURCES_MAX: usize = 4;
+const TIME_SOURCES_WAIT: Duration = Duration::from_millis(500);
+
 /// A node that responded. Its link can be reused for further requests.
 pub(crate) struct ContactedNode {
     pub(crate) link: Link,
@@ -46,6 +50,28 @@ pub(crate) async fn find(
         errors.sort_by_key(|(index, _)| *index);
         ConnectError::NoNode(errors.into_iter().map(|(_, error)| error).collect())
     })
+}
+
+/// Asks the other members for the time, because the node that sent `topology` does not know it.
+///
+/// Operations that start from a wrong clock look too old to be retried, so that any lost message would end in
+/// *unknown* (`client_asks_for_the_time`).
+pub(crate) async fn time_of_others(platform: &dyn Platform, topology: &Topology) -> Option<NodeTime> {
+    let Topology { node, members, .. } = topology;
+    let until = platform.now() + TIME_SOURCES_WAIT;
+    let others = members.iter().filter(|member| member.reachable && member.entry.id != *node);
+    let addresses = others.filter_map(|member| member.entry.addresses.first().copied());
+    let ask = |address| async move {
+        let other = ask_for_topology(platform, address, until).await.map_err(drop)?;
+        other.topology.knows_time().then_some(other.time).ok_or(())
+    };
+    let attempts = Vec::from_iter(addresses.take(TIME_SOURCES_MAX).map(ask));
+    let first = async { first_success(attempts, || platform.sleep(Duration::ZERO)).await.ok() };
+    future::or(first, async {
+        platform.sleep_until(until).await;
+        None
+    })
+    .await
 }
 
 async fn ask_for_topology(

@@ -45,17 +45,34 @@ pub(crate) struct Estimator {
     pub(crate) estimate: NodeTime,
     /// The node that has contradicted the estimate. The next refresh should ask another.
     pub(crate) dissenter: Option<NodeId>,
+    /// Whether the estimate comes from a node that claims to know the time.
+    is_known: bool,
+}
+
+/// How far a node's report of the time can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trust {
+    /// The node says that it has only its own wall clock.
+    OwnClock,
+    /// The node does not say so, but a node before 0.4.0 never does.
+    Claimed,
+    /// The node is known to have node time.
+    Authority,
 }
 
 impl Estimator {
-    /// Considers the time that `node` has reported. `is_authority` says that the node is known to have node
-    /// time. Returns whether to ask for a second opinion.
-    pub(crate) fn report(&mut self, node: NodeId, time: NodeTime, is_authority: bool) -> bool {
-        if is_authority
+    pub(crate) fn new(estimate: NodeTime, is_known: bool) -> Estimator {
+        Estimator { estimate, dissenter: None, is_known }
+    }
+
+    /// Considers the time that `node` has reported. Returns whether to ask for a second opinion.
+    pub(crate) fn report(&mut self, node: NodeId, time: NodeTime, trust: Trust) -> bool {
+        if trust == Trust::Authority
+            || trust == Trust::Claimed && !self.is_known
             || time.agrees_with(self.estimate)
             || self.dissenter.is_some_and(|other| other != node)
         {
-            *self = Estimator { estimate: time, dissenter: None };
+            *self = Estimator::new(time, trust != Trust::OwnClock);
             return false;
         }
         self.dissenter.replace(node).is_none()
@@ -69,13 +86,28 @@ mod tests {
     #[test]
     fn estimate_jumps_only_for_two_nodes_or_an_authority() {
         let time = |ms| NodeTime::new(WallTime(ms), Moment(0), Moment(0), Duration::ZERO);
-        let mut estimator = Estimator { estimate: time(1_000), dissenter: None };
+        let mut estimator = Estimator::new(time(1_000), true);
         let mut report = |node, ms, is_authority| {
-            (estimator.report(NodeId(node), time(ms), is_authority), estimator.estimate.at(Moment(0)).0)
+            let trust = if is_authority { Trust::Authority } else { Trust::Claimed };
+            (estimator.report(NodeId(node), time(ms), trust), estimator.estimate.at(Moment(0)).0)
         };
         assert_eq!([report(1, 9_000, false), report(1, 9_000, false)], [(true, 1_000), (false, 1_000)]);
         assert_eq!([report(2, 1_100, false), report(1, 9_000, false)], [(false, 1_100), (true, 1_100)]);
         assert_eq!([report(2, 9_000, false), report(3, 5_000, true)], [(false, 9_000), (false, 5_000)]);
+    }
+
+    #[test]
+    fn one_node_that_knows_the_time_overrules_one_that_does_not() {
+        let time = |ms| NodeTime::new(WallTime(ms), Moment(0), Moment(0), Duration::ZERO);
+        let mut estimator = Estimator::new(time(1_000), false);
+        for (node, ms, trust, expected) in [
+            (1, 5_000, Trust::OwnClock, 1_000),
+            (1, 9_000, Trust::Claimed, 9_000),
+            (2, 1_000, Trust::OwnClock, 9_000),
+        ] {
+            estimator.report(NodeId(node), time(ms), trust);
+            assert_eq!(estimator.estimate.at(Moment(0)).0, expected);
+        }
     }
 
     #[test]

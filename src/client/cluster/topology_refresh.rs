@@ -7,7 +7,7 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Problem, Request, Topology};
 
-use super::node_time::NodeTime;
+use super::node_time::{NodeTime, Trust};
 use super::view::ClusterView;
 use super::{Cluster, lock};
 use crate::operation::outcome::AttemptOutcome;
@@ -91,8 +91,13 @@ async fn adopt(
     is_authority: bool,
 ) -> Result<(), Problem> {
     let (node, is_alone) = (topology.node, topology.members.len() == 1 && topology.cluster.is_some());
+    let trust = match topology.knows_time() {
+        _ if is_authority || is_alone => Trust::Authority,
+        true => Trust::Claimed,
+        false => Trust::OwnClock,
+    };
     cluster.replace_view(ClusterView::new(&*cluster.platform, topology, Some(&cluster.view())).await)?;
-    if lock(&cluster.time).report(node, time, is_authority || is_alone) {
+    if lock(&cluster.time).report(node, time, trust) {
         cluster.request_refresh();
     }
     Ok(())

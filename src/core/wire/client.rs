@@ -376,6 +376,19 @@ pub struct Topology {
     pub version: u64,
 }
 
+impl Topology {
+    /// The bit of `version` that says that `time` is only the node's own wall clock. The message cannot gain a
+    /// field, and nodes before 0.4.0 never set this bit.
+    #[doc(hidden)]
+    pub const TIME_IS_UNKNOWN: u64 = 1 << 63;
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn knows_time(&self) -> bool {
+        self.version & Topology::TIME_IS_UNKNOWN == 0
+    }
+}
+
 /// A node's status, as shown by `starling status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {

@@ -101,13 +101,17 @@ impl Node {
             members.retain(|member| !ring.is_released(member.entry.id));
             members.iter_mut().for_each(|member| describe_in_ring(&mut member.entry, ring));
         }
+        let time = self.membership.time(now);
+        if self.cluster().is_some() && !time.is_known() {
+            version |= Topology::TIME_IS_UNKNOWN;
+        }
         let initial = self.membership.cluster().map_or(self.config.replicas, |cluster| cluster.replicas);
         Topology {
             node: self.id(),
             cluster: self.cluster(),
             replicas: self.ring().map_or(initial, |ring| ring.replicas(initial)),
             members,
-            time: self.membership.time(now).now,
+            time: time.now,
             version,
         }
     }
