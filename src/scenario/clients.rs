@@ -394,7 +394,9 @@ impl Clients {
         let changed = page.changes.iter().cloned().map(KeyChange::into_parts).map(|(key, state)| {
             format!("{}={}", self.name_of_key(&key), Vec::from_iter(values_of(&state.values)).join("+"))
         });
-        let undecided = page.undecided.iter().map(|key| format!("{}=?", self.name_of_key(key)));
+        let to_read =
+            page.undecided.iter().chain(page.collected.iter().filter(|key| !page.undecided.contains(key)));
+        let undecided = to_read.map(|key| format!("{}=?", self.name_of_key(key)));
         page.is_reset.then(|| "reset".to_owned()).into_iter().chain(changed).chain(undecided).collect()
     }
 

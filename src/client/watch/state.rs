@@ -1,5 +1,4 @@
-//! The client's side of a watch: turns pages, listings and reads into events. It does no I/O, so the client library and
-//! the simulator share it.
+//! The client's side of a watch: turns pages, listings and reads into events. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -183,9 +183,9 @@ impl Poll {
             return Progress::Done;
         };
         for (member, (_, page)) in &mut self.pages {
-            // Ignore removals by non-replicas, which delete records after handing them over.
-            let is_replica = |key: &Bytes| self.view.ring().replicas_of(Slot::of_key(key)).contains(member);
-            self.collected.extend(page.collected.drain(..).filter(is_replica));
+            // A non-replica may only have handed the record over, but it may also have collected it before a
+            // ring change (`watch_after_gc_and_a_ring_change`).
+            self.collected.extend(page.collected.drain(..));
             for (_, key, value) in page.changes.drain(..) {
                 let record = value.open(&key);
                 // Tombstone GC removes a deleted register in two steps. It first *closes* the register, which
@@ -235,10 +235,15 @@ impl Poll {
                 .chain([&cursor])
                 .any(|cursor| cursor::of_member(cursor, replica).gap_at.is_some())
         };
+        let moving = self.view.changed_slots();
         let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (key, versions) in std::mem::take(&mut self.keys) {
-            let mut report =
-                versions.report(self.view.ring().replicas_of(Slot::of_key(&key)), has_gap, self.started);
+            let slot = Slot::of_key(&key);
+            let mut report = versions.report(self.view.ring().replicas_of(slot), has_gap, self.started);
+            // While a slot moves, the votes of its old replicas do not prove that a state was chosen.
+            if moving.contains(slot) && report.states.iter().any(|state| state.accepted().is_some()) {
+                (report.states, report.is_undecided) = (Vec::new(), true);
+            }
             let mut at = Timestamp::default();
             for state in report.states {
                 bytes += key.len() as u64 + state.encoded_len();
