@@ -54,7 +54,7 @@ pub(crate) struct Estimator {
 pub(crate) enum Trust {
     /// The node says that it has only its own wall clock.
     OwnClock,
-    /// The node does not say so, but a node before 0.4.0 never does.
+    /// The node reports a known time. Nodes before 0.4.0 always do, even if they have only their own clock.
     Claimed,
     /// The node is known to have node time.
     Authority,

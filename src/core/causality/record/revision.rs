@@ -31,7 +31,7 @@ impl Revision {
     }
 }
 
-/// What one step of an atomic update asks for: a write with a precondition, or only a read.
+/// The precondition of one step of an atomic update. The last two variants only read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expected {
     /// The key still has this revision.
