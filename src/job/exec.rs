@@ -4,7 +4,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGTERM};
+use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGKILL, SIGTERM};
 use nix::sys::signal::{SigSet, SigmaskHow, kill};
 use nix::unistd::Pid;
 use rustix::process::{WaitOptions, wait};
@@ -40,8 +40,8 @@ pub fn run(command: &mut Command, signals: &Signals, lab: u32) -> Result<u8, Str
         job.reap();
         for Received { signal, is_from_terminal } in signals.pending() {
             last_signal = Some(signal);
-            // The terminal sends its signals to the job itself.
-            if !is_from_terminal {
+            // The terminal sends its signals to the job itself, but it reports a hangup only to the session leader.
+            if !is_from_terminal || signal == SIGHUP {
                 job.signal(signal);
             }
         }

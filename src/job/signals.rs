@@ -15,7 +15,8 @@ pub struct Signals(Queue);
 
 pub struct Received {
     pub signal: Signal,
-    /// Whether the terminal sent the signal, in which case the whole foreground process group received it.
+    /// Whether the terminal sent the signal. If so, and unless it is SIGHUP, the whole foreground process group
+    /// received it.
     pub is_from_terminal: bool,
 }
 

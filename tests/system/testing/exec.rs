@@ -92,6 +92,17 @@ fn command_reads_the_terminal_and_handles_ctrl_c() {
     assert!(is_clean(&place));
 }
 
+/// Under `ssh -t` or `docker run -t`, the lab is the session leader, and no shell passes the hangup on.
+#[test]
+fn closing_the_terminal_ends_the_command_and_the_lab() {
+    let place = Place::new();
+    let mut terminal = AtTerminal::run(&place, &["lab", "--nodes", "1", "--exec", "echo ready; sleep 600"]);
+    terminal.see("ready");
+    let mut child = terminal.hang_up();
+    assert_eq!(poll("the lab exits", || child.try_wait().unwrap()).code(), Some(129));
+    assert!(is_clean(&place));
+}
+
 #[test]
 fn lab_cleans_up_after_sigkill() {
     let place = Place::new();
