@@ -3,16 +3,26 @@
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::Child;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::termios::{LocalFlags, Termios, tcgetattr};
 use pty_process::blocking::{Command, Pty};
+use signal_hook::consts::SIGINT;
 
 use super::program::{PATIENCE, Place, eventually};
 
 /// macOS revokes a terminal when its session leader exits, so its settings cannot be checked afterwards.
 const IS_REVOKED_ON_EXIT: bool = cfg!(target_os = "macos");
+
+/// Shells start background jobs with SIGINT ignored, and children inherit that. They do not inherit a handler.
+fn let_children_receive_ctrl_c() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        signal_hook::flag::register_conditional_default(SIGINT, Arc::new(true.into())).unwrap();
+    });
+}
 
 /// A process on a terminal. Dropping this hangs up the terminal, which ends the process.
 pub(crate) struct AtTerminal {
@@ -33,6 +43,7 @@ impl AtTerminal {
 
     /// Runs the binary with `TERM` set to `kind`.
     pub(crate) fn run_at(kind: &str, place: &Place, arguments: &[&str]) -> AtTerminal {
+        let_children_receive_ctrl_c();
         let (pty, pts) = pty_process::blocking::open().unwrap();
         pty.resize(pty_process::Size::new(50, 200)).unwrap();
         fcntl(&pty, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
