@@ -133,8 +133,9 @@ impl Lease {
             .unwrap_or_default()
     }
 
-    /// Extends the lease by its full TTL, counted from now. Returns `false` if the lease has been lost. After
-    /// an error, the lease is still held for [`remaining`](Lease::remaining).
+    /// Extends the lease by its full TTL, counted from the start of the call. Returns `false` if the lease has
+    /// been lost. Otherwise, and after an error, the lease is held for [`remaining`](Lease::remaining), which
+    /// is zero if the call took about as long as the TTL.
     pub async fn renew(&mut self) -> Result<bool, WriteError> {
         let asked = Asked::now(&self.client);
         loop {
