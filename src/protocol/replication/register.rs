@@ -28,6 +28,9 @@ use crate::membership::NodeTime;
 /// pre-empted ballot.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
 
+/// The limit is at least this many times as long as the pre-empted phase has taken.
+const BACKOFF_PHASES: u32 = 8;
+
 /// The upper limit for the backoff between ballots.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -350,7 +353,10 @@ impl RegisterProposer {
     /// other forever.
     fn restart_soon(&mut self, env: &mut ReplicationEnv<'_>) {
         if self.restart_at == Moment::NEVER {
-            // The rival needs at least a round trip to finish.
+            // The rival needs at least a round trip to finish. If syncs are slow, it needs much longer, which only
+            // the duration of this phase shows (`paxos_duel_on_slow_disks`).
+            let elapsed = env.node.now.monotonic.since(self.phase_began);
+            self.backoff = self.backoff.max((elapsed * BACKOFF_PHASES).min(BACKOFF_MAX));
             let voters = voters(&self.key, Level::Majority, env);
             self.backoff = self.backoff.max(env.reads.latencies.round_trip(&voters, &mut env.node));
             let seed = [self.ballot.round, self.ballot.actor.0].map(u64::to_le_bytes).concat();
