@@ -31,6 +31,9 @@ const FIRST_REPLIES: Duration = Duration::from_secs(1);
 
 const SKEW_MS: i128 = CLOCK_SKEW_MAX.as_millis() as i128;
 
+/// How far the timestamp of a new dot may be ahead of node time.
+const DOTS_AHEAD_MAX: Duration = Duration::from_secs(60);
+
 /// Node time, and how far it can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTime {
@@ -58,6 +61,13 @@ pub enum TimeSource {
 }
 
 impl NodeTime {
+    /// The time for new dots: the wall clock, unless it is too far ahead of node time. A register's ballots must
+    /// exceed its dots, so a dot from the future would delay its tombstone GC (`dot_from_a_wrong_clock`).
+    #[must_use]
+    pub fn for_dots(&self, wall: WallTime) -> WallTime {
+        wall.min(self.now.plus(DOTS_AHEAD_MAX))
+    }
+
     /// Whether a majority of the clocks has agreed at some point since this process started.
     #[must_use]
     pub fn is_known(&self) -> bool {

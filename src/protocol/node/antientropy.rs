@@ -76,7 +76,7 @@ impl Node {
                 Effect::Merge { token, key, record, epoch } => {
                     // As with any record from another node, its timestamps advance the local clock.
                     if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-                        self.writes.dots.observe(newest, now.wall);
+                        self.writes.dots.observe(newest, self.membership.time(now).for_dots(now.wall));
                     }
                     let slot = Slot::of_key(&key);
                     let age = RecordAge { read: epoch, committed: self.gc_table.newest(slot).committed };

@@ -563,7 +563,7 @@ pub(super) fn issue(
     env: &mut ReplicationEnv<'_>,
 ) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;
-    let Some(dot) = env.writes.dots.issue(env.node.now.wall) else {
+    let Some(dot) = env.writes.dots.issue(env.node.time().for_dots(env.node.now.wall)) else {
         let message =
             "the node is switching to a new actor id and cannot coordinate writes for a moment; try again";
         return Err((Outcome::NotApplied, Problem::new(Code::NotReady, message)));

@@ -52,7 +52,7 @@ pub(super) fn admit_record(
         return Err(PeerRefusal::Rebuilding);
     }
     if let Some(newest) = record.siblings().iter().map(|sibling| sibling.dot.at).max() {
-        env.writes.dots.observe(newest, env.node.now.wall);
+        env.writes.dots.observe(newest, env.node.time().for_dots(env.node.now.wall));
     }
     Ok(())
 }
