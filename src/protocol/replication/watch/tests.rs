@@ -2,11 +2,18 @@ use starling_core::causality::{
     Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, Record,
 };
 use starling_core::consensus::Ballot;
-use starling_core::id::{Actor, GcEpoch, NodeId};
+use starling_core::id::{Actor, GcEpoch, Incarnation, Lsn, NodeId};
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::StoredValue;
 use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::changes::{ChangePage, PollChanges, WatchCursor};
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::history::{HistoryPage, HistoryReply};
 
-use super::super::harness::{B, C, OWN};
+use super::super::coordinator::Event;
+use super::super::harness::{B, C, Harness, OWN, key};
 use super::versions::KeyVersions;
+use crate::output::Output;
 
 /// The record after another actor has overwritten its values with the number `at`.
 fn put(old: &Record, at: u64) -> Record {
@@ -110,4 +117,49 @@ fn copy_of_a_discarded_proposal_is_not_a_vote() {
     assert_eq!(report(&[first, none], &[(OWN, dropped), (B, dropped)]), "?");
     let logged = [(OWN, dropped), (B, first), (B, dropped), (B, third), (C, third)];
     assert_eq!(report(&[first, none, first], &logged), "1 3");
+}
+
+/// Runs a poll in which `voters` have logged the state `new`, and all members held `old` at the cursor.
+fn poll(
+    harness: &mut Harness,
+    cursor: Option<WatchCursor>,
+    voters: &[NodeId],
+    [old, new]: [&Record; 2],
+) -> ChangePage {
+    harness.send_request(Request::PollChanges(PollChanges { prefix: key(), cursor }));
+    let (request, members) = (harness.request(), Vec::from_iter(harness.view.members()));
+    let pages = members.iter().map(|member| {
+        let vote = voters.contains(member).then(|| (Lsn(1), key(), StoredValue::encode(&key(), new)));
+        let (changes, end) = (Vec::from_iter(vote), Lsn(voters.contains(member).into()));
+        let page =
+            HistoryPage { after: Lsn(0), has_gap: false, changes, collected: Vec::new(), through: end, end };
+        (*member, HistoryReply::Changes(page))
+    });
+    let snapshot = HistoryReply::Snapshot(vec![(key(), StoredValue::encode(&key(), old))]);
+    for (from, reply) in pages.chain(members.iter().map(|member| (*member, snapshot.clone()))) {
+        let event = Event::History { from, directory: Incarnation::default(), reply };
+        for output in harness.with_env(|coordinator, env| coordinator.handle(request, event, env)) {
+            if let Output::Respond { answer: Answer::Changes(page), .. } = output {
+                return page;
+            }
+        }
+    }
+    panic!("the poll did not finish");
+}
+
+#[test]
+fn votes_of_the_old_replicas_do_not_choose_a_state_while_its_slot_moves() {
+    let first = &swap(&Record::default(), 1);
+    let states = [first, &swap(first, 2)];
+    let reported = |mut harness: Harness| {
+        let cursor = poll(&mut harness, None, &[], states).cursor;
+        let page = poll(&mut harness, Some(cursor), &[B, C], states);
+        (page.changes.len(), page.undecided)
+    };
+    assert_eq!(reported(Harness::new()), (1, Vec::new()));
+    let mut changing = (4..).map(|new| Harness::in_joint_stage(&[OWN, B, C], &[OWN, B, C, NodeId(new)]));
+    let replaces_c = |harness: &Harness| {
+        harness.view.slot(Slot::of_key(&key())).quorum_sets().any(|replicas| !replicas.contains(&C))
+    };
+    assert_eq!(reported(changing.find(replaces_c).unwrap()), (0, vec![key()]));
 }
