@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::VersionVector;
+use super::{OperationMark, VersionVector};
 use crate::codec;
 use crate::rng::Rng;
 
@@ -74,7 +74,22 @@ impl Keyring<'_> {
     /// See [`ContextToken::seal`].
     #[must_use]
     pub fn sign(&self, context: &VersionVector, key: &[u8]) -> ContextToken {
-        ContextToken::seal(context, key, self.secrets().next().unwrap_or(self.bootstrap))
+        ContextToken::seal(context, key, self.signing_secret())
+    }
+
+    /// Appends `marks` to a token that [`sign`](Keyring::sign) returned.
+    #[must_use]
+    pub fn add_marks(&self, token: ContextToken, marks: &[OperationMark]) -> ContextToken {
+        if marks.is_empty() {
+            return token;
+        }
+        let mut bytes = token.0.to_vec();
+        codec::encode_into(marks, &mut bytes);
+        ContextToken::signed(bytes, self.signing_secret())
+    }
+
+    fn signing_secret(&self) -> &ClusterSecret {
+        self.secrets().next().unwrap_or(self.bootstrap)
     }
 
     /// See [`ContextToken::open`].
@@ -90,6 +105,9 @@ impl Keyring<'_> {
 /// Layout, version 1: the version (1 byte), the secret's key id (1 byte), the xxh3-64 hash of the key (8
 /// bytes, little-endian), the encoded version vector, and the first 16 bytes of a keyed BLAKE3 hash of
 /// everything before.
+///
+/// The token may continue with encoded [marks](ContextToken::marks) and a second such hash. Releases before
+/// 0.4.0 would reject that part, so the wire encoding sends it separately.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ContextToken(Bytes);
 
@@ -113,6 +131,9 @@ const HEADER: usize = 10;
 const TAG: usize = 16;
 
 impl ContextToken {
+    /// The maximum number of marks in a token. Tokens must fit into the headers that HTTP proxies accept.
+    pub const MARKS_MAX: usize = 8;
+
     /// Signs a version vector for `key`.
     #[must_use]
     pub fn seal(context: &VersionVector, key: &[u8], secret: &ClusterSecret) -> ContextToken {
@@ -121,6 +142,10 @@ impl ContextToken {
         bytes.push(secret.key_id);
         bytes.extend_from_slice(&xxh3_64(key).to_le_bytes());
         codec::encode_into(context, &mut bytes);
+        ContextToken::signed(bytes, secret)
+    }
+
+    fn signed(mut bytes: Vec<u8>, secret: &ClusterSecret) -> ContextToken {
         let tag = tag(&bytes, secret);
         bytes.extend_from_slice(&tag);
         ContextToken(bytes.into())
@@ -144,14 +169,42 @@ impl ContextToken {
         if !is_of_key {
             return Err(ContextError::AnotherKey);
         }
-        codec::decode(&body[HEADER..]).map_err(|_| ContextError::Corrupt)
+        self.peek().ok_or(ContextError::Corrupt)
     }
 
     /// Decodes the version vector without verifying the MAC. For use by clients, which got the token from a
     /// node.
     #[must_use]
     pub fn peek(&self) -> Option<VersionVector> {
-        codec::decode(self.0.get(HEADER..self.0.len().checked_sub(TAG)?)?).ok()
+        codec::decode(self.0.get(HEADER..self.marks_start().checked_sub(TAG)?)?).ok()
+    }
+
+    /// The marks of writes that the read saw, but that may not be on a majority of the replicas. A write with
+    /// this context needs them to replace the other attempts of those writes. Does not verify the MAC.
+    #[must_use]
+    pub fn marks(&self) -> Vec<OperationMark> {
+        let encoded = self.0.get(self.marks_start()..self.0.len().saturating_sub(TAG));
+        encoded.and_then(|encoded| codec::decode(encoded).ok()).unwrap_or_default()
+    }
+
+    /// Splits the token into a valid token without marks, and the remaining bytes.
+    #[must_use]
+    pub fn split(&self) -> (ContextToken, Bytes) {
+        let at = self.marks_start();
+        (ContextToken(self.0.slice(..at)), self.0.slice(at..))
+    }
+
+    /// The inverse of [`split`](ContextToken::split).
+    #[must_use]
+    pub fn join(self, rest: &[u8]) -> ContextToken {
+        if rest.is_empty() { self } else { ContextToken([&self.0, rest].concat().into()) }
+    }
+
+    /// Where the first MAC ends. The length of the token, if it has no marks or is malformed.
+    fn marks_start(&self) -> usize {
+        let entries = self.0.get(HEADER..).and_then(|rest| codec::decode_header::<u64>(rest).ok());
+        let entries = entries.map_or(u64::MAX, |(entries, _)| entries);
+        entries.saturating_mul(16).saturating_add((HEADER + 8 + TAG) as u64).min(self.0.len() as u64) as usize
     }
 
     /// The opaque bytes.
@@ -182,7 +235,7 @@ fn tag(body: &[u8], secret: &ClusterSecret) -> [u8; TAG] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::Dot;
+    use crate::causality::{Dot, OperationId};
     use crate::id::Actor;
     use crate::time::Timestamp;
 
@@ -200,6 +253,32 @@ mod tests {
         assert_eq!(token.open(b"k2", &secret), Err(ContextError::AnotherKey));
         let other = ClusterSecret::draw(&mut Rng::from_number(2));
         assert_eq!(token.open(b"k1", &other), Err(ContextError::Corrupt));
+    }
+
+    #[test]
+    fn marks_are_signed_and_can_be_split_off() {
+        let secret = ClusterSecret::draw(&mut Rng::from_number(1));
+        let keyring = Keyring { bootstrap: &secret, configured: &[] };
+        let short = keyring.sign(&context(), b"k");
+        let marks = Vec::from_iter(
+            context().iter().map(|dot| OperationMark { operation: OperationId::from(7), dot }),
+        );
+        let long = keyring.add_marks(short.clone(), &marks);
+        assert_eq!((keyring.open(&long, b"k"), long.peek()), (Ok(context()), Some(context())));
+        assert_eq!((short.marks(), long.marks()), (Vec::new(), marks));
+        let (first, rest) = long.split();
+        assert_eq!(first, short);
+        assert_eq!(first.join(&rest), long);
+        for at in 0..long.0.len() {
+            let mut bytes = long.0.to_vec();
+            bytes[at] ^= 1;
+            for broken in [ContextToken(bytes.into()), ContextToken(long.0.slice(..at))] {
+                assert_eq!(keyring.open(&broken, b"k").is_ok(), broken == short);
+                assert!(broken.marks().len() <= 2);
+                let (first, rest) = broken.split();
+                assert_eq!(first.join(&rest), broken);
+            }
+        }
     }
 
     #[test]

@@ -56,6 +56,7 @@ fn put(context: &[Dot], dot: Dot, value: Option<&'static str>, number: u64) -> P
         expires: None,
         adds: None,
         at_most_once: false,
+        marks: Vec::new(),
     }
 }
 

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::short_list::ShortList;
-use super::{Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, VersionVector};
+use super::{
+    Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, START_ERROR_MAX, VersionVector,
+};
 use crate::config::Limits;
 use crate::id::{Actor, GcEpoch};
 use crate::time::WallTime;
@@ -75,12 +77,12 @@ pub struct Sibling {
 /// * in any order, merging supersedes at least the values that plain version vectors would supersede;
 /// * replicas converge if they keep exchanging records until nothing changes.
 ///
-/// A client's context carries no marks. Suppose a put's context covers a write that the replica has not yet
+/// A client's context rarely carries marks. Suppose a put's context covers a write that the replica has not yet
 /// merged. If the replica applied the put, it would learn that the write is superseded, but not which
 /// operation the write belongs to. A retry of that operation has a different dot, so the replica would keep
 /// the retry's value. Until the missing mark arrived, a read could return the overwritten value next to the
 /// new one. To prevent this, such a put is refused as [`Behind`](Refusal::Behind) until its coordinator has
-/// read from a majority.
+/// read from a majority. That finds the marks of committed writes; the others come with the context.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "DecodedParts")]
 pub struct Record {
@@ -128,6 +130,8 @@ pub enum Change {
 pub struct Put {
     /// The context that the client sent, which covers the values that it has read.
     pub context: VersionVector,
+    /// The [marks](super::ContextToken::marks) that came with the context.
+    pub marks: Vec<OperationMark>,
     /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
     /// issued, because once a record has a later dot of the same actor, its context covers this dot too.
     pub dot: Dot,
@@ -151,6 +155,17 @@ pub struct Put {
     /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
     /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
     pub at_most_once: bool,
+}
+
+impl Put {
+    /// The marks that a record can take. The context does not cover those of a reply that its read discarded,
+    /// such as the last state of a closed register. A mark from the future would evict all others.
+    fn usable_marks(&self) -> impl Iterator<Item = &OperationMark> {
+        let latest = self.operation.started.plus(START_ERROR_MAX);
+        self.marks
+            .iter()
+            .filter(move |mark| self.context.covers(mark.dot) && mark.operation.started <= latest)
+    }
 }
 
 /// The result of a [`Change`].
@@ -334,7 +349,9 @@ impl Record {
         if let Some(dot) = record.operations().find(put.operation) {
             return Applied::Adopted { record, dot, changed, amnesia };
         }
-        if put.at_most_once && record.operations().may_have_forgotten(put.operation) {
+        // A put whose context covers its own earlier attempt would supersede itself.
+        let covers_itself = put.usable_marks().any(|mark| mark.operation == put.operation);
+        if covers_itself || (put.at_most_once && record.operations().may_have_forgotten(put.operation)) {
             return Applied::Refused(Refusal::Forgotten);
         }
         // The client's context may cover writes that the record is missing. That is no proof of data loss
@@ -403,6 +420,7 @@ impl Record {
             parts.siblings.insert(at, sibling);
         }
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
+        put.usable_marks().for_each(|mark| parts.operations.insert(*mark));
         parts.supersede_all_attempts();
         parts.operations.prune();
         let expiry = put.expires.map(|at| Expiry { dot: put.dot, at });

@@ -308,7 +308,7 @@ pub struct Written {
 }
 
 /// The response to a read.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {
     /// Whether enough replicas replied. If not, the response has no values and no context.
     pub available: bool,

@@ -120,6 +120,7 @@ mod tests {
             expires: None,
             adds: None,
             at_most_once: false,
+            marks: Vec::new(),
         };
         match Record::apply(&Change::Put(put), None) {
             Applied::Changed { record, .. } => record,

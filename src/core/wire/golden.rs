@@ -53,6 +53,11 @@ fn context() -> Option<ContextToken> {
     Some(Bytes::from("context").into())
 }
 
+/// A context with an empty version vector, followed by marks.
+fn marked_context() -> Option<ContextToken> {
+    Some(ContextToken::from(Bytes::from(vec![0; 34])).join(b"marks"))
+}
+
 fn name() -> Name {
     Name::new("n1").unwrap()
 }
@@ -92,6 +97,9 @@ fn writes() -> Vec<(&'static str, Request)> {
     };
     vec![
         ("put", write(put(context()))),
+        ("put-with-marks", write(put(marked_context()))),
+        ("put-with-marks-ttl-and-time", timed(put(marked_context()).with_ttl(TTL))),
+        ("delete-once-with-marks", write(delete(marked_context()).at_most_once())),
         ("blind-put", write(put(None))),
         ("put-with-ttl", write(put(context()).with_ttl(TTL))),
         ("put-with-ttl-and-time", timed(put(context()).with_ttl(TTL))),
@@ -213,6 +221,11 @@ fn forwarded_answers() -> Vec<(&'static str, Answer)> {
         ("condition-failed-several-expiring", written(Some(read(soon, &[later, None])))),
         ("replace-refused", written(Some(ReadAnswer { revision: Some(revision()), ..read(soon, &[]) }))),
         ("read", Answer::Read(read(None, &[]))),
+        ("read-with-marks", Answer::Read(ReadAnswer { context: marked_context(), ..read(None, &[]) })),
+        (
+            "read-expiring-with-marks",
+            Answer::Read(ReadAnswer { context: marked_context(), ..read(soon, &[]) }),
+        ),
         ("read-expiring", Answer::Read(read(soon, &[]))),
         ("read-several-expiring", Answer::Read(read(soon, &[later, None]))),
         ("read-older-expiring", Answer::Read(read(None, &[later]))),

@@ -267,6 +267,7 @@ fn write_until(
         expires,
         adds: None,
         at_most_once: false,
+        marks: Vec::new(),
     };
     match Record::apply(&Change::Put(put), Some(before)) {
         Applied::Changed { record, .. } => record,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Dot, Record, Refusal, Sibling};
+use starling_core::causality::{Applied, Dot, OperationMark, Record, Refusal, Sibling};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
@@ -93,9 +93,14 @@ impl Get {
 
     /// Handles a complete read quorum. Writes the merged record back first if the get is atomic; otherwise
     /// starts read repair and responds.
-    fn on_replies(&mut self, replies: MergedReplies, env: &mut ReplicationEnv<'_>) -> Progress {
+    fn on_replies(
+        &mut self,
+        replies: MergedReplies,
+        marks: &[OperationMark],
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
         let MergedReplies { record, from, stale, epoch } = replies;
-        let Some(record) = record else { return self.answer(None, from, env) };
+        let Some(record) = record else { return self.answer(None, &[], from, env) };
         if record.is_register() && self.is_majority_read(env) {
             if !is_chosen(&record, &self.read.key, &from, &stale, env) {
                 return self.settle(record, (from, epoch), env);
@@ -119,7 +124,8 @@ impl Get {
                 peer.into_iter().for_each(|peer| env.node.report_missed_write(*peer, &self.read.key));
             }
         }
-        self.answer(Some(&record), from, env)
+        let marks = if record.is_register() { &[] } else { marks };
+        self.answer(Some(&record), marks, from, env)
     }
 
     fn is_majority_read(&self, env: &ReplicationEnv<'_>) -> bool {
@@ -152,7 +158,7 @@ impl Get {
         match (step, &mut self.state) {
             (Step::Chosen(record, _), State::Confirming(_, replies)) => {
                 let replies = std::mem::take(replies);
-                self.answer(Some(&record), replies, env)
+                self.answer(Some(&record), &[], replies, env)
             }
             (Step::Failed(problem), _) => self.fail(problem, env),
             (Step::Pending | Step::Chosen(..), _) => Progress::Pending,
@@ -219,7 +225,7 @@ impl Get {
             return Progress::Pending;
         }
         let (record, replies) = (std::mem::take(record), std::mem::take(replies));
-        self.answer(Some(&record), replies, env)
+        self.answer(Some(&record), &[], replies, env)
     }
 
     /// Handles a replica's refusal of the write-back.
@@ -233,9 +239,11 @@ impl Get {
         self.fail(Problem::new(Code::Unavailable, message), env)
     }
 
+    /// Responds with `record`, and adds `marks` to its context.
     fn answer(
         &mut self,
         record: Option<&Record>,
+        marks: &[OperationMark],
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
@@ -243,7 +251,8 @@ impl Get {
             return self.fail(problem, env);
         }
         let is_of_one_replica = replies.len() == 1 && !self.is_majority_read(env);
-        let answer = shown(record, &self.read.key, replies, env);
+        let mut answer = shown(record, &self.read.key, replies, env);
+        answer.context = answer.context.map(|token| env.keyring.add_marks(token, marks));
         env.answer(self.origin, Answer::Read(answer));
         if is_of_one_replica {
             self.check =
@@ -262,8 +271,9 @@ impl Get {
         match status {
             QuorumStatus::Pending => Progress::Pending,
             QuorumStatus::Reached => {
+                let marks = read.unreplicated_marks();
                 let replies = read.finish();
-                self.on_replies(replies, env)
+                self.on_replies(replies, &marks, env)
             }
             QuorumStatus::Impossible => {
                 let problem = read.problem(env);

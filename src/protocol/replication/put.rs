@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use starling_core::causality::{Applied, Change, Dot, Put as PutChange, Record, Refusal, VersionVector};
+use starling_core::causality::{
+    Applied, Change, ContextToken, Dot, Put as PutChange, Record, Refusal, VersionVector,
+};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -579,7 +581,9 @@ pub(super) fn issue(
     let (operation, expires, limits) = (write.operation, write.expires(), *env.limits);
     let age = env.node.slots.age(&write.key, epoch);
     let at_most_once = matches!(write.mutation, Mutation::Once { .. });
-    let put = PutChange { context, dot, value, operation, base, age, limits, expires, adds, at_most_once };
+    let marks = write.mutation.context().map(ContextToken::marks).unwrap_or_default();
+    let put =
+        PutChange { context, marks, dot, value, operation, base, age, limits, expires, adds, at_most_once };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)
 }

@@ -1,10 +1,11 @@
 //! Reads a key from a quorum of replicas and merges the replies. Shared by gets and writes.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use starling_core::causality::{Record, RecordHash};
+use starling_core::causality::{ContextToken, OperationMark, Record, RecordHash};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Problem};
@@ -290,6 +291,28 @@ impl QuorumRead {
             return copies_lost(&self.quorum, env);
         }
         env.unavailable(&self.quorum)
+    }
+
+    /// The marks that some replies lack, so that their writes may not be committed. If there are too many for a
+    /// context, those of live values come first, and then the newest.
+    pub(super) fn unreplicated_marks(&self) -> Vec<OperationMark> {
+        let records = || self.replies.iter().map(|(_, reply)| reply.record.as_ref());
+        let is_everywhere = |mark: &OperationMark| {
+            records().all(|record| {
+                record.is_some_and(|record| record.operations().iter().any(|held| held == mark))
+            })
+        };
+        if records().all(|record| Some(record) == records().next()) {
+            return Vec::new();
+        }
+        let mut marks =
+            Vec::from_iter(records().flatten().flat_map(|record| record.operations().iter().copied()));
+        marks.retain(|mark| !is_everywhere(mark));
+        let is_dead = |mark: &OperationMark| records().flatten().any(|record| record.is_dead(mark.dot));
+        marks.sort_by_cached_key(|mark| (is_dead(mark), Reverse(*mark)));
+        marks.dedup();
+        marks.truncate(ContextToken::MARKS_MAX);
+        marks
     }
 
     /// Merges the replies.

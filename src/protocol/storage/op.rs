@@ -73,6 +73,7 @@ pub enum MetaKey {
 
 /// A node's request to its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "every write uses the largest variant")]
 pub enum DiskRequest {
     /// Reads a record, changes it with [`Record::apply`] and logs the result.
     Update { slot: Slot, key: Bytes, change: Change },

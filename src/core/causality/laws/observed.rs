@@ -257,6 +257,7 @@ impl Explorer {
             expires: None,
             adds: None,
             at_most_once: false,
+            marks: Vec::new(),
         };
         if self.rule == Rule::ForgetOperations {
             let known = at.record.merged(put.base.as_ref().unwrap_or(&at.record));

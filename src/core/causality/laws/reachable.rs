@@ -210,6 +210,7 @@ impl Run {
             expires: None,
             adds: Some(number),
             at_most_once: false,
+            marks: Vec::new(),
         };
         match Record::apply(&Change::Put(put), Some(&at.record)) {
             Applied::Changed { record, amnesia: false } => {
@@ -242,6 +243,7 @@ impl Run {
             expires: None,
             adds: None,
             at_most_once: false,
+            marks: Vec::new(),
         };
         let naive_before = at.naive.clone();
         if let Some((_, naive)) = &base {

@@ -80,8 +80,8 @@ pub enum Refusal {
     Register,
     /// The write must not be applied twice, and the record may have dropped the mark of an earlier attempt.
     #[error(
-        "the key has changed too many times to tell whether an earlier attempt was applied; read the key to \
-         find out"
+        "an earlier attempt may have been applied, but the key has changed too many times to tell, or that \
+         attempt is on an unreachable replica; read the key to find out"
     )]
     Forgotten,
 }

@@ -42,6 +42,7 @@ fn put(context: &[Dot], dot: Dot, value: &str) -> Put {
         expires: None,
         adds: None,
         at_most_once: false,
+        marks: Vec::new(),
     }
 }
 
@@ -429,4 +430,28 @@ fn at_most_once_put_is_refused_if_its_mark_is_evicted_after_the_majority_read() 
     let stored = overwrite(read, 65);
     assert_eq!(apply(&stored, repetition), Applied::Refused(Refusal::Forgotten));
     assert_eq!(after(&stored, retry).values().len(), 2, "an ordinary retry adds a sibling");
+}
+
+#[test]
+fn marks_in_a_context_supersede_attempts_that_the_context_does_not_cover() {
+    let retry = attempt_of(7, put(&[], dot_b(1), "old"));
+    let marks = vec![OperationMark { operation: operation(7), dot: dot_a(1) }];
+    let overwrite = Put { marks, ..put(&[dot_a(1)], dot_b(2), "new") };
+    let stored = after(&Record::default(), retry.clone());
+    assert_eq!(after(&stored, overwrite.clone()).values(), ["new"]);
+    assert_eq!(after(&stored, Put { marks: Vec::new(), ..overwrite.clone() }).values(), ["old", "new"]);
+
+    let overwritten = after(&Record::default(), Put { dot: dot_a(2), ..overwrite.clone() });
+    assert_eq!(overwritten.merged(&stored).values(), ["new"], "the retry may arrive later");
+    assert_eq!(apply(&Record::default(), attempt_of(7, overwrite)), Applied::Refused(Refusal::Forgotten));
+}
+
+#[test]
+fn marks_from_the_future_or_outside_their_context_are_ignored() {
+    let marks = [(3_600_000, dot_a(1)), (7, dot_a(2))]
+        .map(|(at, dot)| OperationMark { operation: operation(at), dot })
+        .to_vec();
+    let overwrite = Put { marks, ..put(&[dot_a(1)], dot_b(1), "new") };
+    let record = after(&Record::default(), overwrite.clone());
+    assert_eq!(record, after(&Record::default(), Put { marks: Vec::new(), ..overwrite }));
 }

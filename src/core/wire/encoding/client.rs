@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::extension::Extension;
 use super::write::{WriteV1, extension_of};
 use super::{Encoder, unknown_tag};
+use crate::causality::ContextToken;
 use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
 use crate::wire::client::{Answer, AnswerFrame, ClientFrame, ReadAnswer, Request, Written};
@@ -30,8 +31,8 @@ impl<H: Serialize> Encoder<'_, H> {
     pub(super) fn request(self, request: &Request, deadline_ms: u32) {
         match request {
             Request::Write(write) => {
-                let extension = extension_of(&write.mutation).map(|extension| extension.sent_at(write.sent));
-                self.extended(0, &WriteV1::of(write), extension);
+                let (fields, extension) = WriteV1::of(write);
+                self.extended(0, &fields, extension);
             }
             Request::InvalidWrite(write) => self.extended(0, &write.fields, Some(write.extension.clone())),
             Request::Read(read) => self.v1(1, read),
@@ -63,7 +64,13 @@ impl<H: Serialize> Encoder<'_, H> {
             Answer::Written(written) => {
                 self.extended(0, written, written.found.clone().map(Extension::Found))
             }
-            Answer::Read(read) => self.extended(1, read, expiries_of(read)),
+            Answer::Read(read) => match read.context.as_ref().map(ContextToken::split) {
+                Some((context, marks)) if !marks.is_empty() => {
+                    let fields = ReadAnswer { context: Some(context), ..read.clone() };
+                    self.extended(1, &fields, Extension::with_marks(expiries_of(read), marks));
+                }
+                _ => self.extended(1, read, expiries_of(read)),
+            },
             Answer::Explained(explanation) => self.v1(2, explanation),
             Answer::Topology(topology) => self.v1(3, topology),
             Answer::Status(status) => self.v1(4, status),
@@ -223,13 +230,7 @@ pub(super) fn answer_v1(bytes: &[u8], extension: Option<Extension>) -> Result<An
             Answer::Written(Written { found: Some(found), ..codec::decode(fields)? })
         }
         (0, _) => Answer::Written(codec::decode(fields)?),
-        (1, Some(Extension::Expiry(ms))) => {
-            Answer::Read(ReadAnswer { expires: Some(WallTime(ms)), ..codec::decode(fields)? })
-        }
-        (1, Some(Extension::Expiries(expires, others_expire))) => {
-            Answer::Read(ReadAnswer { expires, others_expire, ..codec::decode(fields)? })
-        }
-        (1, _) => Answer::Read(codec::decode(fields)?),
+        (1, extension) => Answer::Read(extended_read(codec::decode(fields)?, extension)),
         (2, _) => Answer::Explained(codec::decode(fields)?),
         (3, _) => Answer::Topology(codec::decode(fields)?),
         (4, _) => Answer::Status(codec::decode(fields)?),
@@ -237,6 +238,16 @@ pub(super) fn answer_v1(bytes: &[u8], extension: Option<Extension>) -> Result<An
         (6, _) => Answer::Refused(codec::decode(fields)?),
         _ => return Err(unknown_tag("response", tag)),
     })
+}
+
+fn extended_read(mut read: ReadAnswer, extension: Option<Extension>) -> ReadAnswer {
+    let (extension, marks) = Extension::without_marks(extension);
+    read.context = read.context.map(|context| context.join(&marks));
+    match extension {
+        Some(Extension::Expiry(ms)) => ReadAnswer { expires: Some(WallTime(ms)), ..read },
+        Some(Extension::Expiries(expires, others_expire)) => ReadAnswer { expires, others_expire, ..read },
+        _ => read,
+    }
 }
 
 fn expiries_of(read: &ReadAnswer) -> Option<Extension> {

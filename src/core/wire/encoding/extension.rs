@@ -29,6 +29,9 @@ pub(super) enum Extension {
     Once(Option<u64>),
     /// On a write, [`Write::sent`](crate::wire::client::Write::sent) and another extension.
     Sent(WallTime, Box<Extension>),
+    /// On a write or the response to a read, the part of the context that holds its
+    /// [marks](crate::causality::ContextToken::marks), and any other extension.
+    Marks(Bytes, Option<Box<Extension>>),
 }
 
 /// The body of [`Kind::EXPIRING`].
@@ -42,6 +45,8 @@ struct Expiring {
     others: Vec<Option<WallTime>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sent: Option<WallTime>,
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    marks: Bytes,
 }
 
 /// The body of [`Kind::ADDING`].
@@ -70,6 +75,10 @@ struct Conditional {
     found_revision: Option<Revision>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sent: Option<WallTime>,
+    /// For a message whose only extension is its marks. `found` is then a placeholder, because every release
+    /// ignores that extension on a write and on the response to a read.
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    marks: Bytes,
 }
 
 /// The body of [`Kind::REPLACING`].
@@ -90,6 +99,8 @@ struct Once {
     ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sent: Option<WallTime>,
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    marks: Bytes,
 }
 
 impl Extension {
@@ -100,20 +111,40 @@ impl Extension {
         }
     }
 
-    /// Appends a frame that holds the version 1 `message` and this extension.
-    pub(super) fn wrap(self, message: Bytes, number: u64, out: &mut Vec<u8>) {
-        self.wrap_sent(message, number, None, out);
+    pub(super) fn with_marks(extension: Option<Extension>, marks: Bytes) -> Option<Extension> {
+        if marks.is_empty() { extension } else { Some(Extension::Marks(marks, extension.map(Box::new))) }
     }
 
-    fn wrap_sent(self, message: Bytes, number: u64, sent: Option<WallTime>, out: &mut Vec<u8>) {
+    /// The inverse of [`with_marks`](Extension::with_marks).
+    pub(super) fn without_marks(extension: Option<Extension>) -> (Option<Extension>, Bytes) {
+        match extension {
+            Some(Extension::Marks(marks, extension)) => (extension.map(|extension| *extension), marks),
+            extension => (extension, Bytes::new()),
+        }
+    }
+
+    /// Appends a frame that holds the version 1 `message` and this extension.
+    pub(super) fn wrap(self, message: Bytes, number: u64, out: &mut Vec<u8>) {
+        self.wrap_with(message, number, None, Bytes::new(), out);
+    }
+
+    fn wrap_with(self, message: Bytes, number: u64, sent: Option<WallTime>, marks: Bytes, out: &mut Vec<u8>) {
         match self {
-            Extension::Sent(sent, extension) => extension.wrap_sent(message, number, Some(sent), out),
+            Extension::Sent(sent, extension) => extension.wrap_with(message, number, Some(sent), marks, out),
+            Extension::Marks(marks, Some(extension)) => {
+                extension.wrap_with(message, number, sent, marks, out)
+            }
+            Extension::Marks(marks, None) => {
+                let found = Some(codec::encode(&ReadAnswer::default()).into());
+                let body = Conditional { message, found, marks, ..Conditional::default() };
+                envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
+            }
             Extension::Expiry(ms) => {
-                let body = Expiring { message, ms, others: Vec::new(), sent };
+                let body = Expiring { message, ms, others: Vec::new(), sent, marks };
                 envelope::encode_added(Kind::EXPIRING, number, &body, out);
             }
             Extension::Expiries(newest, others) => {
-                let body = Expiring { message, ms: newest.map_or(u64::MAX, |at| at.0), others, sent };
+                let body = Expiring { message, ms: newest.map_or(u64::MAX, |at| at.0), others, sent, marks };
                 envelope::encode_added(Kind::EXPIRING, number, &body, out);
             }
             Extension::Increment(by) => {
@@ -129,7 +160,7 @@ impl Extension {
                 envelope::encode_added(Kind::REPLACING, number, &body, out);
             }
             Extension::Once(ms) => {
-                envelope::encode_added(Kind::ONCE, number, &Once { message, ms, sent }, out)
+                envelope::encode_added(Kind::ONCE, number, &Once { message, ms, sent, marks }, out)
             }
             Extension::Found(read) => {
                 let (found, found_expires) = (Some(codec::encode(&read).into()), read.expires.map(|at| at.0));
@@ -150,15 +181,19 @@ impl Extension {
     /// Splits a body into the version 1 message and its extension. Returns `None` if `kind` is not an
     /// extension kind.
     pub(super) fn split(kind: Kind, body: &[u8]) -> Result<Option<(Bytes, Extension)>, DecodeError> {
+        let marked = |extension, marks: Bytes| match marks.is_empty() {
+            true => extension,
+            false => Extension::Marks(marks, Some(Box::new(extension))),
+        };
         Ok(Some(match kind {
-            Kind::EXPIRING => match codec::decode_named(body)? {
-                Expiring { message, ms, others, sent } if others.is_empty() => {
-                    (message, Extension::Expiry(ms).sent_at(sent))
-                }
-                Expiring { message, ms, others, .. } => {
-                    (message, Extension::Expiries((ms < u64::MAX).then_some(WallTime(ms)), others))
-                }
-            },
+            Kind::EXPIRING => {
+                let Expiring { message, ms, others, sent, marks } = codec::decode_named(body)?;
+                let extension = match others.is_empty() {
+                    true => Extension::Expiry(ms).sent_at(sent),
+                    false => Extension::Expiries((ms < u64::MAX).then_some(WallTime(ms)), others),
+                };
+                (message, marked(extension, marks))
+            }
             Kind::ADDING => {
                 let Adding { message, number } = codec::decode_named(body)?;
                 (message, Extension::Increment(number))
@@ -166,6 +201,9 @@ impl Extension {
             Kind::CONDITIONAL => match codec::decode_named(body)? {
                 Conditional { message, condition: Some(condition), ms, sent, .. } => {
                     (message, Extension::Condition(condition, ms).sent_at(sent))
+                }
+                Conditional { message, marks, .. } if !marks.is_empty() => {
+                    (message, Extension::Marks(marks, None))
                 }
                 Conditional {
                     message,
@@ -186,8 +224,8 @@ impl Extension {
                 (message, Extension::Replace { expected, expires, reserve_ms }.sent_at(sent))
             }
             Kind::ONCE => {
-                let Once { message, ms, sent } = codec::decode_named(body)?;
-                (message, Extension::Once(ms).sent_at(sent))
+                let Once { message, ms, sent, marks } = codec::decode_named(body)?;
+                (message, marked(Extension::Once(ms).sent_at(sent), marks))
             }
             _ => return Ok(None),
         }))

@@ -50,15 +50,28 @@ impl InvalidWrite {
 }
 
 impl WriteV1 {
-    pub(super) fn of(write: &Write) -> WriteV1 {
+    /// Splits a write into its version 1 fields and their extension.
+    pub(super) fn of(write: &Write) -> (WriteV1, Option<Extension>) {
         let &Write { ref key, ref mutation, operation, attempt, w, sloppy, .. } = write;
-        let (value, context) = (mutation.value().cloned(), mutation.context().cloned());
-        WriteV1 { key: key.clone(), value, context, operation, attempt, w, sloppy }
+        let (context, marks) = mutation.context().map(ContextToken::split).unzip();
+        let extension = extension_of(mutation).map(|extension| extension.sent_at(write.sent));
+        let fields = WriteV1 {
+            key: key.clone(),
+            value: mutation.value().cloned(),
+            context,
+            operation,
+            attempt,
+            w,
+            sloppy,
+        };
+        (fields, Extension::with_marks(extension, marks.unwrap_or_default()))
     }
 
     /// Combines the fields with their extension. A TTL on a delete is ignored, and so is an extension that is
     /// meant for responses.
-    pub(super) fn into_request(self, extension: Option<Extension>) -> Request {
+    pub(super) fn into_request(mut self, extension: Option<Extension>) -> Request {
+        let (extension, marks) = Extension::without_marks(extension);
+        self.context = self.context.map(|context| context.join(&marks));
         let (sent, extension) = match extension {
             Some(Extension::Sent(sent, extension)) => (Some(sent), Some(*extension)),
             extension => (None, extension),
@@ -71,7 +84,8 @@ impl WriteV1 {
                 | Extension::Once(_)
                 | Extension::Expiries(..)
                 | Extension::Found(_)
-                | Extension::Sent(..),
+                | Extension::Sent(..)
+                | Extension::Marks(..),
             )
             | None => true,
         };
@@ -94,9 +108,10 @@ impl WriteV1 {
             Some(Extension::Condition(condition, ms)) => {
                 Mutation::conditional(value, condition).with_ttl(ms.map(Duration::from_millis))
             }
-            Some(Extension::Expiries(..) | Extension::Found(_) | Extension::Sent(..)) | None => {
-                Mutation::plain(value, context)
-            }
+            Some(
+                Extension::Expiries(..) | Extension::Found(_) | Extension::Sent(..) | Extension::Marks(..),
+            )
+            | None => Mutation::plain(value, context),
         };
         Request::Write(Write { key, mutation, operation, attempt, w, sloppy, sent })
     }

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use starling_core::causality::{Record, Refusal};
+use starling_core::causality::{ContextToken, Keyring, Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Timestamp;
@@ -25,6 +25,20 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
     })
 }
 
+/// The record's context, with the marks of its `count` newest operations.
+fn marked_context(harness: &Harness, record: &Record, count: usize) -> ContextToken {
+    let mut marks = Vec::from_iter(record.operations().iter().copied());
+    marks.reverse();
+    Keyring { bootstrap: &harness.secret, configured: &[] }
+        .add_marks(harness.context(record), &marks[..count])
+}
+
+/// The response to a read of [`OWN`] and [`B`], only one of which has the record's newest write.
+fn shown_with_mark(harness: &Harness, record: &Record) -> Answer {
+    let Answer::Read(answer) = shown(harness, record, &[OWN, B]) else { unreachable!() };
+    Answer::Read(ReadAnswer { context: Some(marked_context(harness, record, 1)), ..answer })
+}
+
 fn atomic() -> Request {
     Request::Read(Read { atomic: true, ..get() })
 }
@@ -38,7 +52,7 @@ fn get_merges_a_quorum_and_repairs_stale_replicas_after_responding() {
     assert_eq!(harness.send_request(Request::Read(get())), []);
     assert_eq!(harness.run_disk(), [harness.fetch_unless(B, &mine)]);
     let out = harness.fetched_from(B, Some(&theirs));
-    assert_eq!(out, [harness.respond(shown(&harness, &theirs, &[OWN, B]))]);
+    assert_eq!(out, [harness.respond(shown_with_mark(&harness, &theirs))]);
     assert_eq!(harness.stored(), mine);
     harness.run_disk();
     assert_eq!(harness.stored(), theirs);
@@ -110,7 +124,7 @@ fn get_returns_concurrent_values_and_repairs_both_replicas() {
         answer.values.iter().map(|s| s.value.clone().unwrap()).collect::<Vec<_>>(),
         ["theirs", "mine"]
     );
-    assert_eq!(answer.context, Some(harness.context(&merged)));
+    assert_eq!(answer.context, Some(marked_context(&harness, &merged, 2)));
     assert_eq!(out[..1], [harness.repair(B, &merged)]);
     harness.run_disk();
     assert_eq!(harness.stored(), merged);
@@ -125,7 +139,7 @@ fn get_repairs_a_missing_tombstone() {
     harness.send_request(Request::Read(get()));
     harness.run_disk();
     let out = harness.fetched_from(B, Some(&old));
-    assert_eq!(out, [harness.repair(B, &deleted), harness.respond(shown(&harness, &deleted, &[OWN, B]))]);
+    assert_eq!(out, [harness.repair(B, &deleted), harness.respond(shown_with_mark(&harness, &deleted))]);
     assert!(read_answer(&out).deleted && read_answer(&out).values.is_empty());
 }
 
@@ -367,7 +381,7 @@ fn read_repair_beyond_the_budget_is_left_to_anti_entropy() {
         harness.send_request(Request::Read(get()));
         harness.run_disk();
         let out = harness.fetched_from(B, Some(theirs));
-        assert_eq!(out, [harness.respond(shown(&harness, &newer, &[OWN, B]))]);
+        assert_eq!(out, [harness.respond(shown_with_mark(&harness, &newer))]);
         assert!(harness.disk_requests.is_empty(), "the local replica is not repaired either");
         assert_eq!(harness.reports.missed_writes, [(B, slot)]);
         assert_eq!(

@@ -39,7 +39,8 @@ impl Put {
             written.context = if is_only_value {
                 Some(env.keyring.sign(record.context(), &self.write.key))
             } else {
-                self.write.mutation.context().cloned()
+                // The record has the context's marks now.
+                self.write.mutation.context().map(|token| token.split().0)
             };
         }
         env.answer(self.origin, Answer::Written(written));
