@@ -16,7 +16,7 @@ use super::super::history::{Action, Basis, Ending, FinalReads, History, Operatio
 
 /// Builds a history, one key at a time. Each operation gets its own client.
 pub struct HistoryBuilder {
-    pub(super) history: History,
+    pub history: History,
     key: Bytes,
 }
 

@@ -13,17 +13,21 @@
 //! failed nodes make this hard: some can send but not receive, and others are reachable from only part of the
 //! core.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::history::Operation;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
+use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 
 use super::cluster::Cluster;
 use super::{RECOVERY_MAX, World, liveness};
 use crate::faults::FaultKind;
 use crate::host;
+use crate::hosts::Hosts;
 use crate::workload::{CoreWorkload, Workload};
 
 /// The time that the core gets to detect unreachable nodes.
@@ -74,10 +78,69 @@ pub(super) fn run(world: &mut World) {
     liveness::await_service(world, RECOVERY_MAX, "after the core healed");
     world.run_for(DETECTION);
     let World { cluster, clients, .. } = world;
-    let part = CoreWorkload { hosts: core.to_vec(), keys: keys_to_serve(cluster, &clients.workload, core) };
-    clients.workload.begin_core_phase(part, &cluster.hosts);
+    let keys = keys_to_serve(cluster, &clients.workload, core);
+    clients
+        .workload
+        .begin_core_phase(CoreWorkload { hosts: core.to_vec(), keys: keys.clone() }, &cluster.hosts);
     world.flush_clients();
-    world.run_until_idle(CORE_PHASE_MAX);
+    let lost_majorities = run_and_follow_the_ring(world, core, &keys);
+    release_from_deadlines(&mut world.clients.workload.history().operations, &lost_majorities);
+}
+
+/// Runs until the clients have finished. Returns the keys that lost their majority in the core meanwhile, and when.
+///
+/// That happens if a ring change advances, and a key's new majority needs a node that responds but is slow. It is
+/// no excuse that a key needs an unreachable node, because the change must then wait.
+fn run_and_follow_the_ring(world: &mut World, core: &[usize], keys: &[Bytes]) -> BTreeMap<Bytes, Moment> {
+    let version = |world: &World| newest_view(&world.cluster.hosts, core).map(RingView::version);
+    let deadline = world.cluster.now() + CORE_PHASE_MAX;
+    let mut lost_majorities = BTreeMap::new();
+    loop {
+        let before = version(world);
+        world.run_to(deadline, |world| world.clients.workload.is_idle() || version(world) != before);
+        let hosts = &world.cluster.hosts;
+        let Some(view) = newest_view(hosts, core).filter(|view| Some(view.version()) != before) else {
+            return lost_majorities;
+        };
+        for key in keys.iter().filter(|key| needs_slow_host(&world.cluster, view, core, key)) {
+            lost_majorities.entry(key.clone()).or_insert(world.cluster.now());
+        }
+    }
+}
+
+/// Whether a key has a majority only together with hosts outside the core that its replicas in the core can reach.
+fn needs_slow_host(cluster: &Cluster, view: &RingView, core: &[usize], key: &[u8]) -> bool {
+    let Cluster { hosts, network, .. } = cluster;
+    let is_reachable = |host: usize, slot: Slot| {
+        let replicas = view.slot(slot).quorum_sets().flatten().filter_map(|id| hosts.index_of(*id));
+        let mut inside = replicas.filter(|replica| core.contains(replica));
+        hosts[host].node().is_some()
+            && !cluster.is_paused(host)
+            && inside.all(|replica| !network.fault(host, replica).cut && !network.fault(replica, host).cut)
+    };
+    !has_majority(hosts, view, key, |host, _| core.contains(&host))
+        && has_majority(hosts, view, key, is_reachable)
+}
+
+/// An operation need not succeed if its key lost its majority before the operation ended or was overdue.
+fn release_from_deadlines(operations: &mut [Operation], lost_majorities: &BTreeMap<Bytes, Moment>) {
+    for operation in operations {
+        if let Some(lost_at) = lost_majorities.get(&operation.key) {
+            operation.must_succeed_by.take_if(|deadline| operation.ended.min(*deadline) > *lost_at);
+        }
+    }
+}
+
+fn newest_view<'a>(hosts: &'a Hosts, core: &[usize]) -> Option<&'a RingView> {
+    core.iter().filter_map(|&index| hosts[index].node()?.ring_view()).max_by_key(|view| view.version())
+}
+
+/// Whether the hosts that count for the key's slot are a majority of each of its replica sets.
+fn has_majority(hosts: &Hosts, view: &RingView, key: &[u8], counts: impl Fn(usize, Slot) -> bool) -> bool {
+    let slot = Slot::of_key(key);
+    let is_counted = |id: &&NodeId| hosts.index_of(**id).is_some_and(|host| counts(host, slot));
+    let mut sets = view.slot(slot).quorum_sets();
+    sets.all(|replicas| replicas.iter().filter(is_counted).count() > replicas.len() / 2)
 }
 
 fn freeze(cluster: &mut Cluster, index: usize, core: &[usize]) {
@@ -120,23 +183,37 @@ fn freeze(cluster: &mut Cluster, index: usize, core: &[usize]) {
 /// The used keys that have a majority of their replicas in the core, or a sample if there are many.
 pub(super) fn keys_to_serve(cluster: &mut Cluster, workload: &Workload, core: &[usize]) -> Vec<Bytes> {
     let hosts = &cluster.hosts;
-    let Some(view) = core.first().and_then(|&index| hosts[index].node()?.ring_view()) else {
-        return Vec::new();
-    };
-    let has_majority = |key: &Bytes| {
-        let slot = Slot::of_key(key);
-        // A replica that lost this slot's data may need a node outside the core to rebuild it. The state
-        // of other slots does not matter.
-        let is_inside = |id: &&NodeId| {
-            hosts.index_of(**id).is_some_and(|at| core.contains(&at) && hosts.is_readable(at, slot))
-        };
-        let mut sets = view.slot(slot).quorum_sets();
-        sets.all(|replicas| replicas.iter().filter(is_inside).count() > replicas.len() / 2)
-    };
-    let mut keys: Vec<Bytes> = workload.keys().into_iter().filter(has_majority).collect();
+    let Some(view) = newest_view(hosts, core) else { return Vec::new() };
+    let mut keys = Vec::from_iter(workload.keys());
+    // A replica that lost this slot's data may need a node outside the core to rebuild it. The state of other
+    // slots does not matter.
+    let can_serve = |host: usize, slot: Slot| core.contains(&host) && hosts.is_readable(host, slot);
+    keys.retain(|key| has_majority(hosts, view, key, can_serve));
     cluster.rng.shuffle(&mut keys);
     // Each key gets a client. Use no more keys than a node's request limit, because with more clients a node
     // could legitimately report overload.
     keys.truncate(KEYS_MAX.min(workload.profile.requests_max));
     keys
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_check::invariants::fixture::HistoryBuilder;
+
+    use super::*;
+
+    #[test]
+    fn only_operations_that_met_a_lost_majority_are_released() {
+        let mut builder = HistoryBuilder::new(3);
+        builder.on("a").unknown_put(1, &[], 0..10).unknown_put(2, &[], 0..60).unknown_put(3, &[], 10..60);
+        builder.on("b").unknown_put(4, &[], 10..60);
+        let operations = &mut builder.history.operations;
+        for (operation, deadline) in operations.iter_mut().zip([50, 15, 50, 50]) {
+            operation.must_succeed_by = Some(Moment(deadline));
+        }
+        release_from_deadlines(operations, &[(Bytes::from("a"), Moment(20))].into());
+        let are_required =
+            Vec::from_iter(operations.iter().map(|operation| operation.must_succeed_by.is_some()));
+        assert_eq!(are_required, [true, true, false, true]);
+    }
 }
