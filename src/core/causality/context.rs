@@ -106,7 +106,7 @@ impl Keyring<'_> {
 /// bytes, little-endian), the encoded version vector, and the first 16 bytes of a keyed BLAKE3 hash of
 /// everything before.
 ///
-/// The token may continue with encoded [marks](ContextToken::marks) and a second such hash. Releases before
+/// The token may continue with the encoded marks of uncommitted writes and a second such hash. Releases before
 /// 0.4.0 would reject that part, so the wire encoding sends it separately.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ContextToken(Bytes);
@@ -132,6 +132,7 @@ const TAG: usize = 16;
 
 impl ContextToken {
     /// The maximum number of marks in a token. Tokens must fit into the headers that HTTP proxies accept.
+    #[doc(hidden)]
     pub const MARKS_MAX: usize = 8;
 
     /// Signs a version vector for `key`.
@@ -181,6 +182,7 @@ impl ContextToken {
 
     /// The marks of writes that the read saw, but that may not be on a majority of the replicas. A write with
     /// this context needs them to replace the other attempts of those writes. Does not verify the MAC.
+    #[doc(hidden)]
     #[must_use]
     pub fn marks(&self) -> Vec<OperationMark> {
         let encoded = self.0.get(self.marks_start()..self.0.len().saturating_sub(TAG));
@@ -188,6 +190,7 @@ impl ContextToken {
     }
 
     /// Splits the token into a valid token without marks, and the remaining bytes.
+    #[doc(hidden)]
     #[must_use]
     pub fn split(&self) -> (ContextToken, Bytes) {
         let at = self.marks_start();
@@ -195,6 +198,7 @@ impl ContextToken {
     }
 
     /// The inverse of [`split`](ContextToken::split).
+    #[doc(hidden)]
     #[must_use]
     pub fn join(self, rest: &[u8]) -> ContextToken {
         if rest.is_empty() { self } else { ContextToken([&self.0, rest].concat().into()) }

@@ -130,7 +130,7 @@ pub enum Change {
 pub struct Put {
     /// The context that the client sent, which covers the values that it has read.
     pub context: VersionVector,
-    /// The [marks](super::ContextToken::marks) that came with the context.
+    /// The marks that came with the context.
     pub marks: Vec<OperationMark>,
     /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
     /// issued, because once a record has a later dot of the same actor, its context covers this dot too.

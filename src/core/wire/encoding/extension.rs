@@ -29,8 +29,8 @@ pub(super) enum Extension {
     Once(Option<u64>),
     /// On a write, [`Write::sent`](crate::wire::client::Write::sent) and another extension.
     Sent(WallTime, Box<Extension>),
-    /// On a write or the response to a read, the part of the context that holds its
-    /// [marks](crate::causality::ContextToken::marks), and any other extension.
+    /// On a write or the response to a read, the part of the context that holds its marks, and any other
+    /// extension.
     Marks(Bytes, Option<Box<Extension>>),
 }
 
