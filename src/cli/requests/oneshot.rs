@@ -162,7 +162,7 @@ fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool
 
 /// Formats the replicas and their records as a table.
 fn replica_table(explained: &Explanation, names: &NodeNames, base64: bool) -> String {
-    let mut columns = Columns::new(&["owner", "reachable", "holds", "context"]);
+    let mut columns = Columns::new(&["replica", "reachable", "holds", "context"]);
     for replica in &explained.replicas {
         let context = match &replica.record {
             Ok(Some(record)) => {
