@@ -11,6 +11,7 @@
 //! builds. As a control, the same profile and extra fault must cause no violation without the bug.
 
 mod catalog;
+mod known_seeds;
 mod profiles;
 #[cfg(test)]
 mod tests;

@@ -38,9 +38,6 @@ pub(super) struct Entry {
     pub(super) checkers: &'static [Invariant],
     /// The maximum number of seeds that a search may need to find the bug, whichever seed it starts from.
     pub(super) budget: u64,
-    /// Where the default search starts: a seed that is known to expose the bug. If a protocol change means
-    /// that it no longer does, the search continues from there.
-    pub(super) first_seed: u64,
 }
 
 use Invariant::{
@@ -60,7 +57,6 @@ entries! {
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue],
         budget: 200,
-        first_seed: 14,
     }
     // The profile restores a backup of a cleanly stopped node, which ordinary runs do not. The check for stale data
     // directories is disabled. With it, the node would exit before the bug did any harm.
@@ -70,7 +66,6 @@ entries! {
         profile: profiles::BACKUPS,
         checkers: &[NoLostWrite, OneDotOneValue],
         budget: 200,
-        first_seed: 16,
     }
     BareWrite {
         name: "the coordinator replicates only the new write, not the merged record",
@@ -78,7 +73,6 @@ entries! {
         profile: profiles::SWARM,
         checkers: &[NoLostWrite, RegularReads, NoResurrection],
         budget: 50,
-        first_seed: 0,
     }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     DurableBeforeTheSync {
@@ -87,7 +81,6 @@ entries! {
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads, OneDotOneValue, Incarnations],
         budget: 100,
-        first_seed: 1,
     }
     ReadBeforeDurable {
         name: "a read returns data that is applied but not yet durable",
@@ -95,7 +88,6 @@ entries! {
         profile: profiles::READ_AND_CRASH,
         checkers: &[DurableReads, RegularReads, NoLostWrite],
         budget: 400,
-        first_seed: 192,
     }
     HintForStrict {
         name: "a hint counts towards a strict write quorum",
@@ -103,7 +95,6 @@ entries! {
         profile: profiles::HINTS,
         checkers: &[RegularReads],
         budget: 50,
-        first_seed: 0,
     }
     HintTriedOnce {
         name: "a hint is dropped after one delivery attempt",
@@ -111,7 +102,6 @@ entries! {
         profile: profiles::HINTS,
         checkers: &[HintsDrain],
         budget: 20,
-        first_seed: 0,
     }
     PutCoordinatedTwice {
         name: "a forwarded put is coordinated twice",
@@ -119,7 +109,6 @@ entries! {
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-        first_seed: 59,
     }
     RetryIsANewPut {
         name: "a retry creates a second sibling",
@@ -127,7 +116,6 @@ entries! {
         profile: profiles::RETRIES,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-        first_seed: 51,
     }
     UnknownAsNotApplied {
         name: "an unknown outcome is reported as not applied",
@@ -135,7 +123,6 @@ entries! {
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
         budget: 200,
-        first_seed: 0,
     }
     SumsOutliveACrash {
         name: "the hash tree does not match the records after a crash",
@@ -143,7 +130,6 @@ entries! {
         profile: profiles::CRASHES_AMONG_MANY,
         checkers: &[Convergence],
         budget: 400,
-        first_seed: 141,
     }
     LimitOnRepairs {
         name: "the sibling limit also applies to repairs",
@@ -151,7 +137,6 @@ entries! {
         profile: profiles::SIBLINGS,
         checkers: &[Convergence, Liveness],
         budget: 100,
-        first_seed: 5,
     }
     FutureRefused {
         name: "a record with a timestamp ahead of the local clock is rejected",
@@ -159,7 +144,6 @@ entries! {
         profile: profiles::SKEW,
         checkers: &[Convergence, Liveness],
         budget: 50,
-        first_seed: 0,
     }
     OneDotForTwoPuts {
         name: "two puts in the same millisecond get the same dot",
@@ -167,7 +151,6 @@ entries! {
         profile: profiles::BUSY,
         checkers: &[OneDotOneValue],
         budget: 50,
-        first_seed: 0,
     }
     // The dot checker is disabled, to show that the client history is enough.
     EqualDotsDropped {
@@ -176,7 +159,6 @@ entries! {
         profile: profiles::BUSY,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-        first_seed: 0,
     }
     DeadForgotten {
         name: "nodes stop gossiping to members that are down, so a partition never heals",
@@ -184,7 +166,6 @@ entries! {
         profile: profiles::LONG_PARTITIONS,
         checkers: &[Liveness],
         budget: 100,
-        first_seed: 0,
     }
     IncarnationStays {
         name: "the incarnation is not raised on restart",
@@ -192,7 +173,6 @@ entries! {
         profile: profiles::CRASHES,
         checkers: &[Incarnations],
         budget: 20,
-        first_seed: 0,
     }
     // Such a request is only delayed by a second, so the profile requires responses within 800 ms.
     HearsayRoutes {
@@ -201,7 +181,6 @@ entries! {
         profile: profiles::HURRY_BEHIND_CUTS,
         checkers: &[Liveness],
         budget: 200,
-        first_seed: 2,
     }
     LaterClockWins {
         name: "a merge keeps only the value with the later wall-clock time",
@@ -209,7 +188,6 @@ entries! {
         profile: profiles::CONFLICTS,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-        first_seed: 0,
     }
     ContextOfSiblings {
         name: "a put returns the record's whole context although siblings remain",
@@ -217,7 +195,6 @@ entries! {
         profile: profiles::CONFLICTS,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-        first_seed: 0,
     }
     ContextOfAnotherKey {
         name: "another key's context is accepted",
@@ -225,7 +202,6 @@ entries! {
         profile: profiles::WRONG_CONTEXTS,
         checkers: &[NoLostWrite, RegularReads, Outcomes, ExactSiblings],
         budget: 100,
-        first_seed: 0,
     }
     ForgedContext {
         name: "a forged context is accepted",
@@ -233,7 +209,6 @@ entries! {
         profile: profiles::WRONG_CONTEXTS,
         checkers: &[NoLostWrite, RegularReads, Outcomes, ExactSiblings],
         budget: 200,
-        first_seed: 0,
     }
     LastAttemptDecides {
         name: "an operation reports the outcome of its last attempt only",
@@ -241,7 +216,6 @@ entries! {
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
         budget: 100,
-        first_seed: 0,
     }
     LostAsAbsent {
         name: "a lost record is reported as absent",
@@ -249,7 +223,6 @@ entries! {
         profile: profiles::CRASHES,
         checkers: &[NoLostWrite, RegularReads],
         budget: 200,
-        first_seed: 37,
     }
     ClockFollowsTheWall {
         name: "an actor's clock follows the wall clock backwards",
@@ -257,7 +230,6 @@ entries! {
         profile: profiles::JUMPS,
         checkers: &[OneDotOneValue],
         budget: 100,
-        first_seed: 0,
     }
     // A node picks a new actor at every start, which makes this harmless. The profile therefore drops a record before
     // it reaches a replica's disk, and the replica acknowledges it with the entry from its old record.
@@ -267,7 +239,6 @@ entries! {
         profile: profiles::UNMERGED_ACKS,
         checkers: &[NoLostWrite, RegularReads],
         budget: 50,
-        first_seed: 0,
     }
     // Operations still succeed. The bug is found by counting how often an attempt is forwarded.
     ForwardedAgain {
@@ -276,7 +247,6 @@ entries! {
         profile: profiles::MINORITY_SKEW,
         checkers: &[NoMalfunction, Liveness],
         budget: 100,
-        first_seed: 0,
     }
     StrangersAnswer {
         name: "a node replies for a slot that it is not a replica of",
@@ -284,7 +254,6 @@ entries! {
         profile: profiles::ABSENCES,
         checkers: &[NoLostWrite, RegularReads],
         budget: 200,
-        first_seed: 0,
     }
     LoggedAsNotApplied {
         name: "a coordinator reports not applied after it has logged the write",
@@ -292,7 +261,6 @@ entries! {
         profile: profiles::TIMEOUTS,
         checkers: &[Outcomes],
         budget: 50,
-        first_seed: 0,
     }
     AtomicInNameOnly {
         name: "an atomic read returns before its write-back",
@@ -300,7 +268,6 @@ entries! {
         profile: profiles::ATOMIC,
         checkers: &[AtomicReads],
         budget: 400,
-        first_seed: 242,
     }
     GcWithoutAll {
         name: "a tombstone is garbage-collected while a replica is down",
@@ -308,7 +275,6 @@ entries! {
         profile: profiles::GC_ROUNDS,
         checkers: &[NoResurrection, RegularReads, Convergence, Liveness, ExactSiblings],
         budget: 400,
-        first_seed: 8,
     }
     // The hint's GC epoch is a second defence, so the profile delivers hints under an epoch that no round has reached.
     HintsAreNoObstacle {
@@ -317,7 +283,6 @@ entries! {
         profile: profiles::COLLECTED_HINTS,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-        first_seed: 11,
     }
     // The GC epoch in the recreated key's record is a second defence against this bug.
     LateMeetsRecreated {
@@ -326,7 +291,6 @@ entries! {
         profile: profiles::ECHOES,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-        first_seed: 14,
     }
     LateAccepted {
         name: "a delayed repair is accepted after tombstone GC",
@@ -334,7 +298,6 @@ entries! {
         profile: profiles::ECHOES,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-        first_seed: 0,
     }
     // The store must lag so far that a delete, its tombstone GC and a new write are flushed together.
     FlushMerges {
@@ -343,7 +306,6 @@ entries! {
         profile: profiles::LAGGING_GC,
         checkers: &[NoResurrection, RegularReads, Convergence, ExactSiblings, HonestContexts],
         budget: 400,
-        first_seed: 10,
     }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     LogCutInTheMiddle {
@@ -352,7 +314,6 @@ entries! {
         profile: profiles::CORRUPT_LOGS,
         checkers: &[NoLostWrite, RegularReads, DurableReads, HonestContexts, Incarnations],
         budget: 400,
-        first_seed: 0,
     }
     ActorKept {
         name: "a node keeps its actor after losing that actor's writes",
@@ -360,7 +321,6 @@ entries! {
         profile: profiles::ROT,
         checkers: &[NoLostWrite, RegularReads, HonestContexts],
         budget: 400,
-        first_seed: 1,
     }
     UnreadableAnswers {
         name: "a replica that is not readable reports lost keys as absent",
@@ -368,7 +328,6 @@ entries! {
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
-        first_seed: 6,
     }
     ReadableBeforeRebuild {
         name: "a replica becomes readable as soon as the others know of its data loss, before the rebuild",
@@ -376,7 +335,6 @@ entries! {
         profile: profiles::LOST_DISKS,
         checkers: &[RegularReads, AtomicReads, DurableReads],
         budget: 200,
-        first_seed: 476,
     }
     // The check for stale data directories is disabled. With it, the node would exit before the bug did any harm.
     BackupsUnnoticed {
@@ -385,7 +343,6 @@ entries! {
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
         budget: 200,
-        first_seed: 0,
     }
     // The checker requires a stale copy to be detected if it is missing a write that a client was told it had.
     SilentAcks {
@@ -394,7 +351,6 @@ entries! {
         profile: profiles::OLD_COPIES,
         checkers: &[NoMalfunction],
         budget: 200,
-        first_seed: 22,
     }
     AskersRemembered {
         name: "a clone's boot claim is recorded, so the original is mistaken for the stale copy",
@@ -402,7 +358,6 @@ entries! {
         profile: profiles::CLONES,
         checkers: &[NoMalfunction],
         budget: 200,
-        first_seed: 2,
     }
     // The checker for resurrected values ignores majority reads, so these clients read from all replicas.
     AttemptsAfterGc {
@@ -411,7 +366,6 @@ entries! {
         profile: profiles::LATE_ATTEMPTS,
         checkers: &[NoResurrection, ExactSiblings],
         budget: 400,
-        first_seed: 50,
     }
     ContextsKept {
         name: "contexts keep actors that no longer write",
@@ -419,7 +373,6 @@ entries! {
         profile: profiles::SHORT_CONTEXTS,
         checkers: &[Liveness],
         budget: 100,
-        first_seed: 0,
     }
     RecordsUnbounded {
         name: "the size of a value is limited, but the size of the record is not",
@@ -427,7 +380,6 @@ entries! {
         profile: profiles::SMALL_RECORDS,
         checkers: &[Bounds],
         budget: 50,
-        first_seed: 0,
     }
     // Disks are slow, because with a fast one the scan ends before the node is asked to hold new hints.
     HintsBeforeTheScan {
@@ -436,7 +388,6 @@ entries! {
         profile: profiles::FEW_HINTS,
         checkers: &[Bounds],
         budget: 400,
-        first_seed: 505,
     }
     // This is hard to catch, because anti-entropy soon repairs the missing records.
     RebuildOfOnePage {
@@ -445,7 +396,6 @@ entries! {
         profile: profiles::CROWDED_LOSSES,
         checkers: &[NoLostWrite, RegularReads, DurableReads],
         budget: 1_000,
-        first_seed: 1284,
     }
     SessionOfOnePage {
         name: "anti-entropy compares only the first page of a slot",
@@ -453,7 +403,6 @@ entries! {
         profile: profiles::CROWDED_ABSENCES,
         checkers: &[Convergence],
         budget: 200,
-        first_seed: 0,
     }
     HintScanOfOnePage {
         name: "the hint scan after a restart stops after the first page",
@@ -461,7 +410,6 @@ entries! {
         profile: profiles::CROWDED_HINTS,
         checkers: &[HintsKnown],
         budget: 200,
-        first_seed: 3,
     }
     HoldersKept {
         name: "nodes are never removed from the hint-holder list",
@@ -469,7 +417,6 @@ entries! {
         profile: profiles::GC_IN_THE_END,
         checkers: &[DeletionsForgotten],
         budget: 50,
-        first_seed: 0,
     }
     RepliesDropped {
         name: "the disk executes a read but never replies",
@@ -477,7 +424,6 @@ entries! {
         profile: profiles::CONFLICTS,
         checkers: &[RequestsEnd],
         budget: 20,
-        first_seed: 0,
     }
     AcksNameEverybody {
         name: "a write response lists nodes that have not acknowledged the write",
@@ -485,7 +431,6 @@ entries! {
         profile: profiles::BUSY,
         checkers: &[HonestAnswers],
         budget: 20,
-        first_seed: 0,
     }
     HintedWhenAsked {
         name: "a write response lists a hint holder that has not acknowledged the hint",
@@ -493,7 +438,6 @@ entries! {
         profile: profiles::HINTS,
         checkers: &[HonestAnswers],
         budget: 50,
-        first_seed: 0,
     }
     ZonesUntold {
         name: "placement ignores zones",
@@ -501,7 +445,6 @@ entries! {
         profile: profiles::SWARM,
         checkers: &[ZonesSpread],
         budget: 50,
-        first_seed: 2,
     }
     ClocksAveraged {
         name: "node time is the mean of all clocks, not the median",
@@ -509,7 +452,6 @@ entries! {
         profile: profiles::MINORITY_SKEW,
         checkers: &[CommonTime],
         budget: 20,
-        first_seed: 0,
     }
     FencedLivesOn {
         name: "a process keeps running after it learns that its node was recovered elsewhere",
@@ -517,7 +459,6 @@ entries! {
         profile: profiles::ZOMBIES,
         checkers: &[OneProcess],
         budget: 50,
-        first_seed: 5,
     }
 }
 

@@ -15,7 +15,7 @@ use super::super::report::Report;
 use super::super::run_checked;
 use super::catalog::{Entry, all, entry};
 use super::profiles::Profile;
-use super::{PlantMode, Planted};
+use super::{PlantMode, Planted, known_seeds};
 
 /// The number of starting seeds in a full run.
 const STARTS: u64 = 10;
@@ -71,7 +71,11 @@ pub(super) fn hunt(bug: Planted) {
     // In either mode, first check that the profile alone causes no violation.
     if std::env::var_os("STARLING_BANK").is_none_or(|value| value != "full") {
         assert_clean(entry, START_DISTANCE);
-        search(entry, entry.first_seed);
+        let first = known_seeds::get(bug);
+        let find = search(entry, first);
+        if std::env::var_os("STARLING_BLESS").is_some() {
+            known_seeds::set(bug, first + find.seeds - 1);
+        }
         return;
     }
     (1..=STARTS).for_each(|seed| assert_clean(entry, seed));

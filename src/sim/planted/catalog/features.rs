@@ -15,7 +15,6 @@ entries! {
         profile: profiles::LISTINGS,
         checkers: &[ListedKeys],
         budget: 50,
-        first_seed: 0,
     }
     ListingBehindAPage {
         name: "a listing continues past the end of a replica's page, although that replica has more keys",
@@ -23,7 +22,6 @@ entries! {
         profile: profiles::SHORT_LISTINGS,
         checkers: &[ListedKeys],
         budget: 50,
-        first_seed: 0,
     }
     IndexNotReplayed {
         name: "log replay does not update the key index",
@@ -31,7 +29,6 @@ entries! {
         profile: profiles::LISTINGS_AFTER_CRASHES,
         checkers: &[ListedKeys],
         budget: 200,
-        first_seed: 0,
     }
     ExpiriesNotMerged {
         name: "a merge keeps a value but drops its expiry time",
@@ -39,7 +36,6 @@ entries! {
         profile: profiles::EXPIRATIONS,
         checkers: &[Expiry],
         budget: 50,
-        first_seed: 0,
     }
     CollectedBeforeExpiry {
         name: "a value with a TTL is garbage-collected before it expires",
@@ -47,7 +43,6 @@ entries! {
         profile: profiles::EXPIRATIONS,
         checkers: &[Expiry],
         budget: 100,
-        first_seed: 0,
     }
     IncrementsForgotten {
         name: "a restarted node treats a retried increment as a new one",
@@ -55,7 +50,6 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 200,
-        first_seed: 114,
     }
     IncrementsAskedTwice {
         name: "an increment is forwarded to a second replica while the first may still execute it",
@@ -63,7 +57,6 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 200,
-        first_seed: 215,
     }
     OnePartialSumForAll {
         name: "a replica adds to another replica's partial sum",
@@ -71,7 +64,6 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 100,
-        first_seed: 35,
     }
     IncrementsToTheDead {
         name: "a replica acknowledges increments of a deleted counter",
@@ -79,7 +71,6 @@ entries! {
         profile: profiles::INCREMENTS_TO_LATE_REPLICAS,
         checkers: &[Counters],
         budget: 400,
-        first_seed: 525,
     }
     ConditionalWritesRepeated {
         name: "a retried conditional write has its condition evaluated again",
@@ -87,7 +78,6 @@ entries! {
         profile: profiles::REGISTERS,
         checkers: &[Registers],
         budget: 200,
-        first_seed: 0,
     }
     VotesAgainstPromises {
         name: "votes for a ballot count although the replicas have promised a higher one",
@@ -95,7 +85,6 @@ entries! {
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
         budget: 200,
-        first_seed: 0,
     }
     UnsettledStatesShown {
         name: "a read returns a register state that has not been chosen",
@@ -103,7 +92,6 @@ entries! {
         profile: profiles::REGISTERS,
         checkers: &[Registers],
         budget: 200,
-        first_seed: 182,
     }
     BallotsBeginAnew {
         name: "a register's ballots start over after tombstone GC",
@@ -111,7 +99,6 @@ entries! {
         profile: profiles::COLLECTED_REGISTERS,
         checkers: &[Registers],
         budget: 400,
-        first_seed: 0,
     }
     PlainWritesOfRegisters {
         name: "replicas acknowledge plain writes after they have promised a ballot",
@@ -119,7 +106,6 @@ entries! {
         profile: profiles::YOUNG_REGISTERS,
         checkers: &[Registers],
         budget: 400,
-        first_seed: 0,
     }
     RefusedByOlderStates {
         name: "a conditional write is rejected based on a state that another node has already changed",
@@ -127,7 +113,6 @@ entries! {
         profile: profiles::REGISTERS_WITH_LATE_VOTES,
         checkers: &[Registers],
         budget: 400,
-        first_seed: 497,
     }
     ContextOfLaterStates {
         name: "a retried conditional write returns the context of later writes",
@@ -135,7 +120,6 @@ entries! {
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
         budget: 1_000,
-        first_seed: 1281,
     }
     RegistersBeginWithoutMarks {
         name: "a new register forgets the key's earlier plain writes, so their retries are applied again",
@@ -143,7 +127,6 @@ entries! {
         profile: profiles::REGISTERS_WITH_RETRIES,
         checkers: &[Registers],
         budget: 400,
-        first_seed: 144,
     }
     WatchComparesWithPresent {
         name: "a watch compares changes with the replicas' current records, not those at its cursor",
@@ -151,7 +134,6 @@ entries! {
         profile: profiles::WATCHES,
         checkers: &[Watches],
         budget: 20,
-        first_seed: 0,
     }
     WatchIgnoresGaps {
         name: "a watch ignores gaps in the replicas' change histories",
@@ -159,7 +141,6 @@ entries! {
         profile: profiles::SHORT_HISTORIES,
         checkers: &[Watches],
         budget: 50,
-        first_seed: 1,
     }
     WatchDeliversUnordered {
         name: "a watch delivers every state whose context has an unseen write",
@@ -167,7 +148,6 @@ entries! {
         profile: profiles::WATCHED_CONFLICTS,
         checkers: &[Watches],
         budget: 100,
-        first_seed: 27,
     }
     WatchShowsProposals {
         name: "a watch reports register states that only a minority has accepted",
@@ -175,7 +155,6 @@ entries! {
         profile: profiles::WATCHED_REGISTERS,
         checkers: &[Watches],
         budget: 100,
-        first_seed: 0,
     }
     ExpiredKeysListed {
         name: "a listing includes expired keys",
@@ -183,7 +162,6 @@ entries! {
         profile: profiles::LISTED_FEATURES,
         checkers: &[ListedKeys],
         budget: 20,
-        first_seed: 0,
     }
     CountersUnlisted {
         name: "a listing omits counters",
@@ -191,7 +169,6 @@ entries! {
         profile: profiles::LISTED_FEATURES,
         checkers: &[ListedKeys],
         budget: 20,
-        first_seed: 0,
     }
     DeletedRegistersListed {
         name: "a listing includes deleted registers",
@@ -199,7 +176,6 @@ entries! {
         profile: profiles::LISTED_FEATURES,
         checkers: &[ListedKeys],
         budget: 20,
-        first_seed: 0,
     }
     WatchIgnoresExpiry {
         name: "a watch sets no expiry timers",
@@ -207,7 +183,6 @@ entries! {
         profile: profiles::WATCHED_EXPIRATIONS,
         checkers: &[Watches],
         budget: 20,
-        first_seed: 0,
     }
     AnyRecordIsEqual {
         name: "a replica confirms the coordinator's record without comparing hashes",
@@ -215,7 +190,6 @@ entries! {
         profile: profiles::CONFLICTS,
         checkers: &[RegularReads],
         budget: 50,
-        first_seed: 1,
     }
     InsertAsksOneReplica {
         name: "a bulk insert treats a key as new although only the coordinator is missing it",
@@ -223,7 +197,6 @@ entries! {
         profile: profiles::INSERTS,
         checkers: &[Inserts],
         budget: 50,
-        first_seed: 0,
     }
     InsertCountsRefusals {
         name: "a replica's reply to a bulk insert also acknowledges the records that it rejected",
@@ -231,7 +204,6 @@ entries! {
         profile: profiles::INSERTS_ON_FULL_DISKS,
         checkers: &[HonestAnswers],
         budget: 50,
-        first_seed: 0,
     }
     DirectRepliesNotCompared {
         name: "a client does not compare the hashes in a direct read",
@@ -239,7 +211,6 @@ entries! {
         profile: profiles::DIRECT_READS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 20,
-        first_seed: 0,
     }
     UnreadableReadDirectly {
         name: "a replica that is not readable serves a direct read",
@@ -247,7 +218,6 @@ entries! {
         profile: profiles::DIRECT_READS_OF_LOST_DISKS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 200,
-        first_seed: 9,
     }
     StrangersReadDirectly {
         name: "a node serves a direct read for a slot that it is not a replica of",
@@ -255,7 +225,6 @@ entries! {
         profile: profiles::DIRECT_READS,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 20,
-        first_seed: 0,
     }
     JointSlotsReadDirectly {
         name: "in the joint stage, a direct read uses only the old replicas",
@@ -263,6 +232,5 @@ entries! {
         profile: profiles::DIRECT_READS_IN_RING_CHANGES,
         checkers: &[RegularReads, NoLostWrite, DurableReads],
         budget: 100,
-        first_seed: 10,
     }
 }

@@ -12,7 +12,6 @@ entries! {
         profile: profiles::INCREMENTS,
         checkers: &[Counters],
         budget: 100,
-        first_seed: 16,
     }
     CollectedWithExpiredSibling {
         name: "tombstone GC removes a permanent value together with its expired sibling",
@@ -20,7 +19,6 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 50,
-        first_seed: 0,
     }
     ExpiryInherited {
         name: "a put without a TTL inherits the expiry of its sibling",
@@ -28,7 +26,6 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 50,
-        first_seed: 0,
     }
     SumsExpireWithNumbers {
         name: "increments expire with the number that they were added to",
@@ -36,7 +33,6 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 50,
-        first_seed: 6,
     }
     RegistersBeginWithoutExpiries {
         name: "a plain value loses its expiry when its key becomes a register",
@@ -44,7 +40,6 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 200,
-        first_seed: 2,
     }
     VersionIgnoresSiblings {
         name: "a CAS on a version replaces concurrent values that its client has not read",
@@ -52,7 +47,6 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 200,
-        first_seed: 40,
     }
     SumsKeepTheirVersions {
         name: "a CAS on a version overwrites a concurrent increment",
@@ -60,7 +54,6 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 400,
-        first_seed: 97,
     }
     NegativeCountersUnlisted {
         name: "the key index treats a counter with a negative partial sum as deleted",
@@ -68,6 +61,5 @@ entries! {
         profile: profiles::SHARED_KEYS,
         checkers: &[SharedKeys],
         budget: 50,
-        first_seed: 0,
     }
 }
