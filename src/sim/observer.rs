@@ -320,6 +320,7 @@ impl Observer {
     ) {
         match message {
             PeerMessage::Fetch { request, key, .. } => self.hosts[host].reads.fetches(*request, key),
+            PeerMessage::Replicate { request, key, .. } => self.hosts[host].reads.replicates(*request, key),
             PeerMessage::Forward { request, ask: Request::Write(write), .. } => {
                 if let Some(evidence) = self.hosts[host].expected_writes.forwarded(*request, write.operation)
                 {

@@ -54,6 +54,8 @@ struct ActiveRead {
     since: Moment,
     ticket: Option<Ticket>,
     request: Option<RequestId>,
+    /// The request ids under which the read may have restarted its write-back.
+    write_backs: Vec<RequestId>,
     /// The first record that the local disk returned.
     own_record: Option<Record>,
     /// Whether the read cannot be checked, e.g. because it may have used a request id that the observer could
@@ -83,6 +85,7 @@ impl Reads {
             since,
             ticket: None,
             request: None,
+            write_backs: Vec::new(),
             own_record: None,
             is_unclear: false,
             replies: Replies::new(needed),
@@ -146,9 +149,21 @@ impl Reads {
         }
     }
 
+    /// The node sends a record to another replica.
+    pub(super) fn replicates(&mut self, request: RequestId, key: &Bytes) {
+        if self.may_restart {
+            let these = self.active.iter_mut().filter(|active| active.key == *key);
+            these
+                .filter(|active| active.request != Some(request))
+                .for_each(|active| active.write_backs.push(request));
+        }
+    }
+
     /// The node sends a fetch to another replica.
     pub(super) fn fetches(&mut self, request: RequestId, key: &Bytes) {
         self.skip_if_restarted(key);
+        // A restarted write-back can make the read start over, and discard the replies that it had.
+        self.active.iter_mut().for_each(|active| active.is_unclear |= active.write_backs.contains(&request));
         let is_new = self.numbers.insert(request);
         if let Some(new_read) = &mut self.beginning {
             new_read.request = Some(request);

@@ -330,6 +330,31 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
 }
 
 #[test]
+fn restarted_write_back_is_checked_unless_it_reads_again() {
+    for (reads_again, reported) in [(false, vec![Invariant::ExactSiblings]), (true, Vec::new())] {
+        let (mut scene, digest) = (Scene::new(), starling_core::ring::view::SlotDigest(0));
+        let (session, replica) = (SessionId(1), NodeId(2));
+        let request = Request::Read(Read { key: KEY, r: Level::One, atomic: true });
+        scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request });
+        let fetch = |request| PeerMessage::Fetch { request, digest, key: KEY, known: None };
+        scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(5)), None);
+        scene.happens(0, Input::Deadline);
+        let reads = &mut scene.observer.hosts[0].reads;
+        reads.may_restart();
+        reads.replicates(RequestId(6), &KEY);
+        scene.happens(0, Input::Deadline);
+        if reads_again {
+            scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(6)), None);
+        }
+        // No reply to the first request has arrived.
+        let answer =
+            Answer::Read(ReadAnswer { available: true, replies: vec![replica], ..ReadAnswer::default() });
+        scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &answer, None);
+        assert_eq!(scene.reported(), reported);
+    }
+}
+
+#[test]
 fn read_is_still_checked_after_its_duplicate_was_refused() {
     let (mut scene, digest) = (Scene::new(), starling_core::ring::view::SlotDigest(0));
     let (from, request) = (NodeId(2), RequestId(9));
