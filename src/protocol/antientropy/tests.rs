@@ -288,7 +288,9 @@ impl World {
     }
 
     fn carry_out(&mut self, from: usize, effects: Vec<Effect>) {
-        for effect in effects {
+        // Depth first, with an explicit stack: a chain of disk requests can be thousands long.
+        let mut pending = Vec::from_iter(effects.into_iter().rev());
+        while let Some(effect) = pending.pop() {
             match effect {
                 Effect::Send { to, message } => self.send(from, to, message),
                 Effect::Rebuilt { fenced, rebuilt } => {
@@ -316,7 +318,7 @@ impl World {
                     };
                     let mut effects = Vec::new();
                     host.antientropy.on_merged(self.now, token, applied, &mut effects);
-                    self.carry_out(from, effects);
+                    pending.extend(effects.into_iter().rev());
                 }
                 Effect::Disk { token, mut request } => {
                     let host = &mut self.hosts[from];
@@ -334,7 +336,7 @@ impl World {
                     };
                     let mut effects = Vec::new();
                     host.antientropy.on_disk(self.now, token, reply, &mut effects);
-                    self.carry_out(from, effects);
+                    pending.extend(effects.into_iter().rev());
                 }
             }
         }
