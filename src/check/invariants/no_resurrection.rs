@@ -9,7 +9,7 @@
 //! earlier attempt, and that ID may so far be on only one replica.
 //!
 //! After a ring change, a write below a majority may still be on a former replica. In runs with ring changes, only
-//! the last read must reflect such a write.
+//! the final read and later ones must reflect such a write.
 //!
 //! Deduplication has two documented limits, and the checker allows for both:
 //!
@@ -43,12 +43,11 @@ pub fn check(history: &History) -> Vec<Violation> {
                 .as_answered()
                 .filter(|(r, _)| r.of(history.replicas) == history.replicas)
         };
-        let last = operations.iter().rev().find(|index| read_of_all(**index).is_some());
+        let is_final = |index: usize| history.final_reads.get(key).is_some_and(|reads| index >= reads.read);
         let back = operations.iter().find_map(|&index| {
             let read = &history.operations[index];
             let (_, seen) = read_of_all(index)?;
-            let dead =
-                if history.replicas_change && last != Some(&index) { &dead_at_majority } else { &dead };
+            let dead = if history.replicas_change && !is_final(index) { &dead_at_majority } else { &dead };
             let visible: BTreeSet<WriteId> = seen.ids();
             let mut back = visible.iter().filter_map(|id| dead.get(id).map(|by| (*id, *by)));
             back.find(|(id, (since, _))| *since < read.invoked && writes.is_remembered(*id, read.ended))
@@ -122,11 +121,13 @@ mod tests {
     }
 
     #[test]
-    fn after_a_ring_change_only_the_last_read_must_reflect_a_write_below_a_majority() {
+    fn after_a_ring_change_only_the_final_read_must_reflect_a_write_below_a_majority() {
         for (w, last, violations) in [(Level::One, 2, 0), (Level::One, 1, 1), (Level::Majority, 2, 1)] {
             let mut builder = HistoryBuilder::new(3);
             builder.history.replicas_change = true;
             builder.put(1, &[], 0..10).put_of(w, 2, &[1], 20..30).read_of(Level::All, &[1], 40..50);
+            // The history before a lost disk is also checked on its own, and has no final read.
+            assert_eq!(check(&builder.history).len(), usize::from(w == Level::Majority), "{w:?}");
             builder.final_reads(&[last]);
             assert_eq!(check(&builder.history).len(), violations, "{w:?} {last}");
         }
