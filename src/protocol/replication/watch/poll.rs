@@ -197,7 +197,11 @@ impl Poll {
                 {
                     self.collected.insert(key.clone());
                 }
-                self.keys.entry(key).or_default().logged.extend(record.map(|record| (*member, record)));
+                let slot = Slot::of_key(&key);
+                let replicas = [self.view.ring().replicas_of(slot), self.view.next_replicas(slot)];
+                let versions = self.keys.entry(key).or_default();
+                versions.is_logged_elsewhere |= !replicas.iter().any(|replicas| replicas.contains(member));
+                versions.logged.extend(record.map(|record| (*member, record)));
             }
         }
         self.prepare_snapshots();

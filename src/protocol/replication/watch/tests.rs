@@ -53,6 +53,7 @@ fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
     let versions = KeyVersions {
         before: replicas.into_iter().zip(before.iter().copied().cloned()).collect(),
         logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
+        is_logged_elsewhere: false,
     };
     let report = versions.report(&replicas, |_| false, WallTime(0));
     let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());

@@ -19,6 +19,8 @@ pub(super) struct KeyVersions {
     pub(super) logged: Vec<(NodeId, Record)>,
     /// Each replica's record at the cursor.
     pub(super) before: BTreeMap<NodeId, Record>,
+    /// Whether a member has logged the key that neither is a replica nor is becoming one.
+    pub(super) is_logged_elsewhere: bool,
 }
 
 /// A page's entry for one key.
@@ -55,10 +57,12 @@ impl KeyVersions {
             None => held_before(&|held| covers(held, record)) < majority,
             // A register state may be news even if a majority held it at the cursor. The poll that read it
             // from their logs might not have seen a majority of votes for it, in which case that poll did not
-            // report it.
+            // report it. Even all replicas are no proof if the other votes were those of former replicas
+            // (`watch_after_fewer_replicas`).
             ballot => {
                 held_before(&|held| held.accepted() > ballot) < majority
-                    && held_before(&|held| covers(held, record)) < replicas.len()
+                    && (self.is_logged_elsewhere
+                        || held_before(&|held| covers(held, record)) < replicas.len())
             }
         };
         // Records logged by hint holders or former replicas may predate a tombstone that the replicas have
