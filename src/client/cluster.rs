@@ -267,6 +267,13 @@ impl Cluster {
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
     }
 
+    /// Whether this client has no reason to doubt that it can reach `node`.
+    pub(super) fn may_reach(&self, node: NodeId) -> bool {
+        let (state, now) = (self.state(), self.now());
+        let is_stalled = |connection: &Connection| connection.load(RequestKind::Other, now).is_stalled;
+        state.reachability(node, now) == Reachability::Good && !state.connection(node).is_some_and(is_stalled)
+    }
+
     /// When an attempt that was sent to `node` at `sent` should be repeated on another node, unless the node
     /// makes progress before then.
     pub(super) fn check_progress(

@@ -505,6 +505,17 @@ impl Client {
         self.cluster.view().replicas_of(key.as_ref()).to_vec()
     }
 
+    /// Whether so many of a key's replicas have been down for a while that the others are no majority. Sends no
+    /// request, so the answer may be outdated.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_quorum_down(&self, key: &[u8]) -> bool {
+        let view = self.cluster.view();
+        let replicas = view.replicas_of(key);
+        let is_down = |node: &&NodeId| view.is_declared_down(**node) && !self.cluster.may_reach(**node);
+        replicas.iter().filter(is_down).count() >= replicas.len().div_ceil(2).max(1)
+    }
+
     /// Returns a node's name, if the node is in the cached topology.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<Name> {

@@ -78,6 +78,11 @@ impl ClusterView {
         self.member(node).map_or(&[], |member| &member.entry.addresses)
     }
 
+    /// Whether `node` has shut down, or has been silent for long enough that gossip has given up on it.
+    pub(crate) fn is_declared_down(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(|member| matches!(member.health, Health::Down | Health::Stopped))
+    }
+
     /// Whether the topology reports `node` as reachable. If the node that sent the topology cannot reach most
     /// members, we assume that the sender itself is isolated, and treat every node except the sender as
     /// reachable.

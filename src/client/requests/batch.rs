@@ -12,6 +12,7 @@ use std::time::Duration;
 use starling_core::time::Moment;
 use starling_core::wire::frame::LARGE_BYTES;
 
+use crate::Client;
 use crate::cluster::{Cluster, lock};
 
 /// The number of requests that a batch starts with. Each result allows one more.
@@ -40,6 +41,19 @@ impl ResponseSizes {
         let (bytes, at) = *lock(&self.0);
         if now.since(at) < REMEMBERED_FOR { bytes } else { 0 }
     }
+}
+
+impl Client {
+    /// How many requests a [batch](Client::batch) would have in flight now. For callers that schedule their own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn concurrent_requests_max(&self) -> usize {
+        in_flight_max(self.cluster.response_sizes.largest(self.cluster.now()))
+    }
+}
+
+fn in_flight_max(response_bytes: usize) -> usize {
+    (IN_FLIGHT_BYTES_MAX / response_bytes.max(1)).clamp(1, IN_FLIGHT_MAX)
 }
 
 struct Batch<I, R: IntoFuture> {
@@ -72,7 +86,7 @@ async fn run_expecting<R: IntoFuture>(
 impl<I: Iterator<Item = R>, R: IntoFuture> Batch<I, R> {
     /// Starts new requests and polls the running ones. Ready once all have finished.
     fn poll(&mut self, response_bytes: usize, context: &mut Context<'_>) -> Poll<()> {
-        let most = (IN_FLIGHT_BYTES_MAX / response_bytes.max(1)).clamp(1, IN_FLIGHT_MAX);
+        let most = in_flight_max(response_bytes);
         loop {
             let finished = self.results.len() - self.in_flight.len();
             while self.in_flight.len() < most.min(IN_FLIGHT_INITIAL + finished)
