@@ -8,6 +8,9 @@ use starling_client::{Code, Problem, ReadError, WriteError};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
+/// The code of a temporary failure without effect. Redis has no such code, so no client retries it by itself.
+const NOT_APPLIED: &str = "NOTAPPLIED";
+
 /// The text of an error reply, starting with its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error(pub(crate) Cow<'static, str>);
@@ -15,10 +18,12 @@ pub(crate) struct Error(pub(crate) Cow<'static, str>);
 impl Error {
     pub(crate) const SYNTAX: Error = Error::fixed("ERR syntax error");
     pub(crate) const NOT_AN_INTEGER: Error = Error::fixed("ERR value is not an integer or out of range");
+    pub(crate) const NOT_A_FLOAT: Error = Error::fixed("ERR value is not a valid float");
     pub(crate) const OVERFLOW: Error = Error::fixed("ERR increment or decrement would overflow");
     pub(crate) const WRONG_TYPE: Error =
         Error::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
-    pub(crate) const VALUE_TOO_LARGE: Error = Error::fixed("ERR the value would exceed the limit of 1 MiB");
+    pub(crate) const VALUE_TOO_LARGE: Error =
+        Error::fixed("ERR the value would exceed the cluster's size limit");
     pub(crate) const REPLY_TOO_LARGE: Error =
         Error::fixed("ERR the command was executed, but its reply exceeds the limit of 64 MiB");
 
@@ -50,6 +55,19 @@ impl Error {
         Error::new("UNKNOWN", format!("some of the keys may have changed. One key failed with: {}", self.0))
     }
 
+    /// If the failure is temporary and had no effect, the same error with a code that makes clients retry.
+    pub(crate) fn as_try_again(&self) -> Option<Error> {
+        Some(Error::new("TRYAGAIN", self.0.strip_prefix(NOT_APPLIED)?.strip_prefix(' ')?))
+    }
+
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(self.code(), NOT_APPLIED | "UNKNOWN")
+    }
+
+    pub(crate) fn code(&self) -> &str {
+        self.0.split(' ').next().unwrap_or_default()
+    }
+
     /// A request that had no effect.
     fn not_applied(problem: &Problem, message: impl Display) -> Error {
         let code = match problem.code {
@@ -60,8 +78,9 @@ impl Error {
             | Code::RingChanged
             | Code::RecordLost
             | Code::OperationExpired
-            | Code::Connection => "TRYAGAIN",
+            | Code::Connection => NOT_APPLIED,
             Code::Forbidden => "NOPERM",
+            Code::ValueTooLarge => return Error::VALUE_TOO_LARGE,
             _ => "ERR",
         };
         Error::new(code, message)
@@ -99,8 +118,9 @@ mod tests {
     fn only_a_write_without_effect_invites_a_retry() {
         let problem = Problem::new(Code::Timeout, "too slow");
         let not_applied = Error::from(WriteError::NotApplied { problem: problem.clone() });
-        assert!(not_applied.0.starts_with("TRYAGAIN "));
-        assert!(not_applied.partial().0.starts_with("UNKNOWN "));
+        assert!(not_applied.0.starts_with("NOTAPPLIED "));
+        assert!(not_applied.as_try_again().unwrap().0.starts_with("TRYAGAIN "));
+        assert_eq!(not_applied.partial().as_try_again(), None);
         let unknown = UnknownOutcome { problem, dot: None, acks: Vec::new(), attempts: 1 };
         assert!(Error::from(WriteError::Unknown(Box::new(unknown))).0.starts_with("UNKNOWN "));
     }

@@ -26,7 +26,7 @@ pub(crate) fn is_write(
         Kind::Control(control) => is_in_transaction && matches!(control, Control::Exec),
         _ if is_in_transaction => false,
         // Clients try `EVALSHA` before they load a script, and that attempt must not use up a fault.
-        Kind::Script { by_digest } => !by_digest || scripts.get(&request.arguments[0]).is_ok(),
+        Kind::Script(form) => !form.by_digest || scripts.get(&request.arguments[0]).is_ok(),
         _ => command.writes(),
     }
 }

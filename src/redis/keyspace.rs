@@ -1,9 +1,11 @@
 //! Commands that list keys or move a value between keys. They take several requests and are not atomic.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
-use crate::commands::arguments::{flush_mode, integer, keyword};
+use crate::commands::arguments::{ScanOptions, cursor, flush_mode};
 use crate::commands::{Action, KeyspaceCommand};
 use crate::error::{Error, Result};
 use crate::executor::{self, ReplyBudget, Step};
@@ -17,16 +19,19 @@ const PAGE_KEYS: usize = 1_000;
 const SCAN_COUNT_DEFAULT: usize = 100;
 
 pub(crate) async fn run(session: &Session, command: KeyspaceCommand, arguments: &[Bytes]) -> Result<Reply> {
-    let listing =
-        Listing { session, database: Some(session.database), glob: Glob::any(), from: Some(Bytes::new()) };
+    let listing = Listing::new(session, Some(session.database));
     match command {
         KeyspaceCommand::Scan => scan(listing, arguments).await,
         KeyspaceCommand::Keys => keys(Listing { glob: Glob::new(arguments[0].clone())?, ..listing }).await,
-        KeyspaceCommand::DbSize => count(listing).await,
+        KeyspaceCommand::DbSize => Ok(count(listing).await?.values().sum::<usize>().into()),
         KeyspaceCommand::FlushDb => flush(listing, arguments).await,
         KeyspaceCommand::FlushAll => flush(Listing { database: None, ..listing }, arguments).await,
         KeyspaceCommand::Rename => rename(session, &arguments[0], &arguments[1]).await,
     }
+}
+
+pub(crate) async fn count_by_database(session: &Session) -> Result<BTreeMap<u8, usize>> {
+    count(Listing::new(session, None)).await
 }
 
 /// Pages through the keys that a connection may see.
@@ -41,10 +46,15 @@ struct Listing<'a> {
 
 struct Listed {
     key: Bytes,
+    database: u8,
     name: Bytes,
 }
 
 impl Listing<'_> {
+    fn new(session: &Session, database: Option<u8>) -> Listing<'_> {
+        Listing { session, database, glob: Glob::any(), from: Some(Bytes::new()) }
+    }
+
     /// The key prefixes to list, in order: the intersection of the pattern's prefix with the token's.
     fn prefixes(&self) -> Result<Vec<Bytes>> {
         let wanted = self.session.gateway.namespace.prefixed(&self.glob.literal_prefix());
@@ -69,7 +79,7 @@ impl Listing<'_> {
         let matches = page.keys.into_iter().filter_map(|key| {
             let (database, name) = gateway.namespace.name(&key)?;
             let is_match = self.database.is_none_or(|wanted| wanted == database) && self.glob.matches(&name);
-            is_match.then_some(Listed { key, name })
+            is_match.then_some(Listed { key, database, name })
         });
         Ok(Some(matches.collect()))
     }
@@ -78,7 +88,7 @@ impl Listing<'_> {
     async fn apply(&self, page: &[Listed], action: Action) -> Result<Vec<Reply>> {
         let steps =
             page.iter().map(|listed| (listed.key.clone(), vec![Step::Command(action, Vec::new())])).collect();
-        let results = executor::run_each(&self.session.gateway.client, steps, &ReplyBudget::default()).await;
+        let results = executor::run_each(&self.session.gateway, steps, &ReplyBudget::default()).await;
         results.into_iter().flatten().collect()
     }
 }
@@ -87,20 +97,12 @@ async fn scan(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     const UNKNOWN_CURSOR: Error =
         Error::fixed("ERR invalid cursor: it has expired or is from another gateway; start again from 0");
     let cursors = &listing.session.gateway.cursors;
-    match str::from_utf8(&arguments[0]).map(str::parse) {
-        Ok(Ok(0)) => {}
-        Ok(Ok(cursor)) => listing.from = Some(cursors.resolve(cursor).ok_or(UNKNOWN_CURSOR)?),
-        _ => return Err(Error::generic("invalid cursor")),
+    if let cursor @ 1.. = cursor(&arguments[0])? {
+        listing.from = Some(cursors.resolve(cursor).ok_or(UNKNOWN_CURSOR)?);
     }
-    let (mut count, mut wanted_type) = (SCAN_COUNT_DEFAULT, None);
-    for option in arguments[1..].chunks(2) {
-        match (&*keyword(&option[0]), option.get(1)) {
-            ("MATCH", Some(pattern)) => listing.glob = Glob::new(pattern.clone())?,
-            ("COUNT", Some(number)) if let number @ 1.. = integer(number)? => count = number as usize,
-            ("TYPE", Some(name)) => wanted_type = Some(Reply::text(keyword(name).to_lowercase())),
-            _ => return Err(Error::SYNTAX),
-        }
-    }
+    let ScanOptions { glob, count, type_name } = ScanOptions::parse(&arguments[1..])?;
+    let (count, wanted_type) = (count.unwrap_or(SCAN_COUNT_DEFAULT), type_name.map(Reply::text));
+    listing.glob = glob;
     let mut page = listing.next_page(count.min(PAGE_KEYS)).await?.unwrap_or_default();
     if wanted_type.is_some() {
         let read_type = Action::Read(|entry, _| value::type_name(entry).map(Reply::text));
@@ -121,12 +123,12 @@ async fn keys(mut listing: Listing<'_>) -> Result<Reply> {
     Ok(Reply::Array(names))
 }
 
-async fn count(mut listing: Listing<'_>) -> Result<Reply> {
-    let mut count = 0;
+async fn count(mut listing: Listing<'_>) -> Result<BTreeMap<u8, usize>> {
+    let mut counts = BTreeMap::new();
     while let Some(page) = listing.next_page(PAGE_KEYS).await? {
-        count += page.len();
+        page.iter().for_each(|listed| *counts.entry(listed.database).or_default() += 1);
     }
-    Ok(count.into())
+    Ok(counts)
 }
 
 async fn flush(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
@@ -147,7 +149,8 @@ fn delete_unless_lease(entry: &mut AtomicEntry, _: &[Bytes]) -> Result<Reply> {
 
 /// Copies first and deletes second, so that a failure in between leaves two copies rather than none.
 async fn rename(session: &Session, from: &Bytes, to: &Bytes) -> Result<Reply> {
-    let [source, target] = [from, to].map(|name| session.gateway.client.atomic(session.key(name)));
+    let [source, target] =
+        [from, to].map(|name| executor::atomic(&session.gateway.client, &session.key(name)));
     let original = source.get().await?;
     let value = original.value().cloned().ok_or(Error::fixed("ERR no such key"))?;
     if from == to {

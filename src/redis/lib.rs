@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! listener ─▶ connection ─▶ dispatch ─┬─▶ plan ─▶ executor ─▶ client.atomic(key)
-//!               (resp)   (transaction)│           (commands, script)
+//!       (resp, pipeline) (transaction)│           (commands, script)
 //!                                     └─▶ keyspace ─────────▶ client.list(prefix)
 //! ```
 //!
@@ -13,7 +13,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod access;
-mod buffered;
+mod application;
 mod commands;
 mod connection;
 mod cursors;
@@ -22,20 +22,22 @@ mod error;
 mod executor;
 mod faults;
 mod glob;
+mod key_counts;
 mod keyspace;
 mod limits;
 mod listener;
+mod metrics;
 mod namespace;
 mod plan;
 mod resp;
 mod script;
 mod session;
-mod stream;
 mod transaction;
 mod value;
+mod value_limit;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Once};
 use std::time::Instant;
 
 use async_executor::Executor;
@@ -45,11 +47,14 @@ use starling_transport::admission::Admission;
 pub use starling_transport::listener::{Address, Listener};
 
 pub use self::access::{Access, Authenticator};
+use self::application::Applications;
+pub use self::connection::Pipelines;
 use self::cursors::Cursors;
 pub use self::faults::FaultInjector;
 pub use self::listener::Port;
+use self::metrics::Metrics;
 use self::namespace::Namespace;
-use self::script::ScriptCache;
+use self::value_limit::ValueLimit;
 
 /// A gateway's settings.
 pub struct Options {
@@ -58,17 +63,24 @@ pub struct Options {
     /// If this is `None`, clients may read and write without `AUTH`.
     pub authenticator: Option<Authenticator>,
     pub connections_max: usize,
+    pub pipelines: Pipelines,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { prefix: Bytes::new(), authenticator: None, connections_max: limits::CONNECTIONS_DEFAULT }
+        Options {
+            prefix: Bytes::new(),
+            authenticator: None,
+            connections_max: limits::CONNECTIONS_DEFAULT,
+            pipelines: Pipelines::default(),
+        }
     }
 }
 
 /// The state that all connections share. None of it needs to survive a restart.
 struct Gateway {
     client: Client,
+    value_limit: ValueLimit,
     namespace: Namespace,
     authenticator: Option<Authenticator>,
     /// Runs the connections. `None` selects async-std's global executor.
@@ -76,12 +88,14 @@ struct Gateway {
     /// Only the lab's gateway has one.
     faults: Option<Box<dyn FaultInjector>>,
     admission: Admission,
-    next_id: AtomicI64,
-    connections: AtomicUsize,
     connections_max: usize,
+    pipelines: Pipelines,
+    backlog_warning: Once,
+    metrics: Metrics,
     input_bytes: Arc<AtomicUsize>,
+    read_ahead_bytes: Arc<AtomicUsize>,
     unsent_bytes: Arc<AtomicUsize>,
-    scripts: ScriptCache,
+    applications: Applications,
     cursors: Cursors,
     started: Instant,
 }
@@ -90,19 +104,29 @@ impl Gateway {
     fn new(client: Client, options: Options, executor: Option<Arc<Executor<'static>>>) -> Gateway {
         Gateway {
             client,
+            value_limit: ValueLimit::new(),
             namespace: Namespace::new(options.prefix),
             authenticator: options.authenticator,
             executor,
             faults: None,
             admission: Admission::default(),
-            next_id: AtomicI64::new(1),
-            connections: AtomicUsize::new(0),
             connections_max: options.connections_max,
+            pipelines: options.pipelines,
+            backlog_warning: Once::new(),
+            metrics: Metrics::new(),
             input_bytes: Arc::default(),
+            read_ahead_bytes: Arc::default(),
             unsent_bytes: Arc::default(),
-            scripts: ScriptCache::default(),
+            applications: Applications::default(),
             cursors: Cursors::new(),
             started: Instant::now(),
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        match &self.executor {
+            Some(executor) => executor.spawn(task).detach(),
+            None => drop(async_std::task::spawn(task)),
         }
     }
 }

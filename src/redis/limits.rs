@@ -10,21 +10,26 @@ pub(crate) const ELEMENT_BYTES: usize = 32;
 /// One command, or all commands queued by `MULTI`.
 pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
 pub(crate) const UNAUTHENTICATED_REQUEST_BYTES_MAX: usize = 16 << 10;
-/// The incomplete requests, queued commands and client names of all connections.
+/// The current requests, queued commands and client names of all connections. Requests that were read ahead have
+/// a separate total with the same limit.
 pub(crate) const TOTAL_INPUT_BYTES_MAX: usize = 256 << 20;
 /// A connection may hold this much input even while the total is over its limit.
 pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 64 << 10;
 /// An inline command, or a length header.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const QUEUED_COMMANDS_MAX: usize = 10_000;
-/// How many pipelined commands are parsed ahead, and so how many can share one update.
-pub(crate) const PIPELINE_WINDOW: usize = 32;
-/// How long the commands that share one update may compute. Checked between commands.
+/// A connection reads no further requests while this many are unanswered, or its unfinished ones have this size.
+pub(crate) const PIPELINE_COMMANDS_MAX: usize = 1_024;
+pub(crate) const PIPELINE_BYTES_MAX: usize = 4 << 20;
+/// Pipelined commands on one key share a request until they reach one of these limits.
+pub(crate) const BATCH_COMMANDS_MAX: usize = 128;
+pub(crate) const BATCH_REPLY_BYTES_MAX: usize = 2 << 20;
+pub(crate) const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
+/// How long a transaction's commands on one key may compute. Checked between commands.
 pub(crate) const UPDATE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A stored value; the nodes' default limit. The gateway checks it first, so that an oversized value fails
-/// only its own command and not the others in the same update.
-pub(crate) const VALUE_BYTES_MAX: usize = 1 << 20;
+/// The highest value limit that a cluster can have.
+pub(crate) const VALUE_BYTES_MAX: usize = 1_792 << 10;
 
 pub(crate) const REPLY_BYTES_MAX: usize = 64 << 20;
 /// A connection runs no further commands while it has this much unsent output.
@@ -39,6 +44,7 @@ pub(crate) const CURSORS_MAX: usize = 10_000;
 pub(crate) const GLOB_BYTES_MAX: usize = 1 << 10;
 
 pub(crate) const SCRIPT_BYTES_MAX: usize = 64 << 10;
+/// Per application.
 pub(crate) const CACHED_SCRIPTS_MAX: usize = 500;
 pub(crate) const SCRIPT_STEPS_MAX: usize = 5_000_000;
 pub(crate) const SCRIPT_TIME_MAX: Duration = Duration::from_secs(1);

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_io::Timer;
@@ -12,10 +11,9 @@ use starling_transport::latch::Latch;
 use starling_transport::listener::Listener;
 
 use crate::Gateway;
-use crate::connection::Connection;
+use crate::connection::{Connection, Stream};
 use crate::limits::DRAIN_TIMEOUT;
 use crate::session::Session;
-use crate::stream::Stream;
 
 /// The pause after a failed `accept`, which usually means that the process has run out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -34,10 +32,14 @@ pub(crate) async fn serve(ports: Vec<Port>, gateway: Arc<Gateway>, stop: impl Fu
     for port in ports {
         accepting = accepting.or(port.accept_all(Arc::clone(&gateway), stopping.clone())).boxed();
     }
-    future::or(stop, accepting).await;
+    let serving = async {
+        gateway.value_limit.refresh(&gateway.client).await;
+        future::or(accepting, gateway.value_limit.follow(&gateway.client)).await;
+    };
+    future::or(stop, serving).await;
     stopping.set();
     let drained = async {
-        while gateway.connections.load(Ordering::Relaxed) > 0 {
+        while gateway.metrics.open_connections() > 0 {
             Timer::after(DRAIN_POLL_INTERVAL).await;
         }
     };
@@ -74,34 +76,23 @@ impl Port {
             Some(credentials) => Stream::encrypted(socket, &credentials())?,
             None => Stream::plain(socket),
         };
-        let (id, open) = (gateway.next_id.fetch_add(1, Ordering::Relaxed), OpenConnection::count(gateway));
+        let (id, open) = (gateway.metrics.count_opened() as i64, OpenConnection(Arc::clone(gateway)));
         let connection = Connection::new(stream, Session::new(Arc::clone(gateway), id), stopping.clone());
-        let task = async move {
+        gateway.spawn(async move {
             if let Err(error) = connection.run(slot).await {
                 tracing::debug!(id, %error, "a Redis connection did not close cleanly");
             }
             drop(open);
-        };
-        match &gateway.executor {
-            Some(executor) => executor.spawn(task).detach(),
-            None => drop(async_std::task::spawn(task)),
-        }
+        });
         Ok(())
     }
 }
 
-/// Counts one connection until it is dropped.
+/// Counts a connection as closed when it is dropped.
 struct OpenConnection(Arc<Gateway>);
-
-impl OpenConnection {
-    fn count(gateway: &Arc<Gateway>) -> OpenConnection {
-        gateway.connections.fetch_add(1, Ordering::Relaxed);
-        OpenConnection(Arc::clone(gateway))
-    }
-}
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Ordering::Relaxed);
+        self.0.metrics.count_closed();
     }
 }

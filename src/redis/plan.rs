@@ -8,9 +8,9 @@
 
 use bytes::Bytes;
 use indexmap::IndexMap;
-use starling_client::{AtomicEntry, Client, Revision};
+use starling_client::{AtomicEntry, Revision};
 
-use crate::commands::arguments::groups;
+use crate::Gateway;
 use crate::commands::{Combine, Command, Control, Kind};
 use crate::error::{Error, Result};
 use crate::executor::{self, ReplyBudget, Step};
@@ -18,7 +18,70 @@ use crate::resp::Reply;
 use crate::script::Invocation;
 use crate::session::Session;
 
-/// A single command, consecutive pipelined commands on one key, or a transaction.
+/// What one command needs from the cluster.
+pub(crate) enum Work {
+    /// Nothing, or the command is invalid.
+    Done(Result<Reply>),
+    Key(Bytes, Step),
+    Keys {
+        steps: Vec<(Bytes, Step)>,
+        combine: Combine,
+        writes: bool,
+    },
+}
+
+impl Work {
+    /// A command that touches no key runs immediately, so a `SELECT` affects the commands after it.
+    pub(crate) fn of(session: &mut Session, command: &Command, arguments: Vec<Bytes>) -> Work {
+        Work::split(session, command, arguments).unwrap_or_else(|error| Work::Done(Err(error)))
+    }
+
+    fn split(session: &mut Session, command: &Command, mut arguments: Vec<Bytes>) -> Result<Work> {
+        Ok(match command.kind {
+            Kind::Key(action) => {
+                Work::Key(session.key(&arguments.remove(0)), Step::Command(action, arguments))
+            }
+            Kind::EachKey { action, stride, combine } => {
+                let step =
+                    |group: &[Bytes]| (session.key(&group[0]), Step::Command(action, group[1..].to_vec()));
+                let steps = combine.split(&arguments, stride, command.name)?.map(step).collect();
+                Work::Keys { steps, combine, writes: action.writes() }
+            }
+            Kind::Script(form) => {
+                let (scripts, role) = (&session.application.scripts, session.access()?.role);
+                let invocation = Invocation::parse(scripts, form, &arguments, role)?;
+                match invocation.key_name() {
+                    Some(name) => Work::Key(session.key(name), Step::Script(invocation)),
+                    None => {
+                        let now = session.gateway.client.node_time();
+                        Work::Done(invocation.run(&mut AtomicEntry::new(None, None, now)))
+                    }
+                }
+            }
+            Kind::Stateless(run) => Work::Done(run(session.gateway.client.node_time(), &arguments)),
+            Kind::Local(run) => Work::Done(run(session, &arguments)),
+            // Queued in a transaction, whose `EXEC` ends the watch anyway.
+            Kind::Control(Control::Unwatch) => Work::Done(Ok(Reply::OK)),
+            Kind::Keyspace(_) | Kind::Control(_) => unreachable!("the dispatcher runs these commands itself"),
+        })
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        match self {
+            Work::Done(_) => 0,
+            Work::Key(..) => 1,
+            Work::Keys { steps, .. } => steps.len(),
+        }
+    }
+
+    pub(crate) async fn run(self, gateway: &Gateway) -> Reply {
+        let mut plan = Plan::default();
+        plan.add(self);
+        plan.run(gateway).await.map(|mut replies| replies.remove(0)).into()
+    }
+}
+
+/// A single command, or a transaction.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// Each key's steps, in command order.
@@ -41,56 +104,21 @@ enum PendingReply {
 }
 
 impl Plan {
-    /// Adds a command. One that touches no key runs immediately, so a `SELECT` affects the commands after it.
-    pub(crate) fn add(&mut self, session: &mut Session, command: &Command, arguments: Vec<Bytes>) {
-        let reply = match self.split(session, command, arguments) {
-            Ok(PendingReply::Ready(result)) => PendingReply::Ready(self.budget.admit(result)),
-            Ok(pending) => pending,
-            Err(error) => PendingReply::Ready(Err(error)),
+    pub(crate) fn add(&mut self, work: Work) {
+        let reply = match work {
+            Work::Done(result) => PendingReply::Ready(self.budget.admit(result)),
+            Work::Key(key, step) => PendingReply::Key(self.push(key, step)),
+            Work::Keys { steps, combine, writes } => {
+                let indexes = steps.into_iter().map(|(key, step)| self.push(key, step)).collect();
+                PendingReply::Keys { indexes, combine, writes }
+            }
         };
         self.replies.push(reply);
     }
 
-    fn split(
-        &mut self,
-        session: &mut Session,
-        command: &Command,
-        mut arguments: Vec<Bytes>,
-    ) -> Result<PendingReply> {
-        Ok(match command.kind {
-            Kind::Key(action) => {
-                let key = session.key(&arguments.remove(0));
-                PendingReply::Key(self.push(key, Step::Command(action, arguments)))
-            }
-            Kind::EachKey { action, stride, combine } => {
-                let indexes = groups(&arguments, stride, command.name)?
-                    .map(|group| {
-                        self.push(session.key(&group[0]), Step::Command(action, group[1..].to_vec()))
-                    })
-                    .collect();
-                PendingReply::Keys { indexes, combine, writes: action.writes() }
-            }
-            Kind::Script { by_digest } => {
-                let invocation = Invocation::parse(
-                    &session.gateway.scripts,
-                    by_digest,
-                    &arguments,
-                    session.access()?.role,
-                )?;
-                match invocation.key_name() {
-                    Some(name) => PendingReply::Key(self.push(session.key(name), Step::Script(invocation))),
-                    None => {
-                        let now = session.gateway.client.node_time();
-                        PendingReply::Ready(invocation.run(&mut AtomicEntry::new(None, None, now)))
-                    }
-                }
-            }
-            Kind::Stateless(run) => PendingReply::Ready(run(session.gateway.client.node_time(), &arguments)),
-            Kind::Local(run) => PendingReply::Ready(run(session, &arguments)),
-            // Queued in a transaction, whose `EXEC` ends the watch anyway.
-            Kind::Control(Control::Unwatch) => PendingReply::Ready(Ok(Reply::OK)),
-            Kind::Keyspace(_) | Kind::Control(_) => unreachable!("the dispatcher runs these commands itself"),
-        })
+    /// Whether the plan has keys, and this is not one of them.
+    pub(crate) fn is_unrelated_to(&self, key: &Bytes) -> bool {
+        !self.steps.is_empty() && !self.steps.contains_key(key)
     }
 
     /// Appends a step, and returns the index of its key.
@@ -103,12 +131,11 @@ impl Plan {
 
     /// Returns one reply per command. A plan with one key fails as a whole. With several keys, only the
     /// commands on the failed keys get an error.
-    pub(crate) async fn run(mut self, client: &Client) -> Result<Vec<Reply>> {
+    pub(crate) async fn run(mut self, gateway: &Gateway) -> Result<Vec<Reply>> {
         let results = if self.steps.len() > 1 {
-            // Boxed, so that the state of this rare case does not enlarge every connection's task.
-            Box::pin(executor::run_each(client, self.steps.into_iter().collect(), &self.budget)).await
+            executor::run_each(gateway, self.steps.into_iter().collect(), &self.budget).await
         } else if let Some((key, steps)) = self.steps.pop() {
-            vec![executor::run(client, &key, steps).await?]
+            vec![executor::run(gateway, &key, steps).await?]
         } else {
             Vec::new()
         };
@@ -119,7 +146,7 @@ impl Plan {
     /// `revision`.
     pub(crate) async fn run_if_unchanged(
         mut self,
-        client: &Client,
+        gateway: &Gateway,
         key: &Bytes,
         revision: Revision,
     ) -> Result<Option<Vec<Reply>>> {
@@ -130,7 +157,7 @@ impl Plan {
                  Starling has no atomic operations on several keys",
             ));
         }
-        let results = executor::run_if_unchanged(client, key, steps, revision).await?;
+        let results = executor::run_if_unchanged(gateway, key, steps, revision).await?;
         Ok(results.map(|results| assemble(self.replies, vec![results])))
     }
 }

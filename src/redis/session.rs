@@ -7,12 +7,14 @@ use starling_client::{Role, Scope};
 
 use crate::Gateway;
 use crate::access::Access;
+use crate::application::Application;
 use crate::error::{Error, Result};
 use crate::resp::Protocol;
 
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) gateway: Arc<Gateway>,
+    pub(crate) application: Arc<Application>,
     pub(crate) id: i64,
     pub(crate) name: Option<Bytes>,
     pub(crate) protocol: Protocol,
@@ -22,7 +24,8 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(gateway: Arc<Gateway>, id: i64) -> Session {
-        Session { gateway, id, name: None, protocol: Protocol::Resp2, database: 0, token: None }
+        let application = Arc::clone(&gateway.applications.without_token);
+        Session { gateway, application, id, name: None, protocol: Protocol::Resp2, database: 0, token: None }
     }
 
     /// The stored key for a name in the selected database.
@@ -45,15 +48,24 @@ impl Session {
         }
     }
 
-    pub(crate) fn authenticate(&mut self, token: &[u8]) -> Result<()> {
+    /// The user name does not matter, because a token identifies its holder.
+    pub(crate) fn authenticate(&mut self, user: Option<&Bytes>, token: &[u8]) -> Result<()> {
         let Some(look_up) = &self.gateway.authenticator else {
-            return Err(Error::generic(
-                "AUTH called without any password configured: omit the password, or start the gateway with \
-                 --tokens FILE",
-            ));
+            // As in Redis, the default user then accepts any password. ioredis recognises the start of the
+            // error, and continues with a warning.
+            return if user.is_some_and(|user| user == "default") {
+                Ok(())
+            } else {
+                Err(Error::generic(
+                    "AUTH <password> called without any password configured for the default user. Omit the \
+                     password, or start the gateway with --tokens FILE",
+                ))
+            };
         };
         let token = str::from_utf8(token).ok().filter(|token| look_up(token).is_some());
-        self.token = Some(token.ok_or(Error::fixed("WRONGPASS the token is unknown or has expired"))?.into());
+        let token = token.ok_or(Error::fixed("WRONGPASS the token is unknown or has expired"))?;
+        self.application = self.gateway.applications.of_token(token, look_up);
+        self.token = Some(token.into());
         Ok(())
     }
 }

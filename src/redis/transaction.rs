@@ -6,8 +6,9 @@ use starling_client::Revision;
 
 use crate::commands::{Command, Kind};
 use crate::error::{Error, Result};
+use crate::executor;
 use crate::limits::{QUEUED_COMMANDS_MAX, REQUEST_BYTES_MAX};
-use crate::plan::Plan;
+use crate::plan::{Plan, Work};
 use crate::resp::{Reply, Request};
 use crate::session::Session;
 
@@ -26,14 +27,18 @@ struct Queue {
     has_failed: bool,
 }
 
+/// `WATCH` does not fail in Redis, so a client may ignore its reply. If it fails here, the transaction must not
+/// run unguarded.
 #[derive(Default)]
 enum Watch {
     #[default]
     None,
     Key(Bytes, Revision),
-    /// `WATCH` does not fail in Redis, so a client may ignore its reply. The transaction must not run
-    /// unguarded in that case.
-    Failed,
+    /// The cluster was unavailable. The key counts as changed, so that the client's retry loop starts over.
+    /// redis-py returns such a connection to its pool without `UNWATCH`, so other keys are not affected.
+    Failed(Bytes),
+    /// The `WATCH` can never succeed, so a retry loop would not end.
+    Refused,
 }
 
 impl Transaction {
@@ -85,8 +90,8 @@ impl Transaction {
     }
 
     /// Makes the next `EXEC` fail, because a `WATCH` was refused.
-    pub(crate) fn fail_watch(&mut self) {
-        self.watch = Watch::Failed;
+    pub(crate) fn refuse_watch(&mut self) {
+        self.watch = Watch::Refused;
     }
 
     pub(crate) fn discard(&mut self) -> Result<Reply> {
@@ -107,41 +112,51 @@ impl Transaction {
             return Err(Error::generic("WATCH inside MULTI is not allowed"));
         }
         let key = session.key(&names[0]);
-        // Every early return below leaves the watch failed.
-        self.watch = match std::mem::replace(&mut self.watch, Watch::Failed) {
+        // Every early return below leaves the watch refused, unless it says otherwise.
+        self.watch = match std::mem::replace(&mut self.watch, Watch::Refused) {
             _ if names.iter().any(|name| *name != names[0]) => return Err(SEVERAL_KEYS),
             Watch::Key(watched, _) if watched != key => return Err(SEVERAL_KEYS),
-            Watch::None => Watch::Key(key.clone(), session.gateway.client.atomic(key).revision().await?),
-            earlier => earlier,
+            Watch::Failed(watched) if watched == key => Watch::Failed(key),
+            earlier @ (Watch::Key(..) | Watch::Refused) => earlier,
+            Watch::None | Watch::Failed(_) => {
+                let revision = executor::atomic(&session.gateway.client, &key).revision().await;
+                let revision = revision.map_err(Error::from);
+                if revision.as_ref().is_err_and(Error::is_temporary) {
+                    self.watch = Watch::Failed(key.clone());
+                }
+                Watch::Key(key, revision?)
+            }
         };
         Ok(Reply::OK)
     }
 
     pub(crate) async fn execute(&mut self, session: &mut Session) -> Result<Reply> {
         let queue = self.queue.take().ok_or(Error::fixed("ERR EXEC without MULTI"))?;
-        let watched = match std::mem::take(&mut self.watch) {
-            _ if queue.has_failed => {
-                return Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."));
-            }
-            Watch::Failed => {
-                return Err(Error::fixed("EXECABORT Transaction discarded because WATCH failed."));
-            }
-            Watch::Key(key, revision) => Some((key, revision)),
-            Watch::None => None,
-        };
+        let watch = std::mem::take(&mut self.watch);
+        if queue.has_failed {
+            return Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."));
+        }
+        if let Watch::Refused = watch {
+            return Err(Error::fixed("EXECABORT Transaction discarded because WATCH failed."));
+        }
         // Commands such as `SELECT` change a copy of the session, which is dropped if the transaction aborts.
         let (mut plan, mut updated) = (Plan::default(), session.clone());
         for (command, arguments) in queue.commands {
-            plan.add(&mut updated, command, arguments);
+            plan.add(Work::of(&mut updated, command, arguments));
             // A script without a key has just run, so give other connections a turn.
             if let Kind::Script { .. } = command.kind {
                 future::yield_now().await;
             }
         }
-        let client = &session.gateway.client;
-        let replies = match watched {
-            Some((key, revision)) => plan.run_if_unchanged(client, &key, revision).await?,
-            None => Some(plan.run(client).await?),
+        let gateway = &session.gateway;
+        let replies = match watch {
+            // After `TRYAGAIN`, go-redis would resend the transaction without its `WATCH`.
+            Watch::Key(key, revision) => match plan.run_if_unchanged(gateway, &key, revision).await {
+                Err(error) if error.as_try_again().is_some() => None,
+                result => result?,
+            },
+            Watch::Failed(key) if !plan.is_unrelated_to(&key) => None,
+            _ => Some(plan.run(gateway).await?),
         };
         let Some(replies) = replies else { return Ok(Reply::NullArray) };
         *session = updated;

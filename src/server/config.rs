@@ -71,6 +71,8 @@ pub struct RedisConfig {
     pub prefix: String,
     /// Maximum number of open connections, on both addresses together.
     pub connections_max: usize,
+    /// Whether a connection's commands on different keys may overlap.
+    pub has_concurrent_pipelines: bool,
 }
 
 /// Options of the HTTP interface.

@@ -3,10 +3,15 @@
 use bytes::Bytes;
 
 use crate::error::{Error, Result, excerpt};
-use crate::resp::parse_integer;
+use crate::glob::Glob;
+use crate::resp::{Reply, parse_float, parse_integer};
 
 pub(crate) fn integer(argument: &[u8]) -> Result<i64> {
     parse_integer(argument).ok_or(Error::NOT_AN_INTEGER)
+}
+
+pub(crate) fn float(argument: &[u8]) -> Result<f64> {
+    parse_float(argument).ok_or(Error::NOT_A_FLOAT)
 }
 
 /// An option or a subcommand in upper case, for matching.
@@ -30,4 +35,49 @@ pub(crate) fn flush_mode(arguments: &[Bytes]) -> Result<()> {
         [mode] if matches!(&*keyword(mode), "SYNC" | "ASYNC") => Ok(()),
         _ => Err(Error::SYNTAX),
     }
+}
+
+pub(crate) fn cursor(argument: &[u8]) -> Result<u64> {
+    str::from_utf8(argument).ok().and_then(|text| text.parse().ok()).ok_or(Error::fixed("ERR invalid cursor"))
+}
+
+pub(crate) struct ScanOptions {
+    pub(crate) glob: Glob,
+    pub(crate) count: Option<usize>,
+    pub(crate) type_name: Option<String>,
+}
+
+impl ScanOptions {
+    pub(crate) fn parse(arguments: &[Bytes]) -> Result<ScanOptions> {
+        let mut options = ScanOptions { glob: Glob::any(), count: None, type_name: None };
+        for option in arguments.chunks(2) {
+            match (&*keyword(&option[0]), option.get(1)) {
+                ("MATCH", Some(pattern)) => options.glob = Glob::new(pattern.clone())?,
+                ("COUNT", Some(number)) if let count @ 1.. = integer(number)? => {
+                    options.count = Some(count as usize)
+                }
+                ("TYPE", Some(name)) => options.type_name = Some(keyword(name).to_lowercase()),
+                _ => return Err(Error::SYNTAX),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Answers `HSCAN`, `SSCAN` or `ZSCAN` with a single page, as Redis does for a small collection. `members` are
+/// the names to match, each with its value or score.
+pub(crate) fn scan_collection(
+    arguments: &[Bytes],
+    members: Result<impl IntoIterator<Item = (Bytes, Option<Bytes>)>>,
+) -> Result<Reply> {
+    cursor(&arguments[0])?;
+    let members = members?.into_iter();
+    let ScanOptions { glob, type_name: None, .. } = ScanOptions::parse(&arguments[1..])? else {
+        return Err(Error::SYNTAX);
+    };
+    let matches = members.filter(|(name, _)| glob.matches(name));
+    Ok(Reply::array([
+        Reply::text(0),
+        Reply::array(matches.flat_map(|(name, value)| [Some(name), value]).flatten()),
+    ]))
 }

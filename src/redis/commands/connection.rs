@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use starling_client::WallTime;
 
+use super::REDIS_VERSION;
 use super::arguments::{integer, keyword};
-use super::server::REDIS_VERSION;
 use crate::error::{Error, Result, excerpt};
 use crate::namespace::DATABASES;
 use crate::resp::{Protocol, Reply, parse_integer};
@@ -22,10 +22,13 @@ pub(super) fn echo(_: WallTime, arguments: &[Bytes]) -> Result<Reply> {
     Ok(arguments[0].clone().into())
 }
 
-/// The user name is ignored, because a token identifies its holder.
 pub(super) fn auth(session: &mut Session, arguments: &[Bytes]) -> Result<Reply> {
-    let ([token] | [_, token]) = arguments else { return Err(Error::SYNTAX) };
-    session.authenticate(token).map(|()| Reply::OK)
+    match arguments {
+        [token] => session.authenticate(None, token)?,
+        [user, token] => session.authenticate(Some(user), token)?,
+        _ => return Err(Error::SYNTAX),
+    }
+    Ok(Reply::OK)
 }
 
 pub(super) fn hello(session: &mut Session, arguments: &[Bytes]) -> Result<Reply> {
@@ -42,7 +45,7 @@ pub(super) fn hello(session: &mut Session, arguments: &[Bytes]) -> Result<Reply>
     let mut options = arguments.get(1..).unwrap_or_default();
     while let [option, rest @ ..] = options {
         options = match (&*keyword(option), rest) {
-            ("AUTH", [_user, token, rest @ ..]) => updated.authenticate(token).map(|()| rest)?,
+            ("AUTH", [user, token, rest @ ..]) => updated.authenticate(Some(user), token).map(|()| rest)?,
             ("SETNAME", [name, rest @ ..]) => set_name(&mut updated, name).map(|()| rest)?,
             _ => return Err(Error::generic(format!("Syntax error in HELLO option '{}'", excerpt(option)))),
         };

@@ -5,9 +5,10 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
-use super::arguments::{groups, integer};
+use super::arguments::{float, groups, integer, scan_collection};
+use super::strings::decimal_sum;
 use crate::error::{Error, Result};
-use crate::resp::{Reply, parse_integer};
+use crate::resp::{Reply, parse_float, parse_integer};
 use crate::value::{read_hash, write_hash};
 
 pub(super) fn hset(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
@@ -52,6 +53,19 @@ pub(super) fn hincrby(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Re
     Ok(Reply::Integer(new))
 }
 
+pub(super) fn hincrbyfloat(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
+    let amount = float(&arguments[1])?;
+    if amount.is_infinite() {
+        return Err(Error::generic("value is NaN or Infinity"));
+    }
+    let mut hash = read_hash(entry)?;
+    let value = hash.entry(arguments[0].clone()).or_insert("0".into());
+    let new = decimal_sum(parse_float(value).ok_or(Error::fixed("ERR hash value is not a float"))?, amount)?;
+    *value = new.to_string().into();
+    write_hash(entry, &hash)?;
+    Ok(Reply::text(new))
+}
+
 pub(super) fn hget(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     Ok(read_hash(entry)?.get(&arguments[0]).cloned().into())
 }
@@ -79,4 +93,13 @@ pub(super) fn hkeys(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
 
 pub(super) fn hvals(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
     Ok(Reply::array(read_hash(entry)?.into_values()))
+}
+
+pub(super) fn hstrlen(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
+    Ok(read_hash(entry)?.get(&arguments[0]).map_or(0, Bytes::len).into())
+}
+
+pub(super) fn hscan(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
+    let fields = read_hash(entry).map(|hash| hash.into_iter().map(|(field, value)| (field, Some(value))));
+    scan_collection(arguments, fields)
 }

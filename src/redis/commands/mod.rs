@@ -7,6 +7,7 @@ pub(crate) mod arguments;
 mod connection;
 mod expiry;
 mod hashes;
+mod info;
 mod keys;
 mod server;
 mod set;
@@ -14,9 +15,12 @@ mod strings;
 mod table;
 mod unsupported;
 
+use std::slice::Chunks;
+
 use bytes::Bytes;
 use starling_client::{AtomicEntry, WallTime};
 
+use self::info::REDIS_VERSION;
 use self::set::Set;
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request, parse_integer};
@@ -40,15 +44,20 @@ pub(crate) enum Kind {
         stride: usize,
         combine: Combine,
     },
-    Script {
-        by_digest: bool,
-    },
+    Script(ScriptForm),
     /// Only its arguments and the time, so scripts may call it.
     Stateless(fn(WallTime, &[Bytes]) -> Result<Reply>),
     /// The state of the connection or the gateway.
     Local(fn(&mut Session, &[Bytes]) -> Result<Reply>),
     Keyspace(KeyspaceCommand),
     Control(Control),
+}
+
+/// Which variant of `EVAL` a command is.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ScriptForm {
+    pub(crate) by_digest: bool,
+    pub(crate) is_read_only: bool,
 }
 
 /// A command's operation on one key.
@@ -67,6 +76,8 @@ pub(crate) enum Combine {
     Array,
     /// The number of keys that replied 1.
     Count,
+    /// The command is atomic across its keys in Redis, so here it may have only one.
+    OnlyKey,
 }
 
 /// A command that cannot be split into independent actions on keys that are known in advance.
@@ -100,7 +111,7 @@ impl Command {
         if fits { Ok(command) } else { Err(Error::arity(command.name)) }
     }
 
-    fn named(name: &[u8]) -> Option<&'static Command> {
+    pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
         table::COMMANDS.iter().find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()))
     }
 
@@ -147,11 +158,27 @@ impl Action {
 }
 
 impl Combine {
+    /// Splits a command's arguments into one group per key.
+    pub(crate) fn split<'a>(
+        self,
+        arguments: &'a [Bytes],
+        stride: usize,
+        command: &str,
+    ) -> Result<Chunks<'a, Bytes>> {
+        let groups = arguments::groups(arguments, stride, command)?;
+        if matches!(self, Combine::OnlyKey) && groups.len() > 1 {
+            return Err(Error::generic(format!(
+                "'{command}' can use only one key: Starling has no atomic operations on several keys"
+            )));
+        }
+        Ok(groups)
+    }
+
     /// Fails if any of the keys failed.
     pub(crate) fn apply(self, replies: impl Iterator<Item = Result<Reply>>) -> Result<Reply> {
         let mut replies = replies.collect::<Result<Vec<_>>>()?;
         Ok(match self {
-            Combine::Last => replies.pop().unwrap_or(Reply::Null),
+            Combine::Last | Combine::OnlyKey => replies.pop().unwrap_or(Reply::Null),
             Combine::Array => Reply::Array(replies),
             Combine::Count => replies.iter().filter(|reply| **reply == Reply::Integer(1)).count().into(),
         })

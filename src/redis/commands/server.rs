@@ -1,8 +1,6 @@
 //! Commands about the gateway. It presents itself as a standalone primary, so that clients do not look for
 //! replicas or cluster slots.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use starling_client::WallTime;
 
@@ -15,41 +13,9 @@ use crate::namespace::DATABASES;
 use crate::resp::Reply;
 use crate::session::Session;
 
-/// Clients use this to decide which options they may send, such as `EXPIRE NX`.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
-
 pub(super) fn time(now: WallTime, _: &[Bytes]) -> Result<Reply> {
     let (seconds, micros) = (now.0 / 1_000, now.0 % 1_000 * 1_000);
     Ok(Reply::array([seconds, micros].map(Reply::text)))
-}
-
-pub(super) fn info(session: &mut Session, arguments: &[Bytes]) -> Result<Reply> {
-    let gateway = &session.gateway;
-    let server = [
-        format!("redis_version:{REDIS_VERSION}"),
-        format!("starling_version:{}", env!("CARGO_PKG_VERSION")),
-        "redis_mode:standalone".to_owned(),
-        format!("process_id:{}", std::process::id()),
-        format!("uptime_in_seconds:{}", gateway.started.elapsed().as_secs()),
-    ];
-    let clients = [
-        format!("connected_clients:{}", gateway.connections.load(Ordering::Relaxed)),
-        format!("maxclients:{}", gateway.connections_max),
-    ];
-    let sections = [
-        ("Server", &*server.join("\r\n")),
-        ("Clients", &*clients.join("\r\n")),
-        ("Memory", "maxmemory:0\r\nmaxmemory_policy:noeviction"),
-        ("Persistence", "loading:0"),
-        ("Replication", "role:master\r\nconnected_slaves:0"),
-        ("Cluster", "cluster_enabled:0"),
-    ];
-    let is_named =
-        |name: &str| arguments.iter().any(|argument| argument.eq_ignore_ascii_case(name.as_bytes()));
-    let wants_all = arguments.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
-    let wanted = sections.iter().filter(|(title, _)| wants_all || is_named(title));
-    let texts: Vec<String> = wanted.map(|(title, fields)| format!("# {title}\r\n{fields}\r\n")).collect();
-    Ok(Reply::text(texts.join("\r\n")))
 }
 
 /// Reports the Redis settings that come closest to how Starling behaves.
@@ -119,7 +85,7 @@ fn describe(command: &Command) -> Reply {
 }
 
 pub(super) fn script(session: &mut Session, arguments: &[Bytes]) -> Result<Reply> {
-    let scripts = &session.gateway.scripts;
+    let scripts = &session.application.scripts;
     match (&*keyword(&arguments[0]), &arguments[1..]) {
         ("LOAD", [source]) => Ok(Reply::text(&scripts.load(source)?.digest)),
         ("EXISTS", digests @ [_, ..]) => {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
-use super::arguments::{integer, keyword};
+use super::arguments::{float, integer, keyword};
 use super::expiry::{self, ExpiryOption};
 use crate::error::{Error, Result};
 use crate::limits::VALUE_BYTES_MAX;
@@ -111,24 +111,18 @@ pub(super) fn decrby(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Rep
 
 pub(super) fn incrbyfloat(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     let old = read_string(entry)?.map_or(Ok(0.0), |string| float(&string))?;
-    let new = decimal_sum(old, float(&arguments[0])?);
-    if !new.is_finite() {
-        return Err(Error::generic("increment would produce NaN or Infinity"));
-    }
+    let new = decimal_sum(old, float(&arguments[0])?)?;
     write_string(entry, new.to_string())?;
     Ok(Reply::text(new))
 }
 
-fn float(text: &[u8]) -> Result<f64> {
-    let number = str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    number.filter(|number| !number.is_nan()).ok_or(Error::fixed("ERR value is not a valid float"))
-}
-
 /// Rounds the sum to as many decimal places as the operands have, so that 0.1 + 0.2 is 0.3. Redis gets that
 /// result from C's `long double`, which Rust does not have.
-fn decimal_sum(a: f64, b: f64) -> f64 {
+pub(super) fn decimal_sum(a: f64, b: f64) -> Result<f64> {
     let places = |number: f64| number.to_string().split_once('.').map_or(0, |(_, fraction)| fraction.len());
-    format!("{:.*}", places(a).max(places(b)), a + b).parse().unwrap_or(f64::NAN)
+    let sum =
+        format!("{:.*}", places(a).max(places(b)), a + b).parse().ok().filter(|sum: &f64| sum.is_finite());
+    sum.ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))
 }
 
 #[cfg(test)]

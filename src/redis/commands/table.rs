@@ -4,8 +4,10 @@ use super::Action::{Read, Set, Write};
 use super::Kind::{EachKey, Key, Keyspace, Local, Script, Stateless};
 use super::expiry::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::{
-    Combine, Command, Control, KeyspaceCommand, Kind, connection, expiry, hashes, keys, server, set, strings,
+    Combine, Command, Control, KeyspaceCommand, Kind, ScriptForm, connection, expiry, hashes, info, keys,
+    server, set, strings,
 };
+use crate::resp::Reply;
 
 const fn command(name: &'static str, arity: i64, kind: Kind) -> Command {
     Command { name, arity, kind }
@@ -33,10 +35,12 @@ pub(super) static COMMANDS: &[Command] = &[
     command("setrange", 4, Key(Write(strings::setrange))),
     command("mget", -2, EachKey { action: Read(strings::mget), stride: 1, combine: Combine::Array }),
     command("mset", -3, EachKey { action: Set(set::set), stride: 2, combine: Combine::Last }),
+    command("msetnx", -3, EachKey { action: Write(strings::setnx), stride: 2, combine: Combine::OnlyKey }),
     // Keys.
     command("del", -2, EachKey { action: Write(keys::del), stride: 1, combine: Combine::Count }),
     command("unlink", -2, EachKey { action: Write(keys::del), stride: 1, combine: Combine::Count }),
     command("exists", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Count }),
+    command("touch", -2, EachKey { action: Read(keys::exists), stride: 1, combine: Combine::Count }),
     command("type", 2, Key(Read(keys::type_of))),
     command("rename", 3, Keyspace(KeyspaceCommand::Rename)),
     command("scan", -2, Keyspace(KeyspaceCommand::Scan)),
@@ -55,8 +59,10 @@ pub(super) static COMMANDS: &[Command] = &[
     command("pexpiretime", 2, Key(Read(|entry, _| expiry::ttl(entry, UnixMillis)))),
     command("persist", 2, Key(Write(expiry::persist))),
     // Scripts and transactions.
-    command("evalsha", -3, Script { by_digest: true }),
-    command("eval", -3, Script { by_digest: false }),
+    command("evalsha", -3, Script(ScriptForm { by_digest: true, is_read_only: false })),
+    command("eval", -3, Script(ScriptForm { by_digest: false, is_read_only: false })),
+    command("evalsha_ro", -3, Script(ScriptForm { by_digest: true, is_read_only: true })),
+    command("eval_ro", -3, Script(ScriptForm { by_digest: false, is_read_only: true })),
     command("script", -2, Local(server::script)),
     command("multi", 1, Kind::Control(Control::Multi)),
     command("exec", 1, Kind::Control(Control::Exec)),
@@ -69,6 +75,7 @@ pub(super) static COMMANDS: &[Command] = &[
     command("hsetnx", 4, Key(Write(hashes::hsetnx))),
     command("hdel", -3, Key(Write(hashes::hdel))),
     command("hincrby", 4, Key(Write(hashes::hincrby))),
+    command("hincrbyfloat", 4, Key(Write(hashes::hincrbyfloat))),
     command("hget", 3, Key(Read(hashes::hget))),
     command("hmget", -3, Key(Read(hashes::hmget))),
     command("hgetall", 2, Key(Read(hashes::hgetall))),
@@ -76,6 +83,8 @@ pub(super) static COMMANDS: &[Command] = &[
     command("hlen", 2, Key(Read(hashes::hlen))),
     command("hkeys", 2, Key(Read(hashes::hkeys))),
     command("hvals", 2, Key(Read(hashes::hvals))),
+    command("hstrlen", 3, Key(Read(hashes::hstrlen))),
+    command("hscan", -3, Key(Read(hashes::hscan))),
     // The connection and the gateway.
     command("ping", -1, Stateless(connection::ping)),
     command("echo", 2, Stateless(connection::echo)),
@@ -83,9 +92,12 @@ pub(super) static COMMANDS: &[Command] = &[
     command("auth", -2, Local(connection::auth)),
     command("select", 2, Local(connection::select)),
     command("client", -2, Local(connection::client)),
+    // Reads are always linearizable, whether or not the client would accept stale ones.
+    command("readonly", 1, Local(|_, _| Ok(Reply::OK))),
+    command("readwrite", 1, Local(|_, _| Ok(Reply::OK))),
     command("quit", -1, Kind::Control(Control::Quit)),
     command("time", 1, Stateless(server::time)),
-    command("info", -1, Local(server::info)),
+    command("info", -1, Local(info::info)),
     command("config", -2, Local(server::config)),
     command("command", -1, Local(server::command)),
 ];

@@ -31,7 +31,7 @@ const FEATURES: &[(&str, &str)] = &[
         "pub/sub",
         "PSUBSCRIBE PUBLISH PUBSUB PUNSUBSCRIBE SPUBLISH SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE",
     ),
-    ("atomic changes to several keys", "COPY MOVE MSETNX RENAMENX SWAPDB"),
+    ("atomic changes to several keys", "COPY MOVE RENAMENX SWAPDB"),
     ("Redis Cluster or Sentinel; connect as to a standalone server", "CLUSTER SENTINEL"),
 ];
 

@@ -21,7 +21,7 @@ pub(crate) enum Reply {
     Integer(i64),
     Bulk(Bytes),
     Null,
-    /// The reply to an aborted `EXEC`. Only RESP2 distinguishes it from `Null`.
+    /// For example the reply to an aborted `EXEC`. Only RESP2 distinguishes it from `Null`.
     NullArray,
     Array(Vec<Reply>),
     /// Alternating keys and values, which RESP2 sends as an array.
@@ -49,6 +49,10 @@ impl Reply {
         )
     }
 
+    pub(crate) fn error(&self) -> Option<&Error> {
+        if let Reply::Error(error) = self { Some(error) } else { None }
+    }
+
     /// Approximately how much memory the reply occupies.
     pub(crate) fn size(&self) -> usize {
         let contents = match self {
@@ -73,16 +77,17 @@ impl Reply {
             (Reply::Null | Reply::NullArray, Protocol::Resp3) => output.put_slice(b"_\r\n"),
             (Reply::Null, Protocol::Resp2) => output.put_slice(b"$-1\r\n"),
             (Reply::NullArray, Protocol::Resp2) => output.put_slice(b"*-1\r\n"),
-            (Reply::Map(items), Protocol::Resp3) => {
-                put_number('%', items.len() / 2, output);
-                items.iter().for_each(|item| item.encode(protocol, output));
-            }
+            (Reply::Map(items), Protocol::Resp3) => put_items('%', items.len() / 2, items, protocol, output),
             (Reply::Array(items) | Reply::Map(items), _) => {
-                put_number('*', items.len(), output);
-                items.iter().for_each(|item| item.encode(protocol, output));
+                put_items('*', items.len(), items, protocol, output);
             }
         }
     }
+}
+
+fn put_items(marker: char, count: usize, items: &[Reply], protocol: Protocol, output: &mut BytesMut) {
+    put_number(marker, count, output);
+    items.iter().for_each(|item| item.encode(protocol, output));
 }
 
 /// The text may quote a client's input, in which a line break would start a forged reply.

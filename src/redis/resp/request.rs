@@ -50,6 +50,10 @@ impl Parser {
         self.input.extend_from_slice(bytes);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.input.is_empty() && self.words_missing == 0
+    }
+
     /// Approximately how much memory the incomplete request occupies. Announced lengths do not count.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.input.len() + self.size - self.words_missing * ELEMENT_BYTES

@@ -8,7 +8,7 @@ use mlua::{Error as LuaError, IntoLua, Lua, Table, Value};
 use super::budget::Budget;
 use crate::error::Error;
 use crate::limits::NESTING_MAX;
-use crate::resp::Reply;
+use crate::resp::{Reply, format_float};
 
 /// Longer status and error texts are truncated.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
@@ -18,7 +18,7 @@ pub(super) fn to_argument(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(string) => Some(Bytes::copy_from_slice(&string.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(number.to_string().into()),
+        Value::Number(number) => Some(format_float(*number).into()),
         _ => None,
     }
 }

@@ -11,7 +11,6 @@ use super::budget::Budget;
 use super::cache::sha1_hex;
 use super::{Invocation, convert, json, pattern};
 use crate::access::check_role;
-use crate::commands::arguments::groups;
 use crate::commands::{Command, Kind};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request};
@@ -24,6 +23,7 @@ pub(super) struct Run {
     pub(super) entry: RefCell<AtomicEntry>,
     key_name: Option<Bytes>,
     role: Role,
+    is_read_only: bool,
     random_state: Cell<u64>,
 }
 
@@ -34,6 +34,7 @@ impl Run {
             entry: RefCell::new(entry),
             key_name: invocation.key_name().cloned(),
             role: invocation.role,
+            is_read_only: invocation.is_read_only,
             random_state: Cell::new(invocation.seed),
         }
     }
@@ -46,6 +47,9 @@ impl Run {
         let request = Request::from_words(words).ok_or(Error::fixed("ERR redis.call needs a command"))?;
         let command = Command::find(&request)?;
         check_role(self.role, command)?;
+        if self.is_read_only && command.writes() {
+            return Err(Error::generic("Write commands are not allowed from read-only scripts."));
+        }
         let (entry, arguments) = (&mut *self.entry.borrow_mut(), &request.arguments);
         match command.kind {
             Kind::Key(action) => {
@@ -53,7 +57,7 @@ impl Run {
                 action.apply(entry, &arguments[1..])
             }
             Kind::EachKey { action, stride, combine } => {
-                let groups = groups(arguments, stride, command.name)?;
+                let groups = combine.split(arguments, stride, command.name)?;
                 groups.clone().try_for_each(|group| self.check_key(&group[0]))?;
                 combine.apply(groups.map(|group| action.apply(entry, &group[1..])))
             }
@@ -82,10 +86,7 @@ pub(super) fn functions(lua: &Lua) -> mlua::Result<Table> {
         ("random", lua.create_function(random)?),
         ("randomseed", lua.create_function(randomseed)?),
         ("sha1hex", lua.create_function(sha1hex)?),
-        (
-            "json_encode",
-            lua.create_function(|lua, value: Value| json::encode(&value, &Run::current(lua).budget))?,
-        ),
+        ("json_encode", lua.create_function(json_encode)?),
         ("json_decode", lua.create_function(json_decode)?),
     ])?;
     host.raw_set("json_null", Value::NULL)?;
@@ -171,6 +172,10 @@ fn sha1hex(lua: &Lua, text: LuaString) -> mlua::Result<String> {
     let text = text.as_bytes();
     Run::current(lua).budget.charge_bytes(text.len())?;
     Ok(sha1_hex(&text))
+}
+
+fn json_encode(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
+    lua.create_string(json::encode(&value, &Run::current(lua).budget)?)
 }
 
 fn json_decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {

@@ -19,17 +19,20 @@ use starling_client::{AtomicEntry, Role};
 
 use self::cache::Script;
 pub(crate) use self::cache::ScriptCache;
+use crate::commands::ScriptForm;
 use crate::commands::arguments::integer;
 use crate::error::{Error, Result};
 use crate::resp::Reply;
 
 /// One `EVAL` or `EVALSHA`.
+#[derive(Clone)]
 pub(crate) struct Invocation {
     script: Arc<Script>,
     /// `KEYS`. They are all the same name.
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
     role: Role,
+    is_read_only: bool,
     /// Seeds `math.random`, so that a rerun draws the same numbers.
     seed: u64,
 }
@@ -37,7 +40,7 @@ pub(crate) struct Invocation {
 impl Invocation {
     pub(crate) fn parse(
         cache: &ScriptCache,
-        by_digest: bool,
+        ScriptForm { by_digest, is_read_only }: ScriptForm,
         arguments: &[Bytes],
         role: Role,
     ) -> Result<Invocation> {
@@ -53,7 +56,7 @@ impl Invocation {
         }
         let script = if by_digest { cache.get(&arguments[0])? } else { cache.load(&arguments[0])? };
         let seed = RandomState::new().hash_one(0);
-        Ok(Invocation { script, keys: keys.to_vec(), arguments: rest.to_vec(), role, seed })
+        Ok(Invocation { script, keys: keys.to_vec(), arguments: rest.to_vec(), role, is_read_only, seed })
     }
 
     pub(crate) fn key_name(&self) -> Option<&Bytes> {
@@ -61,7 +64,7 @@ impl Invocation {
     }
 
     pub(crate) fn may_write(&self) -> bool {
-        self.role >= Role::Writer
+        self.role >= Role::Writer && !self.is_read_only
     }
 
     /// As in Redis, a script that raises an error keeps its earlier writes. One that exceeds a limit changes

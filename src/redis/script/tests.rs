@@ -11,7 +11,7 @@ use crate::limits::{CACHED_SCRIPTS_MAX, SCRIPT_BYTES_MAX};
 fn invocation(source: &str, arguments: &[&str]) -> Invocation {
     let words = [&[source, "1", "key"], arguments].concat();
     let words: Vec<Bytes> = words.into_iter().map(|word| word.to_owned().into()).collect();
-    Invocation::parse(&ScriptCache::default(), false, &words, Role::Writer).unwrap()
+    Invocation::parse(&ScriptCache::default(), ScriptForm::default(), &words, Role::Writer).unwrap()
 }
 
 /// Runs a script on an absent key, and returns the reply and the key's new value.

@@ -46,6 +46,7 @@ impl ServerConfig {
             ("http.http3", &self.http.http3),
             ("redis.prefix", &format!("{:?}", self.redis.prefix)),
             ("redis.connections_max", &self.redis.connections_max),
+            ("redis.pipelines", if self.redis.has_concurrent_pipelines { &"concurrent" } else { &"ordered" }),
             ("faults", &self.faults),
             ("log.format", &format!("{:?}", self.log.format).to_lowercase()),
         ]);

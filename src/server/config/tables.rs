@@ -175,6 +175,8 @@ settings_table! {
         prefix: String,
         /// Maximum number of open connections.
         connections_max: usize,
+        /// `ordered` or `concurrent`.
+        pipelines: String,
     }
 }
 
@@ -187,7 +189,13 @@ impl RedisSettings {
         if self.prefix.as_deref() == Some("") {
             return Err(wrong("prefix must not be empty; omit it to serve all keys"));
         }
+        let has_concurrent_pipelines = match self.pipelines.as_deref() {
+            None | Some("ordered") => false,
+            Some("concurrent") => true,
+            Some(_) => return Err(wrong("pipelines must be ordered or concurrent")),
+        };
         Ok(RedisConfig {
+            has_concurrent_pipelines,
             listen: self.listen.map(|text| listen_address("redis.listen", &text)).transpose()?,
             listen_tls: self.listen_tls.map(|text| listen_address("redis.listen_tls", &text)).transpose()?,
             prefix: self.prefix.unwrap_or_default(),

@@ -172,6 +172,7 @@ fn invalid_settings_are_rejected_with_a_reason() {
         ("data='/d'\n[limits]\ncontext_entries_max=15", "at least 16"),
         ("data='/d'\n[limits]\nrecord_bytes_max=5000000", "up to 7 replicas can each add that much"),
         ("data='/d'\n[redis]\nprefix=''", "prefix must not be empty"),
+        ("data='/d'\n[redis]\npipelines='fast'", "ordered or concurrent"),
         ("data='/d'\n[redis]\nconnections_max=0", "at least 1"),
         ("data='/d'\n[limits]\nvalue_bytes_max=2000000", "to fit in one request"),
         ("data='/d'\n[limits]\nrecord_bytes_max=3000", "room for one value of value_bytes_max = 1048576"),

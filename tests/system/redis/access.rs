@@ -85,6 +85,32 @@ fn limited_token_reads_lists_and_flushes_only_its_prefixes() {
 }
 
 #[test]
+fn each_token_has_its_own_scripts_and_key_count() {
+    let (lab, place) = (TestLab::start(1), Place::new());
+    let file = place.text("tokens");
+    let tokens = ["bank/", "shop/"].map(|prefix| {
+        place.run(&["token", "add", &prefix[..4], "--prefix", prefix, "--file", &file]).ok().out
+    });
+    let gateway = Gateway::start(&lab, &["--tokens", &file]);
+    let [mut bank, mut shop, mut bank_again] = [0, 1, 0].map(|index| {
+        let mut redis = gateway.connect();
+        redis.check(&format!("AUTH {}", tokens[index].trim()), "+OK");
+        redis
+    });
+    let run = format!("EVALSHA {} 0", bank.run("SCRIPT LOAD 'return 7'").text());
+    shop.check(&run, "-NOSCRIPT");
+    shop.check("SCRIPT FLUSH", "+OK");
+    bank_again.check(&run, ":7");
+
+    bank.check("MSET bank/a 1 bank/b 2", "+OK");
+    shop.check("SELECT 3; SET shop/a 1", "+OK");
+    for (redis, line) in [(&mut bank, "db0:keys=2"), (&mut shop, "db3:keys=1")] {
+        let expected = format!("# Keyspace\r\n{line},expires=0,avg_ttl=0\r\n");
+        eventually("the keys are counted", || redis.run("INFO keyspace").text() == expected);
+    }
+}
+
+#[test]
 fn replaced_certificate_takes_effect_without_a_restart() {
     let place = Place::new();
     let (_node, address) = place.lone_node();

@@ -15,10 +15,10 @@ use crate::program::PATIENCE;
 /// Displays as `+OK`, `:1`, `"text"`, `*[:1, $-1]` and so on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reply {
-    /// A status, error, integer or null, with its type marker.
+    /// A status, error, number or null, with its type marker.
     Line(String),
     Bulk(Vec<u8>),
-    /// An array (`*`) or a map (`%`).
+    /// An array (`*`), a set (`~`) or a map (`%`).
     Nested(char, Vec<Reply>),
 }
 
@@ -97,6 +97,7 @@ impl Connection {
                 Reply::Bulk(bytes)
             }
             ("*", Ok(count)) => Reply::Nested('*', (0..count).map(|_| self.receive()).collect()),
+            ("~", Ok(count)) => Reply::Nested('~', (0..count).map(|_| self.receive()).collect()),
             ("%", Ok(count)) => Reply::Nested('%', (0..2 * count).map(|_| self.receive()).collect()),
             _ => Reply::Line(line.to_owned()),
         }

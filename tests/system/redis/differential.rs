@@ -3,13 +3,12 @@
 //! `STARLING_SEED` selects other commands, and `STARLING_PIPELINES` sets how many pipelines are sent.
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
 
 use super::connection::{Connection, Reply, encode};
 use super::generator::{Generator, Words};
-use super::{Gateway, Process};
-use crate::lab::{TestLab, poll};
-use crate::program::{PATIENCE, Place, environment_number, is_installed};
+use super::{Gateway, Valkey};
+use crate::lab::TestLab;
+use crate::program::{PATIENCE, environment_number};
 
 /// Errors that are compared only up to here. All others must match in full.
 const ERROR_PREFIXES: &[&str] = &["-ERR unknown command", "-ERR AUTH", "-NOSCRIPT"];
@@ -64,7 +63,7 @@ impl Pair {
 fn normalize(command: &str, reply: Reply) -> Reply {
     match reply {
         // Lua rounds the largest integers up to 2^63, and C leaves the conversion back undefined.
-        Reply::Line(_) if command == "eval" && reply.integer() == Some(i64::MIN) => {
+        Reply::Line(_) if command.starts_with("eval") && reply.integer() == Some(i64::MIN) => {
             Reply::Line(format!(":{}", i64::MAX))
         }
         Reply::Line(line) => {
@@ -73,8 +72,11 @@ fn normalize(command: &str, reply: Reply) -> Reply {
         }
         Reply::Nested(marker, mut items) => {
             match command {
-                "eval" => items = items.into_iter().map(|item| normalize(command, item)).collect(),
-                "keys" => items.sort(),
+                "eval" | "eval_ro" => {
+                    items = items.into_iter().map(|item| normalize(command, item)).collect()
+                }
+                "keys" | "smembers" | "spop" | "srandmember" | "zrandmember" | "hrandfield" => items.sort(),
+                "sscan" => items[1] = normalize("keys", items[1].clone()),
                 "time" => items.fill(Reply::Bulk(Vec::new())),
                 // The server's name, version and modules, and the connection's id.
                 "hello" => [1, 3, 7, 13].into_iter().for_each(|index| items[index] = Reply::Bulk(Vec::new())),
@@ -98,21 +100,20 @@ fn differ_by_timing(command: &str, ours: &Reply, theirs: &Reply) -> bool {
 
 #[test]
 fn replies_match_those_of_valkey() {
-    if !is_installed(
-        &["valkey-server", "--version"],
-        "install valkey-server 9.1, for example from conda-forge",
-    ) {
-        return;
-    }
-    let place = Place::new();
-    let socket = place.text("valkey.sock");
-    let flags = ["--port", "0", "--unixsocket", &socket, "--save", "", "--dir", &place.text("")];
-    let _valkey = Process(Command::new("valkey-server").args(flags).stdout(Stdio::null()).spawn().unwrap());
+    compare_with_valkey("ordered", environment_number("STARLING_SEED", 1));
+}
+
+#[test]
+fn replies_in_concurrent_pipelines_match_those_of_valkey() {
+    compare_with_valkey("concurrent", environment_number("STARLING_SEED", 2));
+}
+
+fn compare_with_valkey(pipelines: &str, seed: u64) {
+    let Some(valkey) = Valkey::start() else { return };
     let lab = TestLab::start(1);
-    let gateway = Gateway::start(&lab, &[]);
-    let valkey = poll("Valkey starts", || Connection::open(&format!("unix://{socket}")).ok());
+    let gateway = Gateway::start(&lab, &["--pipelines", pipelines]);
     let mut pair = Pair {
-        connections: [gateway.connect(), valkey],
+        connections: [gateway.connect(), valkey.connect()],
         used_commands: BTreeSet::new(),
         differences: Vec::new(),
     };
@@ -127,11 +128,14 @@ fn replies_match_those_of_valkey() {
         assert_eq!(ours, theirs);
     }
     let words = |words: &[&str]| Words::from_iter(words.iter().map(|word| word.as_bytes().to_vec()));
-    for script in SCRIPTS {
-        pair.compare(&[words(&["EVAL", script, "1", "a", "argument"])]);
+    for protocol in ["3", "2"] {
+        pair.compare(&[words(&["HELLO", protocol])]);
+        for script in SCRIPTS {
+            pair.compare(&[words(&["EVAL", script, "1", "a", "argument"])]);
+        }
     }
-    let mut generator = Generator::new(environment_number("STARLING_SEED", 1));
-    for number in 0..environment_number("STARLING_PIPELINES", 1_000) {
+    let mut generator = Generator::new(seed);
+    for number in 0..environment_number("STARLING_PIPELINES", 1_500) {
         pair.compare(&generator.pipeline());
         if number % 20 == 0 {
             assert!(pair.differences.is_empty(), "{}", pair.differences.join("\n"));

@@ -62,9 +62,32 @@ fn without_a_majority_commands_fail_and_the_connection_stays_open() {
     assert!(reply.starts_with("-UNKNOWN ") || reply.starts_with("-TRYAGAIN "), "{reply}");
     redis.check("GET k; STRLEN k", "-TRYAGAIN ");
     redis.check("MSET a 1 b 2", "-UNKNOWN some of the keys may have changed");
-    redis.check("WATCH k; MULTI; SET k 3; EXEC", "-EXECABORT ");
+    redis.check("WATCH k; MULTI; SET k 3; EXEC", "*-1");
     lab.command("resume n2,n3").ok();
     eventually("the same connection works again", || redis.run("EXISTS k").integer() == Some(1));
+}
+
+#[test]
+fn failed_watch_aborts_only_a_transaction_on_its_key_and_like_a_conflict() {
+    let lab = TestLab::start(3);
+    let gateway = Gateway::start(&lab, &["--deadline", "2s"]);
+    let mut connections = [(); 5].map(|()| gateway.connect());
+    eventually("a watch succeeds", || connections[4].run("WATCH k").to_string() == "+OK");
+    lab.command("kill n2,n3").ok();
+    connections[..4].iter_mut().for_each(|redis| redis.send("WATCH k\r\n"));
+    connections[..4].iter_mut().for_each(|redis| assert!(redis.receive().to_string().starts_with('-')));
+    let [same_key, watches_again, other_key, other_watch, loses_quorum] = &mut connections;
+    // A client that got TRYAGAIN would resend this without the WATCH.
+    loses_quorum.check("MULTI; SET k 1; EXEC", "*-1");
+
+    lab.command("restart n2,n3").ok();
+    lab.command("wait").ok();
+    eventually("the cluster is back", || loses_quorum.run("SET other 0").to_string() == "+OK");
+    same_key.check("MULTI; SET k 1; EXEC", "*-1");
+    watches_again.check("WATCH k; MULTI; SET k 1; EXEC", "*-1");
+    watches_again.check("WATCH k; MULTI; INCR k; EXEC", "*[:1]");
+    other_key.check("MULTI; INCR other; EXEC", "*[:1]");
+    other_watch.check("WATCH other; MULTI; INCR other; EXEC", "*[:2]");
 }
 
 #[test]

@@ -10,9 +10,9 @@ pub(super) type Words = Vec<Vec<u8>>;
 /// Commands on the current key. Every expiry is either past or hours away, and `GT` and `LT` are used only
 /// with absolute times, so that timing cannot change a reply.
 const ON_ONE_KEY: &[&str] = &[
-    "GET|STRLEN|TYPE|EXISTS $key",
+    "GET|STRLEN|TYPE|EXISTS|TOUCH $key",
     "GETDEL|DEL|UNLINK|PERSIST $key",
-    "SET|SETNX|GETSET|APPEND|MSET $key $value",
+    "SET|SETNX|GETSET|APPEND|MSET|MSETNX $key $value",
     "SET $key $value NX|XX|get? KEEPTTL|EX,$ttl|px,$ttl|EXAT,$seconds|PXAT,$millis? GET|NX|EX|EX,$ttl?",
     "SETEX|PSETEX $key $ttl $value",
     "GETEX $key PERSIST|EX,50000|PX,70000000|EXAT,4000000000|PXAT,4000000000700|PXAT,1|NX|PERSIST,EX,5?",
@@ -26,9 +26,10 @@ const ON_ONE_KEY: &[&str] = &[
     "HSET|HMSET $key $field $value $field,$value|$field,$integer|$field?",
     "HSETNX $key $field $value",
     "HINCRBY $key $field $integer",
-    "HGET|HEXISTS $key $field",
+    "HGET|HEXISTS|HSTRLEN $key $field",
     "HMGET|HDEL $key $field $field?",
     "HGETALL|HLEN|HKEYS|HVALS $key",
+    "HSCAN $key 0|0|x MATCH,[f-g]|COUNT,1?",
 ];
 
 /// Further commands that a transaction may contain.
@@ -37,6 +38,8 @@ const QUEUEABLE: &[&str] = &[
     "MSET $other $value $other $value?",
     // A key of its own keeps the sums within the precision of a double.
     "INCRBYFLOAT float 0.5|-1.25|3|2e2|inf|nan|x",
+    "HINCRBYFLOAT floats f 0.5|-1.25|3|2e2|inf|nan|x",
+    "READONLY|READWRITE",
     "PING|ECHO $value? $value?",
     "SELECT 0|0|0|1|16|x",
     "CLIENT GETNAME|SETNAME,$field|SETNAME,a\tb|SETINFO,lib-name,test",
@@ -54,7 +57,7 @@ const OTHERS: &[&str] = &[
     "HELLO 2|3|3,SETNAME,me|4|x|3,bogus?",
     "EXEC|DISCARD|GET|HSET,$key,f|NOSUCHCOMMAND|AUTH,secret|TIME",
     "SCRIPT LOAD,$script|EXISTS,$digest,0|FLUSH",
-    "EVALSHA $digest 0|1|-1|x $key?",
+    "EVALSHA|EVALSHA_RO $digest 0|1|-1|x $key?",
 ];
 
 /// Passes its arguments to a command, which exercises the conversions in both directions.
@@ -91,8 +94,12 @@ impl Generator {
                 commands.push(self.command(&["EXEC"]));
             }
             2 => {
-                let eval =
-                    vec!["EVAL".into(), self.pick(CALLING_SCRIPTS).into(), "1".into(), self.key.clone()];
+                let eval = vec![
+                    self.pick(&["EVAL", "EVAL_RO"]).into(),
+                    self.pick(CALLING_SCRIPTS).into(),
+                    "1".into(),
+                    self.key.clone(),
+                ];
                 commands.push([eval, self.command(ON_ONE_KEY)].concat());
             }
             3 | 4 => commands = self.some(&[QUEUEABLE, OTHERS].concat()),

@@ -6,16 +6,16 @@ use super::connection::{Connection, Reply, encode};
 use crate::lab::poll;
 use crate::program::{Node, Place, eventually, free_address, signal};
 
-struct RedisNode {
+pub(super) struct RedisNode {
     process: Node,
     /// The address for other nodes.
     seed: String,
     /// The command that authenticates a writer.
-    auth: String,
+    pub(super) auth: String,
 }
 
 impl RedisNode {
-    fn start(place: &Place, name: &str, flags: &[&str]) -> RedisNode {
+    pub(super) fn start(place: &Place, name: &str, flags: &[&str]) -> RedisNode {
         let (tokens, data, seed) = (place.text("tokens"), place.text(name), free_address().to_string());
         let auth = format!("AUTH {}", place.run(&["token", "add", name, "--file", &tokens]).ok().out.trim());
         let common = ["--name", name, "--data", &data, "--listen", &seed, "--tokens", &tokens];
@@ -23,13 +23,13 @@ impl RedisNode {
         RedisNode { process, seed, auth }
     }
 
-    fn address(&self, scheme: &str) -> String {
+    pub(super) fn address(&self, scheme: &str) -> String {
         poll("the node logs its URL", || {
             Some(self.process.log().split_once(&format!("{scheme}://"))?.1.split_once('"')?.0.to_owned())
         })
     }
 
-    fn connect(&self) -> Connection {
+    pub(super) fn connect(&self) -> Connection {
         let mut redis = Connection::open(&self.address("redis")).unwrap();
         redis.check("GET k", "-NOAUTH");
         redis.check(&self.auth, "+OK");
@@ -70,6 +70,17 @@ fn nodes_share_keys_and_answer_received_commands_before_they_stop() {
     second.check("INCR a", ":21");
     third.check("INCR a", ":22");
     assert_eq!(place.run(&["list", "--connect", &others[0].seed]).ok().out, "app/a\napp/b\napp/ready\n");
+}
+
+#[test]
+fn gateway_follows_a_raised_value_limit() {
+    let place = Place::new();
+    let config =
+        place.write("node.toml", b"[limits]\nvalue_bytes_max = 1500000\n[redis]\npipelines = 'concurrent'");
+    let node = RedisNode::start(&place, "n1", &["--config", &config]);
+    let mut redis = node.connect();
+    redis.check("SETRANGE k 1499999 x", ":1500000");
+    redis.check("APPEND k x", "-ERR the value would exceed");
 }
 
 #[test]

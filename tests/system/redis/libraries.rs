@@ -17,7 +17,8 @@ fn has_python_libraries() -> bool {
 }
 
 fn has_node_libraries() -> bool {
-    let require = format!("require('{CLIENTS}/node_modules/ioredis')");
+    let require =
+        format!("require('{CLIENTS}/node_modules/ioredis'); require('{CLIENTS}/node_modules/redis')");
     is_installed(&["node", "-e", &require], "npm ci --prefix tests/system/redis/clients")
 }
 
@@ -57,12 +58,13 @@ fn redis_libraries_see_no_errors_while_a_node_is_killed_or_partitioned() {
     let programs = [
         has_python_libraries().then_some(("python3", "workload.py")),
         has_node_libraries().then_some(("node", "workload.js")),
+        has_node_libraries().then_some(("node", "counters.js")),
     ];
-    if programs == [None, None] {
+    if programs == [None; 3] {
         return;
     }
     let lab = TestLab::start(3);
-    let gateways = [(); 2].map(|()| Gateway::start(&lab, &[]));
+    let gateways = ["concurrent", "ordered"].map(|mode| Gateway::start(&lab, &["--pipelines", mode]));
     let start = |(program, file)| Workload::start(program, file, &gateways);
     let mut workloads = Vec::from_iter(programs.into_iter().flatten().map(start));
     wait_for_a_full_round(&mut workloads, "without faults");
@@ -88,7 +90,7 @@ fn run_recipes(language: &str, interpreter: &[&str]) {
     let expected = Vec::from_iter(program.lines().filter_map(|line| Some(line.split_once(" prints: ")?.1)));
     assert!(expected.len() >= 3, "{program}");
     let lab = TestLab::start(1);
-    let printed = lab.command("redis").ok().out;
+    let printed = lab.command("redis concurrent").ok().out;
     let (variable, url) = printed.lines().next().unwrap().split_once('=').unwrap();
     let mut command = Command::new(interpreter[0]);
     let ran = command

@@ -8,23 +8,27 @@ mod generator;
 mod http;
 mod in_node;
 mod libraries;
+mod pipelines;
+mod resending_client;
 mod serving;
 mod storage;
 mod transactions;
 
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::net::TcpListener;
+use std::process::{Command, Stdio};
 
 use self::connection::Connection;
-use crate::lab::TestLab;
-use crate::program::{Place, Process};
+use crate::lab::{TestLab, poll};
+use crate::program::{Place, Process, is_installed};
 
 /// A running `starling gateway`.
 struct Gateway {
     process: Process,
     url: String,
     http_url: Option<String>,
-    _place: Place,
+    place: Place,
 }
 
 impl Gateway {
@@ -34,7 +38,8 @@ impl Gateway {
 
     fn with_flags(flags: &[&str]) -> Gateway {
         let place = Place::new();
-        let mut command = place.command(&[&["gateway", "--log", "error"], flags].concat());
+        let mut command = place.command(&[&["gateway"], flags].concat());
+        command.stderr(File::create(place.path("log")).unwrap());
         // The long deadline keeps a busy machine from failing requests.
         for default in [["--redis", "127.0.0.1:0"], ["--deadline", "30s"]] {
             if !flags.contains(&default[0]) {
@@ -43,11 +48,51 @@ impl Gateway {
         }
         let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines();
-        let mut variable =
-            |name| lines.next().expect("a URL").unwrap().strip_prefix(name).unwrap().to_owned();
+        let mut variable = |name| {
+            let line = lines.next().unwrap_or_else(|| panic!("{:?}", fs::read_to_string(place.path("log"))));
+            line.unwrap().strip_prefix(name).unwrap().to_owned()
+        };
         let url = variable("REDIS_URL=");
         let http_url = flags.contains(&"--http").then(|| variable("HTTP_URL="));
-        Gateway { process, url, http_url, _place: place }
+        Gateway { process, url, http_url, place }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.place.path("log")).unwrap()
+    }
+
+    fn connect(&self) -> Connection {
+        Connection::open(&self.url).unwrap()
+    }
+}
+
+/// A running `valkey-server`.
+struct Valkey {
+    url: String,
+    _process: Process,
+    _place: Place,
+}
+
+impl Valkey {
+    /// Returns `None` if Valkey is not installed.
+    fn start() -> Option<Valkey> {
+        let advice = "install valkey-server 9.1, for example from conda-forge";
+        is_installed(&["valkey-server", "--version"], advice).then_some(())?;
+        // Valkey cannot choose its own port, so another process may take it first.
+        Some(poll("Valkey starts", || {
+            let (place, port) =
+                (Place::new(), TcpListener::bind("127.0.0.1:0").ok()?.local_addr().ok()?.port());
+            let socket = place.text("valkey.sock");
+            let mut command = Command::new("valkey-server");
+            command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--unixsocket", &socket]);
+            command.args(["--save", "", "--dir", &place.text("")]).stdout(Stdio::null());
+            let (mut process, url) = (Process(command.spawn().unwrap()), format!("unix://{socket}"));
+            let is_up = poll("Valkey listens or exits", || match process.0.try_wait().unwrap() {
+                Some(_) => Some(false),
+                None => Connection::open(&url).ok().map(|_| true),
+            });
+            is_up.then_some(Valkey { url, _process: process, _place: place })
+        }))
     }
 
     fn connect(&self) -> Connection {

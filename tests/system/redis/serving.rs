@@ -33,6 +33,12 @@ fn large_values_replies_and_pipelines_are_bounded() {
     let value = vec![b'x'; 1 << 20];
     assert_eq!(redis.call(&[b"SET", b"k", &value]).to_string(), "+OK");
     redis.check("APPEND k x", "-ERR the value would exceed");
+    redis.send("SETRANGE k 0 x\r\nAPPEND k x\r\nSETRANGE k 9999999 x\r\nSTRLEN k\r\n");
+    assert_eq!([(); 4].map(|()| redis.receive().integer()), [Some(1 << 20), None, None, Some(1 << 20)]);
+    redis.check(
+        "MULTI; APPEND k x; STRLEN k; EXEC",
+        "*[-ERR the value would exceed the cluster's size limit, :1048576]",
+    );
     redis.check(&format!("MGET{}", " k".repeat(65)), "-ERR the command was executed, but its reply exceeds");
     redis.check(&format!("SET {} 1", "k".repeat(5_000)), "-ERR ");
 
@@ -46,6 +52,23 @@ fn large_values_replies_and_pipelines_are_bounded() {
     }
     assert!((0..136).all(|_| redis.receive() == expected));
     assert_eq!(redis.receive().to_string(), "+OK");
+}
+
+#[test]
+fn concurrent_pipeline_holds_one_large_reply_at_a_time() {
+    const KEYS: usize = 6;
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &["--pipelines", "concurrent"]);
+    let (mut redis, mut other) = (gateway.connect(), gateway.connect());
+    let script = "redis.call('incr', KEYS[1]) local s = ('x'):rep(1e6) local t = {} for i = 1, 30 do t[i] = s end return t";
+    redis.send(String::from_iter((0..KEYS).map(|key| format!("EVAL \"{script}\" 1 k{key}\r\n"))));
+    // The third reply exceeds the output limit.
+    eventually("three scripts have run", || other.run("EXISTS k2").integer() == Some(1));
+    for _ in 0..10 {
+        other.check("EXISTS k3 k4 k5", ":0");
+    }
+    assert!((0..KEYS).all(|_| redis.receive().items().len() == 30));
+    other.check("MGET k0 k5", "*[\"1\", \"1\"]");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use futures_lite::future::{block_on, zip};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_http::Sidecar;
 use starling_http::tokens::Tokens;
-use starling_redis::{Access, Address, Listener, Options};
+use starling_redis::{Access, Address, Listener, Options, Pipelines};
 use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
 use starling_transport::latch::Latch;
@@ -23,8 +23,8 @@ use crate::{log, open_files, output};
 /// File descriptors for everything other than clients' connections.
 const OTHER_OPEN_FILES: u64 = 64;
 
-/// redis-py resends a command after 5 s, which could apply it twice. A gateway must reply before that.
-pub(super) const DEADLINE: Duration = Duration::from_secs(4);
+/// go-redis resends a command after 3 s, which could apply it twice. A gateway must reply before that.
+pub(super) const DEADLINE: Duration = Duration::from_millis(2_500);
 
 /// Serve a cluster to Redis and HTTP clients
 #[derive(Debug, clap::Args)]
@@ -43,12 +43,15 @@ Examples:
   starling gateway --connect db1:7400,db2:7400 --prefix shop/ \\
       --redis /run/shop/redis.sock --ca ca.pem --cert shop.pem --key shop.key")]
 #[command(mut_arg("deadline", |deadline| {
-    deadline.help("Timeout for each request; keep it below the clients' timeout [default: 4s]")
+    deadline.help("Timeout for each request; keep it below the clients' timeout [default: 2500ms]")
 }))]
 pub(crate) struct GatewayArgs {
     /// Where to serve Redis: a loopback HOST:PORT (port 0 picks a free one), or the path of a Unix socket
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6379")]
     redis: Address,
+    /// Whether a Redis connection's commands on different keys may overlap: ordered or concurrent
+    #[arg(long, value_name = "MODE", default_value_t)]
+    pipelines: Pipelines,
     /// Also serve the HTTP API, on a loopback HOST:PORT or a Unix socket
     #[arg(long, value_name = "ADDR")]
     http: Option<Address>,
@@ -99,7 +102,7 @@ impl GatewayArgs {
         let sidecar = Sidecar { prefix: prefix.clone(), tokens: tokens.clone(), connections_max, deadline };
         let http = http.map(|listener| sidecar.start(listener, client.clone()));
         let authenticator = tokens.map(|(file, tokens)| reload::tokens(file, tokens, http.clone()));
-        let options = Options { prefix, authenticator, connections_max };
+        let options = Options { prefix, authenticator, connections_max, pipelines: self.pipelines };
 
         let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
         output::line(&format!("REDIS_URL={}", shell_words::quote(&redis.address().url("redis"))));

@@ -51,6 +51,8 @@ pub(crate) struct DetachedLabArgs {
     zones: Option<ZoneList>,
     #[arg(long)]
     web: Option<u16>,
+    #[arg(long, default_value_t)]
+    pipelines: starling_redis::Pipelines,
     #[arg(long, default_value = "detached")]
     lifetime: Lifetime,
 }
@@ -93,7 +95,7 @@ pub(super) fn start(dir: &Path, args: &LabArgs, lifetime: Lifetime) -> Result<St
     let log = dir.join("supervisor.log");
     let log = File::options().create(true).append(true).open(&log).map_err(Failure::failed)?;
     let mut command = program::command().map_err(Failure::failed)?;
-    command.arg(COMMAND).arg("--dir").arg(dir);
+    command.arg(COMMAND).arg("--dir").arg(dir).arg(format!("--pipelines={}", args.pipelines));
     if let Some(nodes) = nodes {
         command.args(["--nodes", &nodes.to_string()]);
     }
@@ -184,7 +186,7 @@ impl DetachedLabArgs {
             events.end_with_standard_input(interrupted);
         }
         super::refusals(&mut lab).iter().for_each(|refusal| send(&format!("{NOTE}{refusal}")));
-        let mut interpreter = Interpreter::new(lab, events.web_commands(), None);
+        let mut interpreter = Interpreter::new(lab, events.web_commands(), None, self.pipelines);
         if let Some(listener) = listener {
             send(&format!("{PAGE}{}", interpreter.serve_web(listener).map_err(Failure::Failed)?));
         }

@@ -15,6 +15,7 @@ use std::process::Command;
 use starling_job::signals::Signals;
 use starling_lab::control::{self, ControlRequest};
 use starling_lab::record::LabRecord;
+use starling_redis::Pipelines;
 
 use super::chaos::Chaos;
 use super::detached::{self, Lifetime};
@@ -59,10 +60,11 @@ fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signa
     if let (Ok(code @ 1..), Some(seed)) = (&code, args.chaos) {
         eprintln!(
             "lab: the command exited with code {code}; to rerun it under the same faults:\n  \
-             starling lab --nodes {} --replicas {}{} --chaos {seed} --exec {}",
+             starling lab --nodes {} --replicas {}{}{} --chaos {seed} --exec {}",
             nodes.len(),
             lab.record.replicas,
             args.zones.as_ref().map(|zones| format!(" --zones {zones}")).unwrap_or_default(),
+            if args.pipelines == Pipelines::Concurrent { " --pipelines concurrent" } else { "" },
             shell_words::quote(&line.to_string_lossy())
         );
     }

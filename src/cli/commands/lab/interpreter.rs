@@ -100,7 +100,7 @@ const OTHERS: &[(&str, &str)] = &[
     (load::USAGE, "run reads and writes in the background, and count lost writes"),
     ("web [PORT]", "serve the lab's web page and print its URL"),
     ("http", "print a token and the node URLs as shell variables, for curl"),
-    ("redis", "start a gateway for Redis clients, and print its URL as a shell variable"),
+    ("redis [ordered|concurrent]", "start a Redis gateway in this pipeline mode, and print its URL"),
     ("help [COMMAND]", "show this help"),
 ];
 
@@ -125,8 +125,7 @@ pub(super) struct Interpreter {
     web_address: Option<String>,
     /// The bearer token, once it is issued.
     http_token: Option<String>,
-    /// The URL of the Redis gateway, once it is started.
-    redis_url: Option<String>,
+    gateways: redis::Gateways,
     load: Load,
     /// Set by Ctrl-C to interrupt the current operation.
     interrupted: Option<Arc<AtomicBool>>,
@@ -166,6 +165,7 @@ impl Interpreter {
         lab: Lab,
         web_commands: WebCommands,
         interrupted: Option<Arc<AtomicBool>>,
+        pipelines: starling_redis::Pipelines,
     ) -> Interpreter {
         Interpreter {
             lab,
@@ -176,7 +176,7 @@ impl Interpreter {
             web_commands,
             web_address: None,
             http_token: None,
-            redis_url: None,
+            gateways: redis::Gateways::new(pipelines),
             load: Load::default(),
             interrupted,
             is_interactive: false,
@@ -295,12 +295,8 @@ impl Interpreter {
                 let token = self.http_token.take().map_or_else(|| http::issue_token(&self.lab), Ok)?;
                 Ok(done("http", &http::describe(&mut self.lab, self.http_token.insert(token)), shown))
             }
-            ("redis", []) => {
-                let url = match self.redis_url.take() {
-                    Some(url) => url,
-                    None => redis::start_gateway(&self.lab)?,
-                };
-                Ok(done("redis", &redis::describe(self.redis_url.insert(url)), shown))
+            ("redis", [] | [_] | ["--pipelines", _]) => {
+                Ok(done("redis", &self.gateways.describe(&self.lab, rest.last().copied())?, shown))
             }
             ("rolling-restart", []) => Ok(done(&verb, &rolling_restart::run(&mut self.lab)?, shown)),
             ("help", []) => Ok(Outcome { out: help(None), ok: true }),

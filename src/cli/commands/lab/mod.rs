@@ -106,6 +106,9 @@ pub(crate) struct LabArgs {
     /// Inject random faults, and print each one to stderr. The same seed gives the same schedule
     #[arg(long, value_name = "SEED", conflicts_with_all = ["detach", "scenario", "command"])]
     chaos: Option<u64>,
+    /// Whether a Redis connection's commands on different keys may overlap: ordered or concurrent
+    #[arg(long, value_name = "MODE", default_value_t, conflicts_with = "command")]
+    pipelines: starling_redis::Pipelines,
     #[command(flatten)]
     shown: OutputOptions,
     /// Command to send to the lab that is running in --dir, or else in $STARLING_LAB
@@ -177,8 +180,12 @@ impl LabArgs {
         let terminal = Terminal::of_standard_input(&interrupted);
         let (dir, record, refusals) = (lab.dir().to_owned(), lab.record().clone(), refusals(&mut lab));
         let mut events = Events::new(&dir)?;
-        let mut interpreter =
-            Interpreter::new(lab, events.web_commands(), terminal.is_some().then_some(interrupted));
+        let mut interpreter = Interpreter::new(
+            lab,
+            events.web_commands(),
+            terminal.is_some().then_some(interrupted),
+            self.pipelines,
+        );
         let page =
             listener.map(|listener| interpreter.serve_web(listener)).transpose().map_err(Failure::Failed)?;
         let greeting = greeting(&dir, &record, page.as_deref());

@@ -110,6 +110,10 @@ pub(crate) struct NodeArgs {
     /// Serve Redis clients with TLS on this TCP address; requires --tokens [file: redis.listen_tls]
     #[arg(long, value_name = "HOST:PORT")]
     rediss: Option<String>,
+    /// Whether a Redis connection's commands on different keys may overlap: ordered or concurrent [default:
+    /// ordered] [file: redis.pipelines]
+    #[arg(long, value_name = "MODE")]
+    pipelines: Option<starling_redis::Pipelines>,
     /// File of tokens for HTTP and Redis clients, written by `starling token` [file: http.tokens]
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
@@ -206,7 +210,12 @@ impl NodeArgs {
                 tokens: self.tokens,
                 ..HttpSettings::default()
             },
-            redis: RedisSettings { listen: self.redis, listen_tls: self.rediss, ..RedisSettings::default() },
+            redis: RedisSettings {
+                listen: self.redis,
+                listen_tls: self.rediss,
+                pipelines: self.pipelines.map(|mode| mode.to_string()),
+                ..RedisSettings::default()
+            },
             ..Settings::default()
         };
         Sources { flags, file: self.config }

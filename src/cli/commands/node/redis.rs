@@ -9,7 +9,7 @@ use async_std::channel::{Receiver, bounded};
 use futures_lite::future::{self, block_on};
 use starling_client::{Client, ConnectOptions, Credentials};
 use starling_http::tokens::Tokens;
-use starling_redis::{Address, Options, Port};
+use starling_redis::{Address, Options, Pipelines, Port};
 use starling_server::NodeHandle;
 use starling_transport::latch::Latch;
 
@@ -64,6 +64,11 @@ impl RedisService {
             prefix: config.prefix.clone().into(),
             authenticator: Some(Box::new(move |token| access_of(&for_tokens.lock().tokens, token))),
             connections_max: reserve_open_files(config.connections_max),
+            pipelines: if config.has_concurrent_pipelines {
+                Pipelines::Concurrent
+            } else {
+                Pipelines::Ordered
+            },
         };
         let run = move || {
             for_thread.run(ports, options);

@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::limits::{OUTPUT_BYTES_MAX, SMALL_INPUT_BYTES_MAX, TOTAL_INPUT_BYTES_MAX, TOTAL_OUTPUT_BYTES_MAX};
 
 /// One connection's part of the total. Released on drop.
-pub(crate) struct Buffered {
+pub(super) struct Buffered {
     bytes: usize,
     total: Arc<AtomicUsize>,
 }
 
 impl Buffered {
-    pub(crate) fn new(total: &Arc<AtomicUsize>) -> Buffered {
+    pub(super) fn new(total: &Arc<AtomicUsize>) -> Buffered {
         Buffered { bytes: 0, total: Arc::clone(total) }
     }
 
-    pub(crate) fn set(&mut self, bytes: usize) {
+    pub(super) fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
             self.total.fetch_add(bytes, Ordering::Relaxed);
             self.total.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
@@ -25,13 +25,13 @@ impl Buffered {
 
     /// Whether the connection must be closed. Waiting could deadlock, because incomplete requests release
     /// their memory only after more input.
-    pub(crate) fn is_over_input_limit(&self) -> bool {
+    pub(super) fn is_over_input_limit(&self) -> bool {
         self.bytes > SMALL_INPUT_BYTES_MAX && self.total.load(Ordering::Relaxed) > TOTAL_INPUT_BYTES_MAX
     }
 
     /// Whether the connection must wait for its client before it runs another command. A client that has
     /// received all its replies never waits for the others.
-    pub(crate) fn is_over_output_limit(&self) -> bool {
+    pub(super) fn is_over_output_limit(&self) -> bool {
         self.bytes > OUTPUT_BYTES_MAX
             || (self.bytes > 0 && self.total.load(Ordering::Relaxed) > TOTAL_OUTPUT_BYTES_MAX)
     }

@@ -10,8 +10,19 @@ use rustls::ServerConnection;
 use socket2::Socket;
 use starling_transport::{Credentials, tls};
 
+/// What the kernel knows about the client's end of the socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Peer {
+    Open,
+    /// The client will send nothing more. Over TCP, a client that has closed its socket looks the same until
+    /// it is sent something.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux reports it"))]
+    HalfClosed,
+    Gone,
+}
+
 pub(crate) struct Stream {
-    pub(crate) socket: Async<Socket>,
+    pub(super) socket: Async<Socket>,
     tls: Option<Box<ServerConnection>>,
 }
 
@@ -26,12 +37,33 @@ impl Stream {
         Ok(Stream { socket, tls: Some(Box::new(tls)) })
     }
 
-    pub(crate) fn needs_flush(&self) -> bool {
+    /// Works even if there is unread input.
+    #[cfg(target_os = "linux")]
+    pub(super) fn peer(&self) -> Peer {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+        let mut socket = [PollFd::new(&self.socket, PollFlags::RDHUP)];
+        match poll(&mut socket, Some(&Timespec::default())) {
+            Ok(1) if socket[0].revents().intersects(PollFlags::HUP | PollFlags::ERR) => Peer::Gone,
+            Ok(1) => Peer::HalfClosed,
+            _ => Peer::Open,
+        }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn peer(&self) -> Peer {
+        if let Ok(Some(_)) = self.socket.get_ref().take_error() { Peer::Gone } else { Peer::Open }
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    pub(super) fn needs_flush(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
 
     /// Queues the TLS alert that marks the end of the output.
-    pub(crate) fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         if let Some(tls) = &mut self.tls {
             tls.send_close_notify();
         }

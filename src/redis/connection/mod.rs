@@ -1,0 +1,293 @@
+//! One client's connection: reads its requests, starts them when their turn comes, and sends the replies.
+//!
+//! ```text
+//!                     ┌─ a command on keys ──▶ waits for earlier ones on its keys ─┐
+//! socket ─▶ request ──┤                                                            ├─▶ replies, in order ─▶ socket
+//!                     └─ anything else ──────▶ waits for all, and runs alone ──────┘
+//! ```
+
+mod buffered;
+mod key_order;
+mod pipeline;
+mod socket;
+mod stream;
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use async_std::io::timeout;
+use futures_lite::future;
+use starling_transport::admission::Slot;
+use starling_transport::latch::Latch;
+
+use self::buffered::Buffered;
+use self::pipeline::Pipeline;
+pub use self::pipeline::Pipelines;
+use self::socket::BufferedSocket;
+use self::stream::Peer;
+pub(crate) use self::stream::Stream;
+use crate::Gateway;
+use crate::commands::Command;
+use crate::dispatch::Dispatcher;
+use crate::error::Error;
+use crate::limits::{
+    REQUEST_BYTES_MAX, TOTAL_INPUT_BYTES_MAX, UNAUTHENTICATED_REQUEST_BYTES_MAX, WRITE_TIMEOUT,
+};
+use crate::metrics::Timing;
+use crate::plan::Work;
+use crate::resp::{ProtocolError, Reply, Request};
+use crate::session::Session;
+
+const BACKLOG_WARNING_AFTER: Duration = Duration::from_secs(1);
+
+pub(crate) struct Connection {
+    gateway: Arc<Gateway>,
+    socket: BufferedSocket,
+    /// A request that cannot join the pipeline yet. Nothing more is read until it has.
+    next: Option<Request>,
+    pipeline: Pipeline,
+    dispatcher: Dispatcher,
+    input: Buffered,
+    /// The requests behind the oldest one. Their total only pauses reading, and closes no connection.
+    read_ahead: Buffered,
+    unsent: Buffered,
+    /// Since when requests have been waiting without a break.
+    backlog_since: Option<Instant>,
+    /// Set when the gateway stops.
+    stopping: Latch,
+}
+
+impl Connection {
+    pub(crate) fn new(stream: Stream, session: Session, stopping: Latch) -> Connection {
+        let gateway = Arc::clone(&session.gateway);
+        Connection {
+            socket: BufferedSocket::new(stream),
+            next: None,
+            pipeline: Pipeline::default(),
+            dispatcher: Dispatcher::new(session),
+            input: Buffered::new(&gateway.input_bytes),
+            read_ahead: Buffered::new(&gateway.read_ahead_bytes),
+            unsent: Buffered::new(&gateway.unsent_bytes),
+            backlog_since: None,
+            stopping,
+            gateway,
+        }
+    }
+
+    /// Until the client authenticates, the connection can be evicted to make room for another one.
+    pub(crate) async fn run(mut self, slot: Arc<Slot>) -> io::Result<()> {
+        let evicted = async {
+            slot.evicted().await;
+            Err(io::Error::other("evicted before it authenticated"))
+        };
+        if !future::or(evicted, self.serve_while(Session::is_anonymous)).await? {
+            return Ok(());
+        }
+        slot.authenticate();
+        let result = self.serve_while(|_| true).await;
+        // Losing its client must not leave a command on several keys half done.
+        self.pipeline.finish_running().await;
+        result.map(drop)
+    }
+
+    /// Returns whether the connection is still open.
+    async fn serve_while(&mut self, condition: fn(&Session) -> bool) -> io::Result<bool> {
+        while condition(&self.dispatcher.session) {
+            let has_replied = self.send_replies()?;
+            self.receive_requests()?;
+            self.start_commands(has_replied).await?;
+            if !self.socket.is_input_open() && self.next.is_none() && self.pipeline.is_empty() {
+                return self.socket.close().await.map(|()| false);
+            }
+            self.wait(has_replied).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns whether there were any new replies.
+    fn send_replies(&mut self) -> io::Result<bool> {
+        let mut has_replied = false;
+        while let Some((mut reply, timing)) = self.pipeline.pop_reply() {
+            // go-redis resends a whole pipeline if the first reply is `TRYAGAIN`, including the later commands
+            // that have succeeded.
+            if let Some(try_again) = reply.error().and_then(Error::as_try_again)
+                && self.pipeline.is_empty()
+                && self.next.is_none()
+                && !self.socket.has_input()?
+            {
+                reply = Reply::Error(try_again);
+            }
+            self.gateway.metrics.count_reply(timing, &reply);
+            self.socket.queue(&reply, self.dispatcher.session.protocol);
+            has_replied = true;
+        }
+        self.socket.try_write()?;
+        self.unsent.set(self.socket.output_bytes() + self.pipeline.reply_bytes());
+        Ok(has_replied)
+    }
+
+    /// Reads at most once, so that a fast client cannot starve the others.
+    fn receive_requests(&mut self) -> io::Result<()> {
+        if self.stopping.is_set() {
+            self.socket.stop_reading();
+        }
+        self.fill_pipeline();
+        if self.wants_input() && self.socket.try_read()? {
+            self.fill_pipeline();
+        }
+        self.count_input();
+        self.watch_backlog();
+        Ok(())
+    }
+
+    fn fill_pipeline(&mut self) {
+        while let Some(request) = self.next.take().or_else(|| self.parse()) {
+            let command = self.dispatcher.command_on_keys(&request);
+            let names = |command: &Command| command.key_names(&request.arguments).cloned().collect();
+            match command.map(|command| (command, names(command))) {
+                Some((command, names)) if self.pipeline.admits(self.gateway.pipelines, &names) => {
+                    let (bytes, timing) = (request.size(), Timing::start(Some(command)));
+                    let work = Work::of(&mut self.dispatcher.session, command, request.arguments);
+                    self.pipeline.push(work, names, bytes, timing);
+                }
+                _ => return self.next = Some(request),
+            }
+        }
+    }
+
+    fn parse(&mut self) -> Option<Request> {
+        let is_anonymous = self.dispatcher.session.is_anonymous();
+        let bytes_max = if is_anonymous { UNAUTHENTICATED_REQUEST_BYTES_MAX } else { REQUEST_BYTES_MAX };
+        match self.socket.next_request(bytes_max) {
+            Ok(request) => return request,
+            Err(ProtocolError::Malformed(reason)) => self.refuse_input(format!("Protocol error: {reason}")),
+            Err(ProtocolError::TooLarge) => {
+                self.refuse_input(format!("Protocol error: the request is larger than {bytes_max} bytes"));
+            }
+            Err(ProtocolError::Http) => {
+                tracing::warn!("closing a connection that sent HTTP to the Redis port");
+                self.socket.discard_input();
+            }
+        }
+        None
+    }
+
+    /// Counts the buffered input towards the gateway's total. Without room, the connection waits for its
+    /// running commands to free some, and is closed if there are none.
+    fn count_input(&mut self) {
+        let (oldest, others) = self.pipeline.request_bytes();
+        let retained =
+            self.dispatcher.retained_bytes() + oldest + self.next.as_ref().map_or(0, Request::size);
+        self.read_ahead.set(others);
+        self.input.set(retained + self.socket.input_bytes());
+        if self.input.is_over_input_limit() && self.pipeline.is_empty() && self.wants_input() {
+            self.input.set(retained);
+            self.refuse_input(format!(
+                "the gateway has reached its limit of {} MiB of buffered requests; reconnect and try again",
+                TOTAL_INPUT_BYTES_MAX >> 20
+            ));
+        }
+    }
+
+    /// Closes the connection with an error, once the earlier requests have their replies.
+    fn refuse_input(&mut self, message: String) {
+        self.socket.discard_input();
+        self.pipeline.push_reply(Reply::Error(Error::generic(message)), Timing::start(None));
+    }
+
+    fn wants_input(&self) -> bool {
+        let is_full = self.input.is_over_input_limit() || self.read_ahead.is_over_input_limit();
+        let has_room = self.pipeline.is_empty() || !is_full;
+        self.socket.is_input_open() && self.next.is_none() && has_room
+    }
+
+    fn watch_backlog(&mut self) {
+        if self.backlog_since.is_some_and(|since| since.elapsed() > BACKLOG_WARNING_AFTER) {
+            self.gateway.backlog_warning.call_once(|| {
+                tracing::warn!(
+                    "a Redis connection has had a backlog for over a second, because its commands run one \
+                     at a time; --pipelines concurrent runs those on different keys in parallel"
+                );
+            });
+        }
+        let is_waiting = self.next.is_some() && (self.backlog_since.is_some() || !self.pipeline.is_empty());
+        // A client that does not read its replies has caused its own backlog.
+        let has_backlog =
+            is_waiting && self.gateway.pipelines == Pipelines::Ordered && !self.socket.has_output();
+        self.backlog_since = has_backlog.then(|| self.backlog_since.unwrap_or_else(Instant::now));
+    }
+
+    async fn start_commands(&mut self, has_replied: bool) -> io::Result<()> {
+        let runs_alone = self.next.is_some() && self.pipeline.is_empty();
+        // Replies that wait for an earlier command count as unsent, but must not keep it from starting.
+        let has_room = !self.unsent.is_over_output_limit()
+            || (self.socket.output_bytes() == 0 && !self.pipeline.is_running());
+        if !has_room || !(runs_alone || self.pipeline.can_start()) {
+            return Ok(());
+        }
+        let requests_max = match self.socket.peer() {
+            Peer::Gone => return Err(io::Error::other("the client has gone; its commands were dropped")),
+            // Over TCP, only the next reply shows whether such a client is still there.
+            Peer::HalfClosed if !has_replied => 1,
+            _ if self.unsent.is_over_output_limit() => 1,
+            _ => self.gateway.client.concurrent_requests_max(),
+        };
+        if let Some(request) = self.next.take_if(|_| runs_alone) {
+            let timing = Timing::start(Command::named(&request.name));
+            // Boxed, so that the state of these rarer commands does not enlarge every connection's task.
+            if let Some(reply) = Box::pin(self.dispatcher.run(request)).await {
+                self.pipeline.push_reply(reply, timing);
+            }
+            if self.dispatcher.has_quit {
+                self.socket.discard_input();
+            }
+        }
+        self.pipeline.start(&self.gateway, requests_max);
+        Ok(())
+    }
+
+    /// Waits until a command finishes, the socket is ready, or the gateway stops.
+    async fn wait(&mut self, has_replied: bool) -> io::Result<()> {
+        let (mut wants_input, has_output) = (self.wants_input(), self.socket.has_output());
+        // Watching a socket is expensive. An ordered pipeline has no use for input while it runs, and the next
+        // request has often arrived once the other connections have had their turn.
+        if self.gateway.pipelines == Pipelines::Ordered {
+            wants_input &= self.pipeline.is_empty();
+            if has_replied {
+                self.socket.expect_input();
+            }
+        }
+        let is_input_open = self.socket.is_input_open();
+        let Connection { socket, pipeline, stopping, .. } = self;
+        let mut has_waited = false;
+        let ready = poll_fn(|context| {
+            let (pipeline, socket) = (pipeline.poll(context), socket.poll_ready(context, wants_input)?);
+            if pipeline.is_ready() || socket.is_ready() {
+                return Poll::Ready(Ok(()));
+            }
+            has_waited = true;
+            Poll::Pending
+        });
+        let event = future::or(ready, async {
+            if is_input_open {
+                stopping.wait().await
+            } else {
+                future::pending().await
+            }
+            Ok(())
+        });
+        if has_output {
+            timeout(WRITE_TIMEOUT, event).await?
+        } else {
+            event.await?
+        }
+        // Commands that never wait, such as `PING`, must not starve other connections.
+        if !has_waited {
+            future::yield_now().await;
+        }
+        Ok(())
+    }
+}
