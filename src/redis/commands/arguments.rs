@@ -1,5 +1,7 @@
 //! Parsers for the arguments that several commands share.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use crate::error::{Error, Result, excerpt};
@@ -12,6 +14,36 @@ pub(crate) fn integer(argument: &[u8]) -> Result<i64> {
 
 pub(crate) fn float(argument: &[u8]) -> Result<f64> {
     parse_float(argument).ok_or(Error::NOT_A_FLOAT)
+}
+
+/// An integer that is not negative.
+pub(crate) fn count(argument: &[u8]) -> Result<usize> {
+    let count = parse_integer(argument).and_then(|count| usize::try_from(count).ok());
+    count.ok_or(Error::fixed("ERR value is out of range, must be positive"))
+}
+
+/// The optional count of a command that pops.
+pub(crate) fn optional_count(arguments: &[Bytes]) -> Result<Option<usize>> {
+    if arguments.len() > 1 {
+        Err(Error::SYNTAX)
+    } else {
+        arguments.first().map(|text| count(text)).transpose()
+    }
+}
+
+/// An integer whose sign selects a variant of the command, so it must have a negation.
+pub(crate) fn signed_count(argument: &[u8]) -> Result<i64> {
+    let error =
+        || Error::generic(format!("value is out of range, value must between -{0} and {0}", i64::MAX));
+    Some(integer(argument)?).filter(|count| *count != i64::MIN).ok_or_else(error)
+}
+
+/// The positions from `first` to `last` in a collection. Both are inclusive, and negative ones count from the end.
+pub(crate) fn positions(first: i64, last: i64, length: usize) -> Range<usize> {
+    let length = length as i64;
+    let offset = |index: i64| if index < 0 { length + index } else { index };
+    let start = offset(first).clamp(0, length);
+    start as usize..offset(last).saturating_add(1).clamp(start, length) as usize
 }
 
 /// An option or a subcommand in upper case, for matching.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use starling_client::AtomicEntry;
 
 use super::arguments::{float, groups, integer, scan_collection};
+use super::random::random_members;
 use super::strings::decimal_sum;
 use crate::error::{Error, Result};
 use crate::resp::{Reply, parse_float, parse_integer};
@@ -102,4 +103,8 @@ pub(super) fn hstrlen(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply>
 pub(super) fn hscan(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     let fields = read_hash(entry).map(|hash| hash.into_iter().map(|(field, value)| (field, Some(value))));
     scan_collection(arguments, fields)
+}
+
+pub(super) fn hrandfield(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
+    random_members(arguments, Some("WITHVALUES"), read_hash(entry), Reply::Bulk)
 }

@@ -3,9 +3,12 @@
 use super::Action::{Read, Set, Write};
 use super::Kind::{EachKey, Key, Keyspace, Local, Script, Stateless};
 use super::expiry::TimeFormat::{Millis, Seconds, UnixMillis, UnixSeconds};
+use super::lists::End::{Left, Right};
+use super::sorted_sets::By::{Lex, Rank, Score};
+use super::sorted_sets::Order::{Ascending, Descending};
 use super::{
     Combine, Command, Control, KeyspaceCommand, Kind, ScriptForm, connection, expiry, hashes, info, keys,
-    server, set, strings,
+    lists, server, set, sets, sorted_sets, strings,
 };
 use crate::resp::Reply;
 
@@ -85,6 +88,68 @@ pub(super) static COMMANDS: &[Command] = &[
     command("hvals", 2, Key(Read(hashes::hvals))),
     command("hstrlen", 3, Key(Read(hashes::hstrlen))),
     command("hscan", -3, Key(Read(hashes::hscan))),
+    command("hrandfield", -2, Key(Read(hashes::hrandfield))),
+    // Sets.
+    command("sadd", -3, Key(Write(sets::sadd))),
+    command("srem", -3, Key(Write(sets::srem))),
+    command("spop", -2, Key(Write(sets::spop))),
+    command("scard", 2, Key(Read(sets::scard))),
+    command("sismember", 3, Key(Read(sets::sismember))),
+    command("smismember", -3, Key(Read(sets::smismember))),
+    command("smembers", 2, Key(Read(sets::smembers))),
+    command("sscan", -3, Key(Read(sets::sscan))),
+    command("srandmember", -2, Key(Read(sets::srandmember))),
+    // Sorted sets.
+    command("zadd", -4, Key(Write(sorted_sets::zadd))),
+    command("zincrby", 4, Key(Write(sorted_sets::zincrby))),
+    command("zrem", -3, Key(Write(sorted_sets::zrem))),
+    command("zremrangebyrank", 4, Key(Write(|entry, words| sorted_sets::remove_range(entry, words, Rank)))),
+    command("zremrangebyscore", 4, Key(Write(|entry, words| sorted_sets::remove_range(entry, words, Score)))),
+    command("zremrangebylex", 4, Key(Write(|entry, words| sorted_sets::remove_range(entry, words, Lex)))),
+    command("zpopmin", -2, Key(Write(|entry, words| sorted_sets::pop(entry, words, Ascending)))),
+    command("zpopmax", -2, Key(Write(|entry, words| sorted_sets::pop(entry, words, Descending)))),
+    command("zcard", 2, Key(Read(sorted_sets::zcard))),
+    command("zscore", 3, Key(Read(sorted_sets::zscore))),
+    command("zmscore", -3, Key(Read(sorted_sets::zmscore))),
+    command("zrank", -3, Key(Read(|entry, words| sorted_sets::rank(entry, words, Ascending)))),
+    command("zrevrank", -3, Key(Read(|entry, words| sorted_sets::rank(entry, words, Descending)))),
+    command("zcount", 4, Key(Read(|entry, words| sorted_sets::count_range(entry, words, Score)))),
+    command("zlexcount", 4, Key(Read(|entry, words| sorted_sets::count_range(entry, words, Lex)))),
+    command("zrange", -4, Key(Read(sorted_sets::zrange))),
+    command("zrevrange", -4, Key(Read(|entry, words| sorted_sets::range(entry, words, Rank, Descending)))),
+    command(
+        "zrangebyscore",
+        -4,
+        Key(Read(|entry, words| sorted_sets::range(entry, words, Score, Ascending))),
+    ),
+    command(
+        "zrevrangebyscore",
+        -4,
+        Key(Read(|entry, words| sorted_sets::range(entry, words, Score, Descending))),
+    ),
+    command("zrangebylex", -4, Key(Read(|entry, words| sorted_sets::range(entry, words, Lex, Ascending)))),
+    command(
+        "zrevrangebylex",
+        -4,
+        Key(Read(|entry, words| sorted_sets::range(entry, words, Lex, Descending))),
+    ),
+    command("zscan", -3, Key(Read(sorted_sets::zscan))),
+    command("zrandmember", -2, Key(Read(sorted_sets::zrandmember))),
+    // Lists.
+    command("lpush", -3, Key(Write(|entry, words| lists::push(entry, words, Left)))),
+    command("rpush", -3, Key(Write(|entry, words| lists::push(entry, words, Right)))),
+    command("lpushx", -3, Key(Write(|entry, words| lists::push_if_present(entry, words, Left)))),
+    command("rpushx", -3, Key(Write(|entry, words| lists::push_if_present(entry, words, Right)))),
+    command("lpop", -2, Key(Write(|entry, words| lists::pop(entry, words, Left)))),
+    command("rpop", -2, Key(Write(|entry, words| lists::pop(entry, words, Right)))),
+    command("lset", 4, Key(Write(lists::lset))),
+    command("linsert", 5, Key(Write(lists::linsert))),
+    command("lrem", 4, Key(Write(lists::lrem))),
+    command("ltrim", 4, Key(Write(lists::ltrim))),
+    command("llen", 2, Key(Read(lists::llen))),
+    command("lindex", 3, Key(Read(lists::lindex))),
+    command("lrange", 4, Key(Read(lists::lrange))),
+    command("lpos", -3, Key(Read(lists::lpos))),
     // The connection and the gateway.
     command("ping", -1, Stateless(connection::ping)),
     command("echo", 2, Stateless(connection::echo)),

@@ -5,6 +5,7 @@ use std::fmt::{Display, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::format_float;
 use crate::error::{Error, Result};
 use crate::limits::ELEMENT_BYTES;
 
@@ -20,12 +21,17 @@ pub(crate) enum Reply {
     Error(Error),
     Integer(i64),
     Bulk(Bytes),
+    /// A formatted number, which RESP2 sends as a string.
+    Double(Bytes),
     Null,
     /// For example the reply to an aborted `EXEC`. Only RESP2 distinguishes it from `Null`.
     NullArray,
     Array(Vec<Reply>),
     /// Alternating keys and values, which RESP2 sends as an array.
     Map(Vec<Reply>),
+    /// Like `Map`, but RESP3 sends an array of pairs.
+    Pairs(Vec<Reply>),
+    Set(Vec<Reply>),
 }
 
 impl Reply {
@@ -37,6 +43,10 @@ impl Reply {
 
     pub(crate) fn text(text: impl Display) -> Reply {
         Reply::Bulk(text.to_string().into())
+    }
+
+    pub(crate) fn double(number: f64) -> Reply {
+        Reply::Double(format_float(number).into())
     }
 
     pub(crate) fn array(items: impl IntoIterator<Item = impl Into<Reply>>) -> Reply {
@@ -57,8 +67,10 @@ impl Reply {
     pub(crate) fn size(&self) -> usize {
         let contents = match self {
             Reply::Status(text) | Reply::Error(Error(text)) => text.len(),
-            Reply::Bulk(bytes) => bytes.len(),
-            Reply::Array(items) | Reply::Map(items) => items.iter().map(Reply::size).sum(),
+            Reply::Bulk(bytes) | Reply::Double(bytes) => bytes.len(),
+            Reply::Array(items) | Reply::Map(items) | Reply::Pairs(items) | Reply::Set(items) => {
+                items.iter().map(Reply::size).sum()
+            }
             Reply::Integer(_) | Reply::Null | Reply::NullArray => 0,
         };
         ELEMENT_BYTES + contents
@@ -69,7 +81,8 @@ impl Reply {
             (Reply::Status(text), _) => put_text(b'+', text, output),
             (Reply::Error(Error(text)), _) => put_text(b'-', text, output),
             (Reply::Integer(number), _) => put_number(':', number, output),
-            (Reply::Bulk(bytes), _) => {
+            (Reply::Double(text), Protocol::Resp3) => put_text(b',', &String::from_utf8_lossy(text), output),
+            (Reply::Bulk(bytes) | Reply::Double(bytes), _) => {
                 put_number('$', bytes.len(), output);
                 output.put_slice(bytes);
                 output.put_slice(b"\r\n");
@@ -78,7 +91,12 @@ impl Reply {
             (Reply::Null, Protocol::Resp2) => output.put_slice(b"$-1\r\n"),
             (Reply::NullArray, Protocol::Resp2) => output.put_slice(b"*-1\r\n"),
             (Reply::Map(items), Protocol::Resp3) => put_items('%', items.len() / 2, items, protocol, output),
-            (Reply::Array(items) | Reply::Map(items), _) => {
+            (Reply::Set(items), Protocol::Resp3) => put_items('~', items.len(), items, protocol, output),
+            (Reply::Pairs(items), Protocol::Resp3) => {
+                put_number('*', items.len() / 2, output);
+                items.chunks(2).for_each(|pair| put_items('*', 2, pair, protocol, output));
+            }
+            (Reply::Array(items) | Reply::Map(items) | Reply::Pairs(items) | Reply::Set(items), _) => {
                 put_items('*', items.len(), items, protocol, output);
             }
         }

@@ -29,9 +29,9 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
         Reply::Status(text) => lua.create_table_from([("ok", &*text)]).map(Value::Table),
         Reply::Error(Error(text)) => lua.create_table_from([("err", &*text)]).map(Value::Table),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
-        Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
+        Reply::Bulk(bytes) | Reply::Double(bytes) => lua.create_string(bytes).map(Value::String),
         Reply::Null | Reply::NullArray => false.into_lua(lua),
-        Reply::Array(items) | Reply::Map(items) => {
+        Reply::Array(items) | Reply::Map(items) | Reply::Pairs(items) | Reply::Set(items) => {
             let table = lua.create_table()?;
             items.into_iter().try_for_each(|item| table.raw_push(to_lua(lua, item)?))?;
             Ok(Value::Table(table))

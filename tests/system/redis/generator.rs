@@ -9,7 +9,7 @@ pub(super) type Words = Vec<Vec<u8>>;
 
 /// Commands on the current key. Every expiry is either past or hours away, and `GT` and `LT` are used only
 /// with absolute times, so that timing cannot change a reply.
-const ON_ONE_KEY: &[&str] = &[
+const ON_STRINGS_AND_HASHES: &[&str] = &[
     "GET|STRLEN|TYPE|EXISTS|TOUCH $key",
     "GETDEL|DEL|UNLINK|PERSIST $key",
     "SET|SETNX|GETSET|APPEND|MSET|MSETNX $key $value",
@@ -30,6 +30,77 @@ const ON_ONE_KEY: &[&str] = &[
     "HMGET|HDEL $key $field $field?",
     "HGETALL|HLEN|HKEYS|HVALS $key",
     "HSCAN $key 0|0|x MATCH,[f-g]|COUNT,1?",
+];
+
+const ON_LISTS: &[&str] = &[
+    "LPUSH|RPUSH|LPUSHX|RPUSHX $key $member $member?",
+    "RPUSH $key $member $member $member",
+    "LPOP|RPOP $key 0|1|2|-1|x|1,1?",
+    "LLEN|TYPE $key",
+    "LINDEX $key $index",
+    "LSET $key $index $member",
+    "LRANGE|LRANGE|LTRIM $key $index $index",
+    "LRANGE $key 0 -1",
+    "LREM $key 0|1|2|-1|-2|x $member",
+    "LINSERT $key BEFORE|after|x $member $member",
+    "LPOS $key $member RANK,1|RANK,2|RANK,-1|RANK,-2|RANK,0|RANK? COUNT,0|COUNT,2|COUNT,-1? MAXLEN,0|MAXLEN,3|MAXLEN,x?",
+];
+
+const ON_SETS: &[&str] = &[
+    "SADD|SADD|SREM $key $member $member?",
+    "SCARD|TYPE $key",
+    "SISMEMBER $key $member",
+    "SMISMEMBER $key $member $member",
+    "SPOP|SRANDMEMBER $key 0|x|1,1",
+];
+
+const ON_SORTED_SETS: &[&str] = &[
+    "ZADD $key $score $member $score $member",
+    "ZADD $key NX|XX|GT|LT? CH|INCR|INCR|XX|GT? $score $member $score,$member|1?",
+    "ZINCRBY $key $score $member",
+    "ZREM|ZMSCORE $key $member $member?",
+    "ZCARD|TYPE $key",
+    "ZSCORE $key $member",
+    "ZRANK|ZREVRANK $key $member WITHSCORE|WITHSCORE|x|x,x?",
+    "ZPOPMIN|ZPOPMAX $key 0|1|2|-1|1,1?",
+    "ZRANGE|ZREVRANGE $key $index $index REV|LIMIT,0,1|LIMIT,1,-1? WITHSCORES?",
+    "ZRANGE $key $bound $bound BYSCORE REV? $limit? WITHSCORES?",
+    "ZRANGEBYSCORE|ZREVRANGEBYSCORE $key $bound $bound $limit|REV? WITHSCORES?",
+    "ZCOUNT|ZCOUNT|ZREMRANGEBYSCORE $key $bound $bound",
+    "ZREMRANGEBYRANK $key $index $index",
+];
+
+/// A range of members is defined only if all scores are equal.
+const ON_EQUAL_SCORES: &[&str] = &[
+    "ZADD lex 0 $member 0 $member",
+    "ZRANGE lex $edge $edge BYLEX REV? $limit|$limit|WITHSCORES?",
+    "ZRANGEBYLEX|ZREVRANGEBYLEX lex $edge $edge $limit?",
+    "ZLEXCOUNT|ZLEXCOUNT|ZREMRANGEBYLEX lex $edge $edge",
+];
+
+/// Groups of commands, and the key that each mostly uses, so that not every reply is `WRONGTYPE`.
+const GROUPS: &[(&[&str], &str)] = &[
+    (ON_STRINGS_AND_HASHES, "$other"),
+    (ON_STRINGS_AND_HASHES, "$other"),
+    (ON_LISTS, "list"),
+    (ON_SETS, "set"),
+    (ON_SORTED_SETS, "zset"),
+    (ON_SORTED_SETS, "zset"),
+    (ON_EQUAL_SCORES, "lex"),
+];
+
+/// Commands whose replies have no defined order, and so are not nested in others. A random choice is either of
+/// all members, or from a key that has only one.
+const UNORDERED: &[&str] = &[
+    "SMEMBERS set|$other",
+    "SSCAN|ZSCAN set|zset|$other 0|0|x MATCH,[a-b]|COUNT,1?",
+    "SPOP|SRANDMEMBER|SRANDMEMBER set|$other 100",
+    "ZRANDMEMBER|HRANDFIELD zset|$other 100|0|x WITHSCORES|WITHVALUES?",
+    "SADD one-member m",
+    "SPOP|SRANDMEMBER one-member 1|-3?",
+    "ZADD one-score $score m",
+    "ZRANDMEMBER one-score -2|-2,WITHSCORES?",
+    "HRANDFIELD floats -2|-2,WITHVALUES?",
 ];
 
 /// Further commands that a transaction may contain.
@@ -79,31 +150,30 @@ impl Generator {
 
     /// A few commands to send as one pipeline. They leave no transaction open.
     pub(super) fn pipeline(&mut self) -> Vec<Words> {
-        self.key = self.word("$other");
+        let (group, usual_key) = self.pick(GROUPS);
+        let is_usual = group == ON_EQUAL_SCORES || self.rng.chance(850);
+        self.key = self.word(if is_usual { usual_key } else { "$other" });
         let mut commands = Vec::new();
-        match self.rng.below(10) {
+        match self.rng.below(11) {
             0 => {
                 commands.push(self.command(&["MULTI"]));
-                commands.extend(self.some(&[ON_ONE_KEY, QUEUEABLE, QUEUEABLE, &["GET"]].concat()));
+                commands.extend(self.some(&[group, QUEUEABLE, QUEUEABLE, &["GET"]].concat()));
                 commands.push(self.command(&["EXEC|EXEC|EXEC|DISCARD"]));
             }
-            1 => {
+            1 if group == ON_STRINGS_AND_HASHES => {
                 let between = "GET,$key|SET,$other,1|DEL,$key|INCR,$key|SETNX,$key,1|PERSIST,$key|UNWATCH";
                 commands.extend(["WATCH $key", between, "MULTI"].map(|template| self.command(&[template])));
-                commands.extend(self.some(ON_ONE_KEY));
+                commands.extend(self.some(group));
                 commands.push(self.command(&["EXEC"]));
             }
             2 => {
-                let eval = vec![
-                    self.pick(&["EVAL", "EVAL_RO"]).into(),
-                    self.pick(CALLING_SCRIPTS).into(),
-                    "1".into(),
-                    self.key.clone(),
-                ];
-                commands.push([eval, self.command(ON_ONE_KEY)].concat());
+                let name = self.pick(&["EVAL", "EVAL", "EVAL_RO"]);
+                let eval = vec![name.into(), self.pick(CALLING_SCRIPTS).into(), "1".into(), self.key.clone()];
+                commands.push([eval, self.command(group)].concat());
             }
             3 | 4 => commands = self.some(&[QUEUEABLE, OTHERS].concat()),
-            _ => commands = self.some(ON_ONE_KEY),
+            5 => commands = self.some(UNORDERED),
+            _ => commands = self.some(group),
         }
         commands.push(self.command(&["PTTL|PEXPIRETIME $key"]));
         commands
@@ -118,6 +188,7 @@ impl Generator {
         for part in self.pick(templates).split(' ') {
             if !part.ends_with('?') || self.rng.chance(500) {
                 let chosen = self.pick(&Vec::from_iter(part.trim_end_matches('?').split('|')));
+                let chosen = chosen.replace("$limit", "LIMIT,$index,$index");
                 words.extend(chosen.split(',').map(|word| self.word(word)));
             }
         }
@@ -130,6 +201,10 @@ impl Generator {
             "$other" => b"a|b|ab|\xff\r\n||a\0redis-db:01",
             "$value" => b"1|-7|41|007||text|\0\xfe\r\n|a 0123456789abcdef|\xff\xc0starling-redis\x01h\0",
             "$field" => b"f|g|h|",
+            "$member" => b"a|b|c|d|ab|7||\xff\0",
+            "$score" => b"0|1|1|2|-1|2.5|0.1|-0|1e3|1e17|1e20|123456789e15|1.5e-7|0.0001234|1e300|inf|-inf|nan|1e999|x",
+            "$bound" => b"-inf|-inf|+inf|+inf|(-inf|(inf|0|1|(1|2|(2.5|1e3|x",
+            "$edge" => b"-|-|+|+|[a|(a|[b|(c|[|(|[z|a",
             "$integer" => b"1|5|-3|0|+1|1.5|-0|9223372036854775807|-9223372036854775808",
             "$index" => b"0|1|3|20|-1|-2|-50|-60|x",
             "$ttl" => b"10000000|20000000|30000000|0|-5|x|9223372036854775807",

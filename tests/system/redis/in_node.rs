@@ -81,6 +81,7 @@ fn gateway_follows_a_raised_value_limit() {
     let mut redis = node.connect();
     redis.check("SETRANGE k 1499999 x", ":1500000");
     redis.check("APPEND k x", "-ERR the value would exceed");
+    assert_eq!(redis.call(&[b"SADD", b"set", &vec![b'x'; 1_400_000]]).integer(), Some(1));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::lab::TestLab;
 use crate::program::Place;
 
 #[test]
-fn hashes_and_look_alike_strings_survive_backup_and_restore() {
+fn collections_and_look_alike_strings_survive_backup_and_restore() {
     const LEASE: &str = "n1 (starling-lease) 0123456789abcdef";
     let (old, new, place) = (TestLab::start(1), TestLab::start(1), Place::new());
     let gateway = Gateway::start(&old, &[]);
@@ -20,6 +20,7 @@ fn hashes_and_look_alike_strings_survive_backup_and_restore() {
     redis.check(&format!("SET like-a-lease '{LEASE}' EX 9999"), "+OK");
     let stored_hash = block_on(old.client().get("hash").into_future()).unwrap().values()[0].to_vec();
     assert_eq!(redis.call(&[b"SET", b"like-a-hash", &stored_hash]).to_string(), "+OK");
+    redis.check("RPUSH list b a; SADD set b a; ZADD zset 2 a 1 b", ":2");
     redis.check("SELECT 3; SET hash elsewhere", "+OK");
 
     old.run(&["backup", &place.text("backup")]).ok();
@@ -31,6 +32,9 @@ fn hashes_and_look_alike_strings_survive_backup_and_restore() {
     redis.check("PEXPIRETIME hash", ":4000000000123");
     assert_eq!(redis.run("GET like-a-lease").text(), LEASE);
     assert_eq!(redis.run("GET like-a-hash"), Reply::Bulk(stored_hash));
+    redis.check("LRANGE list 0 -1", "*[\"b\", \"a\"]");
+    redis.check("SMISMEMBER set a c", "*[:1, :0]");
+    redis.check("ZRANGE zset 0 0 WITHSCORES", "*[\"b\", \"1\"]");
     redis.check("HGETALL like-a-hash", "-WRONGTYPE");
     redis.check("SELECT 3; MGET hash like-a-hash", "*[\"elsewhere\", $-1]");
 }

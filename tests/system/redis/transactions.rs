@@ -42,7 +42,7 @@ fn requests_that_cannot_be_atomic_are_refused_and_change_nothing() {
         ("EVAL \"redis.call('incr', 'a')\" 0", "-ERR a script can use only the key in KEYS[1]"),
         ("EVAL \"redis.call('incr', 'a') while true do end\" 1 a", "-ERR the script was stopped"),
         ("MSETNX a 1 b 2", "-ERR 'msetnx' can use only one key"),
-        ("BLPOP a 1", "-ERR unknown command 'BLPOP': Starling does not support lists"),
+        ("BLPOP a 1", "-ERR unknown command 'BLPOP': Starling does not support blocking commands"),
         ("subscribe a", "-ERR unknown command 'subscribe': Starling does not support pub/sub"),
     ] {
         redis.check(commands, error);

@@ -26,10 +26,8 @@ clients = [
     redis.Redis.from_url(url, protocol=protocol, socket_timeout=TIMEOUT, retry=Retry(NoBackoff(), 0))
     for url, protocol in zip(URLS, [2, 3], strict=True)
 ]
-limiters = [
-    limits.strategies.FixedWindowRateLimiter(limits.storage.RedisStorage(url, socket_timeout=TIMEOUT))
-    for url in URLS
-]
+storages = [limits.storage.RedisStorage(url, socket_timeout=TIMEOUT) for url in URLS]
+strategies = [limits.strategies.FixedWindowRateLimiter, limits.strategies.MovingWindowRateLimiter]
 
 
 def concurrently(count, function):
@@ -75,9 +73,11 @@ def check_rate_limit(name):
 
     def hit(index):
         start.wait()
-        return limiters[index % 2].hit(limit, name)
+        window = index // 100
+        return strategies[window](storages[index % 2]).hit(limit, name, str(window))
 
-    assert sum(concurrently(200, hit)) == 10
+    admitted = concurrently(200, hit)
+    assert (sum(admitted[:100]), sum(admitted[100:])) == (10, 10)
 
 
 def check_django(name):
