@@ -24,7 +24,7 @@ use std::slice::Chunks;
 use bytes::Bytes;
 use starling_client::{AtomicEntry, WallTime};
 
-use self::info::REDIS_VERSION;
+pub(crate) use self::info::REDIS_VERSION;
 use self::set::Set;
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request, parse_integer};

@@ -5,6 +5,6 @@ mod number;
 mod reply;
 mod request;
 
-pub(crate) use number::{format_float, parse_float, parse_integer};
+pub(crate) use number::{format_float, parse_float, parse_integer, split_exponent};
 pub(crate) use reply::{Protocol, Reply};
 pub(crate) use request::{Parser, ProtocolError, Request};

@@ -53,13 +53,46 @@ pub(super) fn to_reply(value: &Value, budget: &Budget, depth: usize) -> mlua::Re
         }
         Value::Table(table) => {
             budget.charge_bytes(0)?;
-            let items = table.sequence_values().map(|item| to_reply(&item?, budget, depth + 1));
-            return items.collect::<mlua::Result<_>>().map(Reply::Array);
+            return table_to_reply(table, budget, depth + 1);
         }
         _ => Reply::Null,
     };
     budget.charge_bytes(reply.size())?;
     Ok(reply)
+}
+
+/// A table is an array, unless it has a field that names another type. Big numbers and verbatim strings are
+/// sent as ordinary strings.
+fn table_to_reply(table: &Table, budget: &Budget, depth: usize) -> mlua::Result<Reply> {
+    let convert = |value: Value| to_reply(&value, budget, depth);
+    let field = |name: &str| table.raw_get::<Value>(name);
+    match field("double")? {
+        Value::Integer(number) => return Ok(Reply::double(number as f64)),
+        Value::Number(number) => return Ok(Reply::double(number)),
+        _ => {}
+    }
+    if let digits @ Value::String(_) = field("big_number")? {
+        return convert(digits);
+    }
+    if let Value::Table(verbatim) = field("verbatim_string")? {
+        return convert(verbatim.raw_get("string")?);
+    }
+    let mut items = Vec::new();
+    if let Value::Table(map) = field("map")? {
+        for pair in map.pairs() {
+            let (key, value) = pair?;
+            items.extend([convert(key)?, convert(value)?]);
+        }
+        return Ok(Reply::Map(items));
+    }
+    if let Value::Table(set) = field("set")? {
+        return set
+            .pairs::<Value, Value>()
+            .map(|pair| convert(pair?.0))
+            .collect::<mlua::Result<_>>()
+            .map(Reply::Set);
+    }
+    table.sequence_values().map(|item| convert(item?)).collect::<mlua::Result<_>>().map(Reply::Array)
 }
 
 fn message(table: &Table, field: &str) -> mlua::Result<Option<String>> {

@@ -11,7 +11,7 @@ use super::budget::Budget;
 use super::cache::sha1_hex;
 use super::{Invocation, convert, json, pattern};
 use crate::access::check_role;
-use crate::commands::{Command, Kind};
+use crate::commands::{Command, Kind, REDIS_VERSION};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request};
 
@@ -90,6 +90,9 @@ pub(super) fn functions(lua: &Lua) -> mlua::Result<Table> {
         ("json_decode", lua.create_function(json_decode)?),
     ])?;
     host.raw_set("json_null", Value::NULL)?;
+    host.raw_set("redis_version", REDIS_VERSION)?;
+    let parts = REDIS_VERSION.split('.').filter_map(|part| part.parse::<u32>().ok());
+    host.raw_set("redis_version_number", parts.fold(0, |number, part| number << 8 | part))?;
     Ok(host)
 }
 

@@ -210,6 +210,12 @@ function redis.log() end
 -- Older scripts ask for their effects to be replicated rather than their code, which is always the case.
 function redis.replicate_commands() return true end
 
+-- Every write is replicated, whatever the script asks for.
+redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3
+function redis.set_repl() end
+
+redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = host.redis_version, host.redis_version_number
+
 -- The environment
 
 local globals = {

@@ -27,6 +27,13 @@ const SCRIPTS: &[&str] = &[
     "redis.call('set', KEYS[1], 1700000000123) redis.call('append', KEYS[1], 0.25) return redis.call('get', KEYS[1])",
     "return cjson.encode({1, 2.5, 'a\"', {b = {true, cjson.null}}, {}, {[2] = 1}})",
     "local t = cjson.decode('{\"a\": [1, null, \"\\\\u00e9\"]}') return {t.a[1], t.a[2] == cjson.null, t.a[3]}",
+    "return {{map = {a = 1}}, {set = {b = true}}, {double = 1.5}, {double = 3}, {double = 'x'}}",
+    "redis.set_repl(redis.REPL_ALL) return {type(redis.REDIS_VERSION), type(redis.REDIS_VERSION_NUM)}",
+    r"return cjson.encode({'a/b\0\8\11\12\127\255', 1/3, -1e-5, 0.0001, 1e14, 1e14 - 1, 123456789012345678, 1e100})",
+    "return {cjson.encode({[1.5] = 1}), cjson.encode({[10] = 1}), (pcall(cjson.encode, {[11] = 1}))}",
+    "return {(pcall(cjson.encode, 1/0)), (pcall(cjson.encode, {[true] = 1}))}",
+    "return string.format('%.17g', cjson.decode('0.21291890726713458'))",
+    "return {redis.call('echo', 1e21), redis.call('echo', 1.5e-7), redis.call('echo', 2^53)}",
     "local t = {3, 1} table.insert(t, 2) table.insert(t, 1, 9) table.sort(t) return {table.remove(t), unpack(t)}",
     "return {string.format('%5.1f', 2), ('ab'):rep(2), tostring(1e15), ('a=1'):gsub('(%a)=(%d)', '%2=%1')}",
 ];
