@@ -1,7 +1,8 @@
-//! The Redis workload. Clients of several gateways contend for one key at a time, and each key's history is
+//! The Redis workload. Clients of several gateways contend for one key at a time, with concurrent pipelines, and each key's history is
 //! checked for linearizability.
 
 mod client;
+mod commands;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,9 +16,10 @@ use starling_check::history::{
 };
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_redis::{Address, Listener, Options};
+use starling_redis::{Address, Listener, Options, Pipelines};
 
 use self::client::RedisClient;
+use self::commands::Key;
 use super::final_reads::FINAL_READ_DEADLINE;
 use super::history_recorder::HistoryRecorder;
 use crate::cluster::Lab;
@@ -77,7 +79,7 @@ fn start_gateway(lab: &Lab) -> io::Result<SocketAddr> {
     async_std::task::spawn(starling_redis::serve(
         listener,
         client,
-        Options::default(),
+        Options { pipelines: Pipelines::Concurrent, ..Options::default() },
         std::future::pending(),
     ));
     Ok(address)
@@ -100,11 +102,14 @@ impl Shared {
     fn run(&self, mut client: RedisClient, mut rng: Rng) -> io::Result<RedisClient> {
         while !self.is_over.load(Ordering::Relaxed) {
             let started = self.clock.now();
-            let (register, index) = self.begin(started);
-            let (action, result) = client.run_random_command(&key(register), &mut rng)?;
-            let ended = if result == RegisterResult::Unknown { Moment::NEVER } else { self.clock.now() };
-            self.registers()[register].operations[index] =
-                RegisterOperation { started, ended, action, result };
+            let places = Vec::from_iter((0..rng.between(1, 2)).map(|_| self.begin(started)));
+            let keys = Vec::from_iter(places.iter().map(|(register, _)| Key(*register)));
+            let operations = client.run_random_commands(&keys, &mut rng)?;
+            for ((register, index), (action, result)) in places.into_iter().zip(operations) {
+                let ended = if result == RegisterResult::Unknown { Moment::NEVER } else { self.clock.now() };
+                self.registers()[register].operations[index] =
+                    RegisterOperation { started, ended, action, result };
+            }
             // Bursts make the commands of one gateway share batches.
             if rng.chance(300) {
                 std::thread::sleep(Duration::from_millis(rng.between(0, 100)));
@@ -122,7 +127,7 @@ impl Shared {
         };
         let mut registers = self.registers();
         if registers.last().is_none_or(is_full) {
-            let key = key(registers.len()).into();
+            let key = Key(registers.len()).to_string().into();
             registers.push(Register { key, operations: Vec::new() });
         }
         let newest = registers.len() - 1;
@@ -140,10 +145,10 @@ impl Shared {
         for (index, register) in self.registers().iter_mut().enumerate() {
             let (started, deadline) = (self.clock.now(), Instant::now() + FINAL_READ_DEADLINE);
             let result = loop {
-                match client.read(&key(index))? {
+                match client.read(Key(index))? {
                     shown @ RegisterResult::Shown(_) => break shown,
                     _ if Instant::now() < deadline => {}
-                    _ => return Err(io::Error::other(format!("{} is unreadable after healing", key(index)))),
+                    _ => return Err(io::Error::other(format!("{} is unreadable after healing", Key(index)))),
                 }
             };
             register.operations.push(RegisterOperation {
@@ -159,8 +164,4 @@ impl Shared {
     fn registers(&self) -> MutexGuard<'_, Vec<Register>> {
         self.registers.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn key(register: usize) -> String {
-    format!("redis{register}")
 }

@@ -1,4 +1,4 @@
-//! Sends Redis commands, and describes each one as an operation on a register.
+//! Sends pipelines of Redis commands, and describes each command as an operation on a register.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,60 +8,69 @@ use bytes::Bytes;
 use starling_check::history::{RegisterAction, RegisterResult};
 use starling_core::rng::Rng;
 
+use super::commands::{Command, Key};
+
 /// Far longer than a gateway's deadline.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-const SWAP_SCRIPT: &str =
-    "local old = redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return old";
-
-/// A string or null, or what an error says about the command's outcome.
+/// A string, a number or null, or what an error says about the command's outcome.
 type Reply = Result<Option<Bytes>, RegisterResult>;
 
 type Operation = (RegisterAction, RegisterResult);
 
-pub(super) struct RedisClient(BufReader<TcpStream>);
+pub(super) struct RedisClient {
+    stream: BufReader<TcpStream>,
+    /// The highest value that this client's own counter has returned.
+    count: u64,
+}
 
 impl RedisClient {
     pub(super) fn connect(address: SocketAddr) -> io::Result<RedisClient> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(RedisClient(BufReader::new(stream)))
+        Ok(RedisClient { stream: BufReader::new(stream), count: 0 })
     }
 
-    pub(super) fn read(&mut self, key: &str) -> io::Result<RegisterResult> {
-        Ok(self.call(&format!("GET {key}"))?.map_or(RegisterResult::NotApplied, shown))
+    pub(super) fn read(&mut self, key: Key) -> io::Result<RegisterResult> {
+        Ok(self.call(&key.read())?.map_or(RegisterResult::NotApplied, shown))
     }
 
-    pub(super) fn run_random_command(&mut self, key: &str, rng: &mut Rng) -> io::Result<Operation> {
-        let text = format!("{:016x}", rng.bits());
-        let value = Some(Bytes::from(text.clone()));
-        // A write that returns the old value is recorded as if it had expected that value.
-        let swap = |value, reply: Reply| write(reply.clone().ok(), value, reply);
-        Ok(match rng.index(8) {
-            0 => write(None, value, self.call(&format!("SET {key} {text}"))?),
-            1 => swap(value, self.call(&format!("GETSET {key} {text}"))?),
-            2 => swap(value, self.call(&format!("EVAL \"{SWAP_SCRIPT}\" 1 {key} {text}"))?),
-            3 => swap(None, self.call(&format!("GETDEL {key}"))?),
-            4 => match self.call(&format!("SET {key} {text} NX GET"))? {
-                Ok(old @ Some(_)) => (RegisterAction::Read, shown(old)),
-                reply => write(Some(None), value, reply),
-            },
-            5 => self.set_if_unchanged(key, text)?,
-            _ => (RegisterAction::Read, self.read(key)?),
-        })
+    /// Runs one random command on each key. An increment of the client's own counter follows each of them in the
+    /// pipeline, and shows whether the gateway keeps the order on one key while other keys overtake it.
+    pub(super) fn run_random_commands(&mut self, keys: &[Key], rng: &mut Rng) -> io::Result<Vec<Operation>> {
+        if let [key] = keys
+            && rng.chance(200)
+        {
+            return Ok(vec![self.set_if_unchanged(*key, random_value(rng))?]);
+        }
+        let increment = format!("INCR redis-client{}", self.stream.get_ref().local_addr()?.port());
+        let commands = Vec::from_iter(keys.iter().map(|key| key.random_command(random_value(rng), rng)));
+        self.send(
+            &Vec::from_iter(commands.iter().flat_map(|(line, _)| [line.as_str(), &increment])).join("\r\n"),
+        )?;
+        let mut operations = Vec::new();
+        for (line, command) in commands {
+            operations.push(operation(command, self.receive(&line)?));
+            if let Ok(count) = self.receive(&increment)? {
+                let count = count.and_then(|count| str::from_utf8(&count).ok()?.parse().ok());
+                let misordered =
+                    || io::Error::other(format!("{increment} returned {count:?} after {}", self.count));
+                self.count = count.filter(|count| *count > self.count).ok_or_else(misordered)?;
+            }
+        }
+        Ok(operations)
     }
 
-    fn set_if_unchanged(&mut self, key: &str, value: String) -> io::Result<Operation> {
-        let (Ok(_), Ok(seen)) = (self.call(&format!("WATCH {key}"))?, self.call(&format!("GET {key}"))?)
-        else {
+    fn set_if_unchanged(&mut self, key: Key, value: String) -> io::Result<Operation> {
+        let (Ok(_), Ok(seen)) = (self.call(&format!("WATCH {key}"))?, self.call(&key.read())?) else {
             self.call_locally("UNWATCH")?;
             return Ok((RegisterAction::Read, RegisterResult::NotApplied));
         };
         self.call_locally("MULTI")?;
-        self.call_locally(&format!("SET {key} {value}"))?;
+        self.call_locally(&key.write(&value))?;
         Ok(match self.call("EXEC")? {
             Ok(None) => (RegisterAction::Read, shown(seen)),
-            reply => write(Some(seen), Some(value.into()), reply),
+            reply => write(Some(seen), Some(value), reply),
         })
     }
 
@@ -70,25 +79,53 @@ impl RedisClient {
         self.call(command)?.map(drop).map_err(|_| io::Error::other(format!("{command} failed")))
     }
 
-    /// Sends an inline command. Understands only the replies that this workload can get.
     fn call(&mut self, command: &str) -> io::Result<Reply> {
-        self.0.get_mut().write_all(format!("{command}\r\n").as_bytes())?;
-        let mut next_line =
-            || (&mut self.0).lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
-        let line = next_line()?;
+        self.send(command)?;
+        self.receive(command)
+    }
+
+    fn send(&mut self, inline_commands: &str) -> io::Result<()> {
+        self.stream.get_mut().write_all(format!("{inline_commands}\r\n").as_bytes())
+    }
+
+    /// Understands only the replies that this workload can get.
+    fn receive(&mut self, command: &str) -> io::Result<Reply> {
+        let line = self.next_line()?;
         Ok(match line.split(' ').next().unwrap_or_default() {
             "+OK" | "+QUEUED" => Ok(Some(line.into())),
-            "$16" | "*1" => Ok(Some(next_line()?.into())),
+            "$16" => Ok(Some(self.next_line()?.into())),
+            "*1" => self.receive(command)?.map(|_| Some(line.into())),
             "$-1" | "*-1" => Ok(None),
-            "-TRYAGAIN" => Err(RegisterResult::NotApplied),
+            "-TRYAGAIN" | "-NOTAPPLIED" => Err(RegisterResult::NotApplied),
             "-UNKNOWN" => Err(RegisterResult::Unknown),
+            number if let Some(number) = number.strip_prefix(':') => Ok(Some(number.to_owned().into())),
             _ => return Err(io::Error::other(format!("unexpected reply to {command}: {line}"))),
         })
     }
+
+    fn next_line(&mut self) -> io::Result<String> {
+        (&mut self.stream).lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()))
+    }
 }
 
-fn write(expects: Option<Option<Bytes>>, value: Option<Bytes>, reply: Reply) -> Operation {
-    (RegisterAction::Write { expects, value, expires: None }, reply.err().unwrap_or(RegisterResult::Done(0)))
+fn random_value(rng: &mut Rng) -> String {
+    format!("{:016x}", rng.bits())
+}
+
+fn operation(command: Command, reply: Reply) -> Operation {
+    match (command, reply) {
+        (Command::Read, reply) => (RegisterAction::Read, reply.map_or(RegisterResult::NotApplied, shown)),
+        (Command::Write(value), reply) => write(None, Some(value), reply),
+        // A write that returns the old value is recorded as if it had expected that value.
+        (Command::Swap(value), reply) => write(reply.clone().ok(), value, reply),
+        (Command::WriteIfAbsent(_), Ok(old @ Some(_))) => (RegisterAction::Read, shown(old)),
+        (Command::WriteIfAbsent(value), reply) => write(Some(None), Some(value), reply),
+    }
+}
+
+fn write(expects: Option<Option<Bytes>>, value: Option<String>, reply: Reply) -> Operation {
+    let action = RegisterAction::Write { expects, value: value.map(Bytes::from), expires: None };
+    (action, reply.err().unwrap_or(RegisterResult::Done(0)))
 }
 
 fn shown(value: Option<Bytes>) -> RegisterResult {
