@@ -27,16 +27,19 @@ spec:
           restartPolicy: Always
           image: starling:latest
           imagePullPolicy: IfNotPresent
-          args: [gateway, --prefix=shop/, --log-format=json]
+          # Concurrent pipelines keep the order of a connection's commands on each key, but not across keys: wait
+          # for your writes before you unlock.
+          args: [gateway, --prefix=shop/, --pipelines=concurrent, --wait, "--metrics=0.0.0.0:7481", --log-format=json]
+          ports:
+            - { name: metrics, containerPort: 7481 }
           env:
             - { name: STARLING_CONNECT, value: "starling-nodes:7400" }
             - { name: STARLING_CA, value: /etc/starling/ca.pem }
             - { name: STARLING_CERT, value: /etc/starling/shop.pem }
             - { name: STARLING_KEY, value: /etc/starling/shop.key }
-          # Delays the application until the cluster responds. A TCP probe cannot reach a loopback port.
+          # Delays the application until the gateway has reached the cluster.
           startupProbe:
-            exec:
-              command: [/usr/local/bin/starling, get, shop/healthcheck]
+            httpGet: { path: /ready, port: metrics }
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 60

@@ -49,7 +49,6 @@ use self::backend::Backend;
 pub use self::backend::local_address;
 use self::error::HttpError;
 use self::limits::Limiter;
-use self::monitoring::ResponseCounts;
 use self::namespace::Namespace;
 pub use self::sidecar::Sidecar;
 use self::tokens::Tokens;
@@ -80,7 +79,6 @@ pub struct Gateway {
     sockets: Limiter,
     /// Set when the node begins to stop.
     draining: Latch,
-    responses: ResponseCounts,
     /// The URLs of the HTTP/1.1 listeners.
     pub urls: Vec<String>,
     /// Where the endpoint sends HTTP/3 connections; `None` if HTTP/3 is disabled.
@@ -116,7 +114,6 @@ impl Gateway {
             watches: Limiter::default(),
             sockets: Limiter::default(),
             draining: Latch::default(),
-            responses: ResponseCounts::new(),
         });
         for listener in listeners {
             tracing::info!(url = listener.url, "listening for HTTP/1.1");

@@ -1,11 +1,11 @@
 //! The health, readiness, status and metrics endpoints. On a node, none of them waits for another node.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use async_std::future::timeout;
 use hyper::StatusCode;
-use prometheus::core::Collector;
-use prometheus::{IntCounterVec, Opts, TEXT_FORMAT, TextEncoder};
+use prometheus::{IntCounterVec, TEXT_FORMAT, TextEncoder, register_int_counter_vec};
 use serde_json::json;
 use starling_client::Client;
 
@@ -19,23 +19,19 @@ use crate::json::StatusJson;
 /// How long a sidecar's readiness check waits for a node. Long enough to fail over from a silent one.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Counts responses by HTTP version and status.
-pub(super) struct ResponseCounts(IntCounterVec);
+/// In the process's default registry, as are the Redis gateway's metrics, so that every listener serves it.
+static RESPONSES: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let (name, help) = ("starling_http_responses_total", "Responses to HTTP requests.");
+    let counts =
+        register_int_counter_vec!(name, help, &["protocol", "code"]).expect("the metric is valid and unique");
+    // A metric without a series is not exported.
+    counts.with_label_values(&["http/1.1", "200"]).reset();
+    counts
+});
 
-impl ResponseCounts {
-    pub(super) fn new() -> ResponseCounts {
-        let about = Opts::new("starling_http_responses_total", "Responses to HTTP requests.");
-        let counts =
-            IntCounterVec::new(about, &["protocol", "code"]).expect("the metric and label names are valid");
-        // The encoder rejects a metric that has no series.
-        counts.with_label_values(&["http/1.1", "200"]).reset();
-        ResponseCounts(counts)
-    }
-
-    pub(super) fn count(&self, carrier: Carrier, status: StatusCode) {
-        let protocol = if carrier == Carrier::Quic { "h3" } else { "http/1.1" };
-        self.0.with_label_values(&[protocol, status.as_str()]).inc();
-    }
+pub(super) fn count_response(carrier: Carrier, status: StatusCode) {
+    let protocol = if carrier == Carrier::Quic { "h3" } else { "http/1.1" };
+    RESPONSES.with_label_values(&[protocol, status.as_str()]).inc();
 }
 
 /// Liveness: any response shows that the node's executor is running. A node whose disk has failed exits by
@@ -75,7 +71,8 @@ pub(super) fn metrics(gateway: &Gateway) -> Result<Response, HttpError> {
         Backend::Node { .. } => gateway.node()?.metrics(),
         Backend::Cluster { .. } => Vec::new(),
     };
-    families.extend(gateway.responses.0.collect());
+    LazyLock::force(&RESPONSES);
+    families.extend(prometheus::gather());
     families.sort_by(|one, other| one.name().cmp(other.name()));
     Ok(response(
         StatusCode::OK,

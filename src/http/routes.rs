@@ -156,7 +156,7 @@ pub(super) async fn respond(
         Err(error) => (None, Err(error)),
     };
     let mut response = result.unwrap_or_else(HttpError::into_response);
-    gateway.responses.count(peer.carrier, response.status());
+    monitoring::count_response(peer.carrier, response.status());
     let length = if let Body::Whole(content) = response.body() { Some(content.len()) } else { None };
     set_header(&mut response, "content-length", length);
     set_header(&mut response, "cache-control", Some("no-store"));

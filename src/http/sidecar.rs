@@ -15,6 +15,8 @@ use super::namespace::Namespace;
 use super::tokens::Tokens;
 use super::{Gateway, GatewayConfig, http1};
 
+const MONITORING_CONNECTIONS_MAX: usize = 16;
+
 /// The settings of `starling gateway --http`.
 pub struct Sidecar {
     /// Prepended to every key. Clients cannot see or change keys without it.
@@ -27,6 +29,17 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
+    /// The settings of `starling gateway --metrics`. No token is valid, so only the routes that need none work.
+    #[must_use]
+    pub fn for_monitoring() -> Sidecar {
+        Sidecar {
+            prefix: Bytes::new(),
+            tokens: Some((PathBuf::new(), Tokens::default())),
+            connections_max: MONITORING_CONNECTIONS_MAX,
+            deadline: Duration::ZERO,
+        }
+    }
+
     /// Serves in the background until the gateway is [drained](Gateway::drain).
     pub fn start(self, listener: Listener, client: Client) -> Arc<Gateway> {
         let (token_file, tokens) = self.tokens.unzip();

@@ -8,6 +8,7 @@ mod generator;
 mod http;
 mod in_node;
 mod libraries;
+mod operating;
 mod pipelines;
 mod resending_client;
 mod serving;
@@ -28,6 +29,7 @@ struct Gateway {
     process: Process,
     url: String,
     http_url: Option<String>,
+    metrics_url: Option<String>,
     place: Place,
 }
 
@@ -54,7 +56,8 @@ impl Gateway {
         };
         let url = variable("REDIS_URL=");
         let http_url = flags.contains(&"--http").then(|| variable("HTTP_URL="));
-        Gateway { process, url, http_url, place }
+        let metrics_url = flags.contains(&"--metrics").then(|| variable("METRICS_URL="));
+        Gateway { process, url, http_url, metrics_url, place }
     }
 
     fn log(&self) -> String {

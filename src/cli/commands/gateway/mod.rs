@@ -1,6 +1,7 @@
 //! `starling gateway`.
 
 mod reload;
+mod startup;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,9 +16,10 @@ use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
 use starling_transport::latch::Latch;
 
+use self::reload::Reloader;
+use self::startup::{parse_any_address, parse_socket_mode, with_socket_mode};
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
-use crate::requests::session::Session;
 use crate::{log, open_files, output};
 
 /// File descriptors for everything other than clients' connections.
@@ -25,6 +27,7 @@ const OTHER_OPEN_FILES: u64 = 64;
 
 /// go-redis resends a command after 3 s, which could apply it twice. A gateway must reply before that.
 pub(super) const DEADLINE: Duration = Duration::from_millis(2_500);
+const HTTP_DEADLINE: Duration = Duration::from_secs(4);
 
 /// Serve a cluster to Redis and HTTP clients
 #[derive(Debug, clap::Args)]
@@ -32,18 +35,21 @@ pub(super) const DEADLINE: Duration = Duration::from_millis(2_500);
 Run a gateway next to each application. It stores nothing, finds the cluster's nodes, and retries safely \
 when one fails. It prints REDIS_URL=... once it is ready, and with --http also HTTP_URL=... On SIGTERM or \
 Ctrl-C, it answers the requests that it has received and exits. The token file and the certificate are \
-reloaded when they change.
+reloaded when they change, and on SIGHUP.
 
-Strings, hashes, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys; \
+--pipelines concurrent is much faster for clients that share one connection. It keeps the order of a \
+connection's commands on each key, but not across keys: wait for your writes before you unlock.
+
+Strings, hashes, lists, sets, sorted sets, expiry, transactions and Lua scripts are supported. Nothing is atomic across several keys; \
 see docs/applications/redis-reference.md. Without --prefix, FLUSHDB also deletes the keys of the cluster's other clients.
 
 Examples:
-  starling gateway --lab ./lab
-  starling gateway --lab ./lab --http 127.0.0.1:7480
-  starling gateway --connect db1:7400,db2:7400 --prefix shop/ \\
+  starling gateway --lab ./lab --pipelines concurrent
+  starling gateway --lab ./lab --pipelines concurrent --http 127.0.0.1:7480
+  starling gateway --connect db1:7400,db2:7400 --prefix shop/ --pipelines concurrent --wait \\
       --redis /run/shop/redis.sock --ca ca.pem --cert shop.pem --key shop.key")]
 #[command(mut_arg("deadline", |deadline| {
-    deadline.help("Timeout for each request; keep it below the clients' timeout [default: 2500ms]")
+    deadline.help("Timeout for each request; keep it below the clients' timeout [default: 2500ms for Redis, 4s for HTTP]")
 }))]
 pub(crate) struct GatewayArgs {
     /// Where to serve Redis: a loopback HOST:PORT (port 0 picks a free one), or the path of a Unix socket
@@ -55,6 +61,16 @@ pub(crate) struct GatewayArgs {
     /// Also serve the HTTP API, on a loopback HOST:PORT or a Unix socket
     #[arg(long, value_name = "ADDR")]
     http: Option<Address>,
+    /// Also serve /metrics, /health and /ready, and no keys, on any HOST:PORT
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_any_address)]
+    metrics: Option<Address>,
+    /// Permissions of the Unix sockets in octal, such as 660 to share them with your group [default: from the
+    /// umask]
+    #[arg(long, value_name = "MODE", value_parser = parse_socket_mode)]
+    socket_mode: Option<u32>,
+    /// Wait for the cluster at startup instead of failing, for up to TIME if it is given
+    #[arg(long, value_name = "TIME", num_args = 0..=1, value_parser = starling_text::parse_duration)]
+    wait: Option<Option<Duration>>,
     /// Store every key under this prefix, and hide all other keys [default: none]
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
@@ -82,6 +98,12 @@ pub(super) fn access_of(tokens: &Tokens, token: &str) -> Option<Access> {
 
 impl GatewayArgs {
     pub(crate) fn run(self) -> CommandResult {
+        let is_unix = |address: &Address| matches!(address, Address::Unix(_));
+        if self.socket_mode.is_some() && !self.http.iter().chain([&self.redis]).any(is_unix) {
+            return Err(Failure::Usage(
+                "--socket-mode needs a Unix socket, such as --redis ./redis.sock".to_owned(),
+            ));
+        }
         // Transparent huge pages would multiply the memory of a small process. Failing to disable them is
         // harmless.
         #[cfg(target_os = "linux")]
@@ -89,25 +111,40 @@ impl GatewayArgs {
         let sockets = (self.max_connections as u64).saturating_mul(if self.http.is_some() { 2 } else { 1 });
         open_files::raise_limit(OTHER_OPEN_FILES.saturating_add(sockets));
         let _log = log::start_log(&LogConfig { format: self.log_format, level: self.log_level })?;
-        let mut connection = self.connection.or_defaults()?;
-        let deadline = *connection.deadline.get_or_insert(DEADLINE);
-        let client = Session::connect(&connection)?.client().clone();
-        reload::credentials(connection, client.clone());
-        let redis = listen(&self.redis, "redis")?;
-        let http = self.http.map(|address| listen(&address, "http")).transpose()?;
+        let reloader = Reloader::new().map_err(Failure::failed)?;
+        let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
+        let connection = self.connection.or_defaults()?;
+        let deadline = connection.deadline.unwrap_or(HTTP_DEADLINE);
+        // Each protocol has its own client, because their deadlines differ.
+        let mut clients = Vec::new();
+        for default in [DEADLINE].into_iter().chain(self.http.as_ref().map(|_| HTTP_DEADLINE)) {
+            let connection =
+                ConnectionArgs { deadline: connection.deadline.or(Some(default)), ..connection.clone() };
+            let Some(client) = startup::connect(&connection, self.wait, &mut signals)? else { return Ok(()) };
+            clients.push(client);
+        }
+        let (client, http_client) = (&clients[0], &clients[clients.len() - 1]);
+        reloader.credentials(connection, clients.clone());
+        let bind = |address: &Address, scheme| with_socket_mode(self.socket_mode, || listen(address, scheme));
+        let redis = bind(&self.redis, "redis")?;
+        let http = self.http.map(|address| bind(&address, "http")).transpose()?;
+        let metrics = self.metrics.map(|address| listen(&address, "metrics")).transpose()?;
+        let metrics = metrics.map(|listener| Sidecar::for_monitoring().start(listener, client.clone()));
 
         let (prefix, connections_max) = (Bytes::from(self.prefix.unwrap_or_default()), self.max_connections);
         let tokens = self.tokens.as_deref().map(Tokens::load).transpose().map_err(Failure::Failed)?;
         let tokens = self.tokens.zip(tokens);
         let sidecar = Sidecar { prefix: prefix.clone(), tokens: tokens.clone(), connections_max, deadline };
-        let http = http.map(|listener| sidecar.start(listener, client.clone()));
-        let authenticator = tokens.map(|(file, tokens)| reload::tokens(file, tokens, http.clone()));
+        let http = http.map(|listener| sidecar.start(listener, http_client.clone()));
+        let authenticator = tokens.map(|(file, tokens)| reloader.tokens(file, tokens, http.clone()));
         let options = Options { prefix, authenticator, connections_max, pipelines: self.pipelines };
 
-        let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
         output::line(&format!("REDIS_URL={}", shell_words::quote(&redis.address().url("redis"))));
         for url in http.iter().flat_map(|http| &http.urls) {
             output::line(&format!("HTTP_URL={}", shell_words::quote(url)));
+        }
+        for url in metrics.iter().flat_map(|metrics| &metrics.urls) {
+            output::line(&format!("METRICS_URL={}", shell_words::quote(&format!("{url}/metrics"))));
         }
         let stopping = Latch::default();
         let stop_on_signal = async {
@@ -119,16 +156,18 @@ impl GatewayArgs {
         };
         block_on(async {
             zip(starling_redis::serve(redis, client.clone(), options, stopping.wait()), stop_on_signal).await;
-            client.close().await;
+            for client in &clients {
+                client.close().await;
+            }
         });
         Ok(())
     }
 }
 
-/// Binds an address. `scheme` is also the name of the flag that sets it.
-pub(super) fn listen(address: &Address, scheme: &str) -> Result<Listener, Failure> {
+/// Binds the address that a flag has set.
+pub(super) fn listen(address: &Address, flag: &str) -> Result<Listener, Failure> {
     Listener::bind(address).map_err(|error| {
-        let url = address.url(scheme);
-        Failure::Failed(format!("cannot listen on {url}: {error}; choose another address with --{scheme}"))
+        let url = address.url(if flag == "metrics" { "http" } else { flag });
+        Failure::Failed(format!("cannot listen on {url}: {error}; choose another address with --{flag}"))
     })
 }

@@ -1,0 +1,79 @@
+//! Connects a gateway to its cluster, and prepares its sockets.
+
+use std::net::ToSocketAddrs;
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use futures_lite::future::{block_on, or};
+use nix::sys::stat::{Mode, umask};
+use starling_client::Client;
+use starling_redis::Address;
+use starling_server::signals::Signals;
+
+use crate::args::connection::ConnectionArgs;
+use crate::failure::Failure;
+use crate::requests::session::Session;
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// `wait` is the flag, with its optional time limit. Returns `None` if a signal has ended the wait.
+pub(super) fn connect(
+    connection: &ConnectionArgs,
+    wait: Option<Option<Duration>>,
+    signals: &mut Signals,
+) -> Result<Option<Client>, Failure> {
+    let (started, mut logged) = (Instant::now(), String::new());
+    loop {
+        let reason = match Session::connect(connection).map(|session| session.client().clone()) {
+            Ok(client) if wait.is_none() || has_formed(&client) => return Ok(Some(client)),
+            Ok(_) => "the cluster has not formed yet".to_owned(),
+            // A host name may not resolve until its node has started.
+            Err(Failure::Failed(reason) | Failure::Usage(reason)) if wait.is_some() => reason,
+            Err(failure) => return Err(failure),
+        };
+        // As on the terminal, a private key that was given in place of a file name must not be shown.
+        if starling_transport::pem::holds_private_key(&reason)
+            || wait.flatten().is_some_and(|limit| started.elapsed() >= limit)
+        {
+            return Err(Failure::Failed(format!("gave up waiting for the cluster: {reason}")));
+        }
+        if reason != logged {
+            tracing::warn!(reason, "waiting for the cluster");
+            logged = reason;
+        }
+        let signalled = async {
+            signals.next().await;
+            true
+        };
+        let paused = async {
+            Timer::after(RETRY_DELAY).await;
+            false
+        };
+        if block_on(or(signalled, paused)) {
+            return Ok(None);
+        }
+    }
+}
+
+fn has_formed(client: &Client) -> bool {
+    !client.owners("").is_empty()
+}
+
+/// Creates Unix sockets with these permissions. Changing them afterwards would leave a moment in which
+/// others could connect.
+pub(super) fn with_socket_mode<T>(mode: Option<u32>, bind: impl FnOnce() -> T) -> T {
+    let previous = mode.map(|mode| umask(Mode::from_bits_truncate((!mode & 0o777) as _)));
+    let bound = bind();
+    previous.map(umask);
+    bound
+}
+
+pub(super) fn parse_socket_mode(text: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| "expected permissions in octal, such as 660".to_owned())
+}
+
+pub(super) fn parse_any_address(text: &str) -> Result<Address, String> {
+    let address = text.to_socket_addrs().ok().and_then(Iterator::min);
+    address.map(Address::Tcp).ok_or_else(|| "expected HOST:PORT, such as 0.0.0.0:7481".to_owned())
+}
