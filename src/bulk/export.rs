@@ -1,4 +1,4 @@
-//! Exports keys to JSON Lines, in key order.
+//! Exports keys in key order.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -71,14 +71,24 @@ fn reopen(partial: &Path) -> io::Result<(File, Option<Bytes>)> {
     }
 }
 
+/// How each key is written.
+#[derive(Clone, Copy)]
+pub enum Format<'a> {
+    /// A line of JSON with the newest value.
+    Newest,
+    /// A line of JSON with all values and their context.
+    Siblings,
+    /// Whatever the function returns. `None` skips the key. Such an export cannot be resumed from its file.
+    Custom(&'a dyn Fn(&Reading) -> Option<Bytes>),
+}
+
 /// The options of an export.
 pub struct Exporter<'a> {
     pub client: &'a Client,
     pub prefix: &'a str,
     /// Export only keys that sort after this one.
     pub after: Option<Bytes>,
-    /// Whether to write all values of a key with their context, instead of only the newest.
-    pub siblings: bool,
+    pub format: Format<'a>,
     /// How long to keep retrying when keys cannot be read.
     pub patience: Duration,
     pub progress: &'a dyn Progress,
@@ -92,6 +102,8 @@ pub struct Summary {
     pub conflicts: u64,
     /// Keys that were skipped because they are leases.
     pub leases: u64,
+    /// Keys that the format cannot represent.
+    pub skipped: u64,
 }
 
 impl Exporter<'_> {
@@ -110,7 +122,10 @@ impl Exporter<'_> {
             (File::create(&partial).map_err(|error| failed("create", error))?, after)
         };
         let mut file = BufWriter::new(file);
-        let advice = |_: Option<&Bytes>| " To continue, repeat the command with --resume.".to_owned();
+        let advice = |_: Option<&Bytes>| match self.format {
+            Format::Custom(_) => String::new(),
+            _ => " To continue, repeat the command with --resume.".to_owned(),
+        };
         let summary = self.export(&mut file, after, advice)?;
         let file = file.into_inner().map_err(|error| failed("write", error.into_error()))?;
         file.sync_all().map_err(|error| failed("write", error))?;
@@ -118,7 +133,7 @@ impl Exporter<'_> {
         Ok(summary)
     }
 
-    /// Writes to a stream, with one call of `write_all` per line.
+    /// Writes to a stream, with one call of `write_all` per key.
     pub fn to_stream(&self, out: &mut dyn Write) -> Result<Summary, Error> {
         self.export(out, self.after.clone(), |last| {
             let last = last.and_then(|last| text::word(last, false));
@@ -134,7 +149,8 @@ impl Exporter<'_> {
         mut after: Option<Bytes>,
         advice: impl Fn(Option<&Bytes>) -> String,
     ) -> Result<Summary, Error> {
-        let (client, Summary { mut keys, mut conflicts, mut leases }) = (self.client, Summary::default());
+        let (client, Summary { mut keys, mut conflicts, mut leases, mut skipped }) =
+            (self.client, Summary::default());
         let stopped = |error: ReadError, keys: u64, last: Option<&Bytes>| {
             Error::Failed(format!("the export failed after {keys} keys: {error}.{}", advice(last)))
         };
@@ -153,9 +169,17 @@ impl Exporter<'_> {
                     leases += u64::from(!reading.is_absent());
                     continue;
                 }
+                let Some(record) = self.record(&reading) else {
+                    self.progress.note(&format!(
+                        "skipped {}: this format cannot represent it",
+                        text::shown(key, false)
+                    ));
+                    skipped += 1;
+                    continue;
+                };
                 keys += 1;
                 conflicts += u64::from(reading.values().len() > 1);
-                out.write_all((self.line(&reading) + "\n").as_bytes()).map_err(unwritten)?;
+                out.write_all(&record).map_err(unwritten)?;
             }
             self.progress.status(format!("{keys} keys"));
             after = page.next;
@@ -164,14 +188,21 @@ impl Exporter<'_> {
             }
         }
         out.flush().map_err(unwritten)?;
-        Ok(Summary { keys, conflicts, leases })
+        Ok(Summary { keys, conflicts, leases, skipped })
+    }
+
+    fn record(&self, reading: &Reading) -> Option<Bytes> {
+        match self.format {
+            Format::Custom(encode) => encode(reading),
+            Format::Newest | Format::Siblings => Some((self.line(reading) + "\n").into()),
+        }
     }
 
     fn line(&self, reading: &Reading) -> String {
         let text = |bytes: &Bytes| Text::of(bytes, false);
         let key = text(reading.key());
         let expires_at_ms = reading.expires().and_then(text::unix_millis);
-        if self.siblings {
+        if let Format::Siblings = self.format {
             let values = reading.values().iter().map(text).collect();
             let context = reading.context().token().map(text::context_text);
             return to_line(&SiblingsJson { key, values, context, expires_at_ms });

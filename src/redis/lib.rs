@@ -27,6 +27,7 @@ mod keyspace;
 mod limits;
 mod listener;
 mod metrics;
+pub mod migration;
 mod namespace;
 mod plan;
 mod resp;

@@ -21,6 +21,10 @@ const HEAD_BYTES: usize = 64 << 10;
 /// How often a read from a slow producer checks whether the import was interrupted.
 const POLL_MS: u16 = 200;
 
+const REDIS_FILE: &str = "holds Redis data (RDB, AOF or RESP), which cannot be imported as a file. Start \
+    redis-server on an RDB or AOF file, and run starling import redis://127.0.0.1:6379. Send a file of \
+    commands to a gateway with redis-cli --pipe";
+
 /// The encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
@@ -83,6 +87,9 @@ impl Source {
         } else {
             File::open(path).map_err(failed)?
         };
+        if path.join("appendonly.aof.manifest").exists() {
+            return Err(Error::Failed(format!("{name} {REDIS_FILE}")));
+        }
         let length = file.metadata().map_err(failed)?.len();
         let read = Rc::new(Cell::new(0));
         let raw =
@@ -100,6 +107,9 @@ impl Source {
             _ => Box::new(raw),
         };
         let (head, mut text) = peek(unpacked).map_err(failed)?;
+        if is_redis_file(&head) {
+            return Err(Error::Failed(format!("{name} {REDIS_FILE}")));
+        }
         let (encoding, mark) = match (encoding, encoding_rs::Encoding::for_bom(&head)) {
             (Some(Encoding::Binary), _) => (Encoding::Binary, 0),
             (_, Some((marked, length))) => (Encoding::Text(marked), length),
@@ -166,6 +176,20 @@ fn unsupported_format(head: &[u8]) -> Option<&'static str> {
         _ => return None,
     };
     Some(what)
+}
+
+/// Recognises a snapshot, an append-only file or its manifest by the first line, and the byte after it.
+fn is_redis_file(head: &[u8]) -> bool {
+    let after_digits = |start: &[u8]| {
+        let rest = head.strip_prefix(start)?;
+        rest.iter().position(|byte| !byte.is_ascii_digit()).filter(|at| *at > 0).map(|at| &rest[at..])
+    };
+    [&b"REDIS"[..], b"VALKEY"].into_iter().any(|magic| matches!(after_digits(magic), Some([0xf0..=0xff, ..])))
+        || after_digits(b"*") == Some(b"\r\n$")
+        || after_digits(b"#TS:") == Some(b"\r\n*")
+        || (head.starts_with(b"file ")
+            && memchr::memmem::find(head, b" seq ").is_some()
+            && !head.contains(&b'\t'))
 }
 
 /// Detects UTF-16 without a byte-order mark. In UTF-16 every ASCII character contains a zero byte, and these

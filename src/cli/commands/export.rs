@@ -4,14 +4,14 @@ use std::io::{self, BufWriter, IsTerminal, Write, stdout};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use starling_bulk::export::{Exporter, Summary};
+use starling_bulk::export::{self, Exporter, Summary};
 
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress, escape};
 use crate::requests::session::Session;
 
-/// Export keys and values to a JSON Lines file
+/// Export keys and values as JSON Lines or Redis commands
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Writes one JSON object per line, with the fields \"key\" and \"value\", in key order. `starling import` \
@@ -21,17 +21,24 @@ reads this format. Binary data is written as {\"base64\":\"...\"}, and values th
 If a key has concurrent values (siblings), only the newest is written, and the summary counts such keys. \
 --siblings writes \"values\" and \"context\" instead of \"value\"; `import` cannot read that format.
 
+--format resp writes commands for `redis-cli --pipe`, which recreate the keys with their types, databases \
+and expiry times. --prefix is then the gateway's prefix, and is removed from the keys.
+
 Output goes to FILE.partial, which is renamed to FILE when it is complete. If an export fails, repeat the \
-command with --resume to continue where it stopped.
+command with --resume to continue where it stopped (JSON only).
 
 Examples:
   starling export all.jsonl --lab ./lab
   starling export users.jsonl --prefix user: --lab ./lab
   starling export - --lab ./lab | zstd > all.jsonl.zst
+  starling export - --format resp --lab ./lab | redis-cli --pipe
   starling export all.jsonl --siblings --connect 10.0.0.1:7400")]
 pub(crate) struct ExportArgs {
     /// Output file, or - for stdout
     file: PathBuf,
+    /// Output format
+    #[arg(long, default_value = "jsonl")]
+    format: Format,
     /// Export only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
@@ -51,23 +58,42 @@ pub(crate) struct ExportArgs {
     connection: ConnectionArgs,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    /// One JSON object per line
+    #[value(alias = "json", alias = "ndjson")]
+    Jsonl,
+    /// Redis commands
+    #[value(alias = "redis")]
+    Resp,
+}
+
 impl ExportArgs {
     pub(crate) fn run(self) -> CommandResult {
+        if self.format == Format::Resp && (self.resume || self.siblings) {
+            return Err(Failure::Usage("--resume and --siblings do not work with --format resp".to_owned()));
+        }
         let session = Session::connect(&self.connection)?;
         let is_stdout = self.file.as_os_str() == "-";
         if is_stdout && self.resume {
             return Err(Failure::Usage("an export to standard output cannot be resumed".to_owned()));
         }
         let progress = JobProgress::new(output::spinner("exporting"));
+        let redis = starling_redis::migration::Export::new(self.prefix.clone().into());
+        let to_commands = |reading: &_| redis.commands(reading);
         let exporter = Exporter {
             client: session.client(),
             prefix: &self.prefix,
             after: self.after.map(Into::into),
-            siblings: self.siblings,
+            format: match self.format {
+                Format::Resp => export::Format::Custom(&to_commands),
+                Format::Jsonl if self.siblings => export::Format::Siblings,
+                Format::Jsonl => export::Format::Newest,
+            },
             patience: self.patience,
             progress: &progress,
         };
-        let Summary { keys, conflicts, leases } = match is_stdout {
+        let Summary { keys, conflicts, leases, skipped } = match is_stdout {
             false => exporter.to_file(&self.file, self.resume),
             true if stdout().is_terminal() => exporter.to_stream(&mut EscapedStdout),
             true => exporter.to_stream(&mut BufWriter::new(stdout().lock())),
@@ -83,7 +109,7 @@ impl ExportArgs {
         };
         let leases = if leases > 0 { format!("; {leases} leases skipped") } else { String::new() };
         eprintln!("{keys} keys exported{note}{leases}");
-        Ok(())
+        if skipped > 0 { Err(Failure::Failed(format!("{skipped} keys were skipped"))) } else { Ok(()) }
     }
 }
 

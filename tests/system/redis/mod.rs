@@ -8,6 +8,7 @@ mod generator;
 mod http;
 mod in_node;
 mod libraries;
+mod migration;
 mod operating;
 mod pipelines;
 mod resending_client;
@@ -72,8 +73,9 @@ impl Gateway {
 /// A running `valkey-server`.
 struct Valkey {
     url: String,
+    port: u16,
     _process: Process,
-    _place: Place,
+    place: Place,
 }
 
 impl Valkey {
@@ -94,7 +96,7 @@ impl Valkey {
                 Some(_) => Some(false),
                 None => Connection::open(&url).ok().map(|_| true),
             });
-            is_up.then_some(Valkey { url, _process: process, _place: place })
+            is_up.then_some(Valkey { url, port, _process: process, place })
         }))
     }
 

@@ -1,5 +1,7 @@
 //! `starling import`.
 
+mod redis;
+
 use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,14 +10,17 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_bulk::import::{self, Columns, Encoding, Importer, LayoutOptions, Summary};
+use starling_core::wire::client::Level;
+use starling_redis::migration::Url;
 use starling_text::to_line;
 
+use self::redis::RedisArgs;
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::session::Session;
 
-/// Import keys and values from a CSV, TSV or JSON file
+/// Import keys and values from a CSV, TSV or JSON file, or from a Redis server
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
@@ -31,13 +36,18 @@ A column or field named expires_at_ms sets the expiry time, in milliseconds sinc
 and leases are skipped. Other columns and fields are ignored with a warning. White space around keys and \
 values is stored with a warning, unless you pass --trim.
 
+With redis://[USER:PASSWORD@]HOST[:PORT][/DB] or rediss://, it copies one database of a live server, with \
+types and TTLs, into the form that `starling gateway` reads. The password can also be in REDISCLI_AUTH. Keys \
+that cannot be copied, such as streams, are reported, and the exit code is then 1.
+
 Examples:
   starling import packages.jsonl --lab ./lab
   starling import words.tsv --w all --connect 10.0.0.1:7400
   starling import prices.csv.gz --columns sku,price --lab ./lab
-  starling import big.jsonl --resume big.progress --lab ./lab")]
+  starling import big.jsonl --resume big.progress --lab ./lab
+  starling import redis://127.0.0.1:6379/0 --prefix shop/ --lab ./lab")]
 pub(crate) struct ImportArgs {
-    /// Input file, or - for stdin
+    /// Input file, - for stdin, or the URL of a Redis server
     file: PathBuf,
     #[command(flatten)]
     layout: LayoutArgs,
@@ -47,7 +57,7 @@ pub(crate) struct ImportArgs {
     in_flight: Option<u16>,
     /// How many replicas must have each record on disk: one, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = starling_text::parse_level)]
-    w: starling_core::wire::client::Level,
+    w: Level,
     /// How long to keep retrying when the cluster does not accept records
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
     patience: Duration,
@@ -60,6 +70,8 @@ pub(crate) struct ImportArgs {
     /// Decode keys and values in CSV and TSV files as base64
     #[arg(long)]
     base64: bool,
+    #[command(flatten)]
+    redis: RedisArgs,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -77,7 +89,7 @@ enum Format {
 }
 
 /// Options that describe the input file.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, PartialEq, clap::Args)]
 struct LayoutArgs {
     /// Input format [default: detected from the first lines and the file name]
     #[arg(long)]
@@ -107,6 +119,24 @@ fn parse_delimiter(text: &str) -> Result<u8, String> {
 
 impl ImportArgs {
     pub(crate) fn run(self) -> CommandResult {
+        if let Some(url) = self.file.to_str().filter(|text| Url::is_url(text)) {
+            let has_file_options = self.layout != LayoutArgs::default()
+                || self.base64
+                || self.resume.is_some()
+                || self.in_flight.is_some()
+                || self.w != Level::Majority;
+            if has_file_options {
+                return Err(Failure::Usage(
+                    "the options for files, --in-flight and --w do not apply to a Redis server".to_owned(),
+                ));
+            }
+            return self.redis.import(url, &self.connection, self.patience, self.json);
+        }
+        if self.redis != RedisArgs::default() {
+            return Err(Failure::Usage(
+                "--prefix and the --source options apply only to a redis:// or rediss:// URL".to_owned(),
+            ));
+        }
         let interrupt = Interrupt::catch()?;
         let done = self.import(&interrupt);
         interrupt.exit_by_signal();

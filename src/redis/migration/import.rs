@@ -1,0 +1,345 @@
+//! Copies one database of a live Redis server into the form that the gateway reads.
+//!
+//! Each page of a `SCAN` is read in three steps: the keys' types, their sizes, and their contents with their
+//! TTLs. The server buffers the replies to a pipeline, and would evict keys to make room for them. So the sizes
+//! determine how many keys are read at once, and which ones are not read at all.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+use starling_client::{AtomicEntry, Client, Code, WallTime};
+
+use super::Source;
+use crate::error::{Error, excerpt};
+use crate::limits::{REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::namespace::Namespace;
+use crate::resp::{Reply, parse_float};
+use crate::value::{self, SortedSet, Type};
+
+const PAGE_KEYS: usize = 500;
+/// The estimated size of the values that one pipeline reads.
+const PIPELINE_BYTES_MAX: usize = 1 << 20;
+/// The assumed size of a collection's members, if the server has no `MEMORY USAGE`.
+const MEMBER_BYTES: usize = 16 << 10;
+/// Further skipped keys are only counted.
+const NAMED_SKIPS_MAX: u64 = 20;
+/// A TTL is relative, so each run computes a slightly different expiry time.
+const EXPIRY_TOLERANCE_MS: u64 = 1_000;
+
+const TOO_LARGE: &str = "the value is too large";
+
+pub struct Import<'a> {
+    pub client: &'a Client,
+    /// The gateway's prefix.
+    pub prefix: Bytes,
+    /// How long to keep retrying a write.
+    pub patience: Duration,
+    /// Receives warnings.
+    pub note: &'a dyn Fn(&str),
+    /// Receives a description of the progress.
+    pub status: &'a dyn Fn(String),
+}
+
+#[derive(Default)]
+pub struct Summary {
+    pub written: u64,
+    pub unchanged: u64,
+    /// Keys that expired or were deleted during the import.
+    pub vanished: u64,
+    /// The number of keys that were not copied, by reason.
+    pub skipped: BTreeMap<String, u64>,
+}
+
+impl Summary {
+    pub fn skipped_keys(&self) -> u64 {
+        self.skipped.values().sum()
+    }
+
+    pub fn keys(&self) -> u64 {
+        self.written + self.unchanged + self.vanished + self.skipped_keys()
+    }
+}
+
+/// A key that has been read.
+struct Copy {
+    name: Bytes,
+    stored: Bytes,
+    expires: Option<WallTime>,
+}
+
+enum Outcome {
+    Written,
+    Unchanged,
+    Vanished,
+    Skipped(String),
+}
+
+impl Import<'_> {
+    /// Keys go to the database with the same number. Existing keys with the same names are replaced.
+    pub fn run(&self, source: Source) -> Result<Summary, String> {
+        let mut run = Run { import: self, source, summary: Summary::default() };
+        run.copy_all().map_err(|error| {
+            format!("the import failed after {} keys: {error}. It is safe to repeat it", run.summary.keys())
+        })?;
+        Ok(run.summary)
+    }
+}
+
+struct Run<'a> {
+    import: &'a Import<'a>,
+    source: Source,
+    summary: Summary,
+}
+
+impl Run<'_> {
+    fn copy_all(&mut self) -> Result<(), String> {
+        let total = self.survey().map_or_else(String::new, |keys| format!(" of about {keys}"));
+        let mut cursor = Bytes::from("0");
+        loop {
+            let page =
+                self.source.call("SCAN", vec![cursor, "COUNT".into(), PAGE_KEYS.to_string().into()])?;
+            let Reply::Array(page) = page else { return Err(unexpected("SCAN")) };
+            let Ok([Reply::Bulk(next), names]) = <[Reply; 2]>::try_from(page) else {
+                return Err(unexpected("SCAN"));
+            };
+            for names in strings(names).ok_or_else(|| unexpected("SCAN"))?.chunks(PAGE_KEYS) {
+                let keys = self.with_types(names)?;
+                for keys in self.split_by_size(keys)? {
+                    self.copy(keys)?;
+                }
+                (self.import.status)(format!("{}{total} keys", self.summary.keys()));
+            }
+            if next == "0" {
+                return Ok(());
+            }
+            cursor = next;
+        }
+    }
+
+    /// Warns about keys that this import does not cover. Returns the size of the database, if the server reports it.
+    fn survey(&mut self) -> Option<u64> {
+        let Ok(Reply::Bulk(info)) = self.source.call("INFO", Vec::new()) else { return None };
+        let (mut total, note) = (None, self.import.note);
+        for line in String::from_utf8_lossy(&info).lines() {
+            if line == "cluster_enabled:1" {
+                note("this server is part of a Redis Cluster; repeat the import for each of its primaries");
+            }
+            match parse_keyspace_line(line) {
+                Some((database, keys)) if database == u64::from(self.source.url.database) => {
+                    total = Some(keys)
+                }
+                Some((database, keys)) => {
+                    note(&format!(
+                        "database {database} has {keys} keys too; to import them, end the URL in /{database}"
+                    ));
+                }
+                None => {}
+            }
+        }
+        total
+    }
+
+    fn with_types(&mut self, names: &[Bytes]) -> Result<Vec<(Bytes, Type)>, String> {
+        self.source.send(names.iter().map(|name| ("TYPE", vec![name.clone()])))?;
+        let mut keys = Vec::new();
+        for name in names {
+            match self.source.receive()? {
+                Reply::Status(text) if text == "none" => self.count(name, Outcome::Vanished),
+                Reply::Status(text) => match Type::ALL.into_iter().find(|kind| kind.name() == text) {
+                    Some(kind) => keys.push((name.clone(), kind)),
+                    None => self.count(
+                        name,
+                        Outcome::Skipped(format!("the type {} is not supported", text.escape_debug())),
+                    ),
+                },
+                other => self.count(name, failure(other)),
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Groups the keys into pipelines, and leaves out those that are certainly too large to store.
+    fn split_by_size(&mut self, keys: Vec<(Bytes, Type)>) -> Result<Vec<Vec<(Bytes, Type)>>, String> {
+        let commands = |(name, kind): &(Bytes, Type)| {
+            [(length_command(*kind).0, vec![name.clone()]), ("MEMORY", vec!["USAGE".into(), name.clone()])]
+        };
+        self.source.send(keys.iter().flat_map(commands))?;
+        let (mut groups, mut group, mut group_bytes) = (Vec::new(), Vec::new(), 0);
+        for (name, kind) in keys {
+            let number =
+                |reply| if let Reply::Integer(number) = reply { usize::try_from(number).ok() } else { None };
+            let (length, memory) =
+                (number(self.source.receive()?).unwrap_or(0), number(self.source.receive()?));
+            if length > VALUE_BYTES_MAX / length_command(kind).1 || memory > Some(REPLY_BYTES_MAX) {
+                self.count(&name, Outcome::Skipped(TOO_LARGE.to_owned()));
+                continue;
+            }
+            let bytes = if kind == Type::String {
+                length
+            } else {
+                memory.unwrap_or(length.saturating_mul(MEMBER_BYTES))
+            };
+            if group_bytes + bytes > PIPELINE_BYTES_MAX && !group.is_empty() {
+                groups.push(std::mem::take(&mut group));
+                group_bytes = 0;
+            }
+            group_bytes += bytes;
+            group.push((name, kind));
+        }
+        groups.push(group);
+        Ok(groups)
+    }
+
+    fn copy(&mut self, keys: Vec<(Bytes, Type)>) -> Result<(), String> {
+        // Absolute expiry times would depend on the server's clock.
+        let now = self.import.client.node_time();
+        let commands =
+            |(name, kind): &(Bytes, Type)| [read_command(name, *kind), ("PTTL", vec![name.clone()])];
+        self.source.send(keys.iter().flat_map(commands))?;
+        let mut copies = Vec::new();
+        for (name, kind) in keys {
+            let (contents, ttl) = (self.source.receive()?, self.source.receive()?);
+            let expires = match ttl {
+                Reply::Integer(-1) => Ok(None),
+                Reply::Integer(millis @ 0..) => Ok(Some(now.plus(Duration::from_millis(millis as u64)))),
+                Reply::Integer(_) => Err(Outcome::Vanished),
+                other => Err(failure(other)),
+            };
+            match expires.and_then(|expires| Ok((encode(kind, contents)?, expires))) {
+                Ok((stored, expires)) => copies.push(Copy { name, stored, expires }),
+                Err(outcome) => self.count(&name, outcome),
+            }
+        }
+        self.write(copies)
+    }
+
+    fn write(&mut self, copies: Vec<Copy>) -> Result<(), String> {
+        let Import { client, prefix, patience, .. } = self.import;
+        let (namespace, database) = (Namespace::new(prefix.clone()), self.source.url.database);
+        let names = Vec::from_iter(copies.iter().map(|copy| copy.name.clone()));
+        // After a failure, each further write could wait for its whole deadline.
+        let has_failed = &std::cell::Cell::new(false);
+        let writes = copies.into_iter().take_while(|_| !has_failed.get()).map(|copy| {
+            let key = client.atomic(namespace.key(database, &copy.name)).deadline(*patience);
+            async move {
+                key.update(move |entry| copy.apply(entry)).await.or_else(|error| match error.problem().code {
+                    Code::ValueTooLarge => Ok(Outcome::Skipped(TOO_LARGE.to_owned())),
+                    Code::BadKey => Ok(Outcome::Skipped("the key is too long".to_owned())),
+                    _ => {
+                        has_failed.set(true);
+                        Err(error.to_string())
+                    }
+                })
+            }
+        });
+        for (name, outcome) in names.iter().zip(block_on(client.batch(writes))) {
+            self.count(name, outcome?);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, name: &[u8], outcome: Outcome) {
+        match outcome {
+            Outcome::Written => self.summary.written += 1,
+            Outcome::Unchanged => self.summary.unchanged += 1,
+            Outcome::Vanished => self.summary.vanished += 1,
+            Outcome::Skipped(reason) => {
+                if self.summary.skipped_keys() < NAMED_SKIPS_MAX {
+                    (self.import.note)(&format!("skipped {:?}: {reason}", excerpt(name)));
+                }
+                *self.summary.skipped.entry(reason).or_default() += 1;
+            }
+        }
+    }
+}
+
+impl Copy {
+    fn apply(&self, entry: &mut AtomicEntry) -> Outcome {
+        let has_same_expiry = match (entry.expires(), self.expires) {
+            (Some(old), Some(new)) => old.0.abs_diff(new.0) <= EXPIRY_TOLERANCE_MS,
+            (old, new) => old == new,
+        };
+        if value::may_be_held_lease(entry) {
+            return Outcome::Skipped("the cluster's key holds a lease".to_owned());
+        }
+        if has_same_expiry && entry.value() == Some(&self.stored) {
+            return Outcome::Unchanged;
+        }
+        entry.set(self.stored.clone());
+        entry.set_expires(self.expires);
+        if entry.value().is_some() { Outcome::Written } else { Outcome::Vanished }
+    }
+}
+
+/// Parses `db0:keys=12,...`.
+fn parse_keyspace_line(line: &str) -> Option<(u64, u64)> {
+    let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+    Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
+}
+
+/// The command that returns a value's length, and the fewest bytes that each unit of it takes when stored.
+fn length_command(kind: Type) -> (&'static str, usize) {
+    match kind {
+        Type::String => ("STRLEN", 1),
+        Type::Hash => ("HLEN", 8),
+        Type::List => ("LLEN", 4),
+        Type::Set => ("SCARD", 4),
+        Type::SortedSet => ("ZCARD", 16),
+    }
+}
+
+fn read_command(name: &Bytes, kind: Type) -> (&'static str, Vec<Bytes>) {
+    let (command, options): (_, &[&'static str]) = match kind {
+        Type::String => ("GET", &[]),
+        Type::Hash => ("HGETALL", &[]),
+        Type::List => ("LRANGE", &["0", "-1"]),
+        Type::Set => ("SMEMBERS", &[]),
+        Type::SortedSet => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
+    };
+    (command, [name.clone()].into_iter().chain(options.iter().copied().map(Bytes::from)).collect())
+}
+
+/// Converts the reply to a [`read_command`] to the stored format.
+fn encode(kind: Type, reply: Reply) -> Result<Bytes, Outcome> {
+    let items = match reply {
+        Reply::Bulk(string) => vec![string],
+        Reply::Array(_) => strings(reply).ok_or_else(|| failure(Reply::Null))?,
+        Reply::Null => Vec::new(),
+        other => return Err(failure(other)),
+    };
+    let pairs = || items.as_chunks().0.iter().cloned();
+    let entry = &mut AtomicEntry::new(None, None, WallTime(0));
+    let written = match kind {
+        Type::String => items.first().map_or(Ok(()), |string| value::write_string(entry, string.clone())),
+        Type::Hash => value::write_hash(entry, &pairs().map(|[field, value]| (field, value)).collect()),
+        Type::List => value::write_list(entry, &items.into()),
+        Type::Set => value::write_set(entry, &items.into_iter().collect()),
+        Type::SortedSet => {
+            let set: Option<SortedSet> =
+                pairs().map(|[member, score]| Some((member, parse_float(&score)?))).collect();
+            set.ok_or(Error::NOT_A_FLOAT).and_then(|set| value::write_sorted_set(entry, &set))
+        }
+    };
+    written.map_err(|error| failure(Reply::Error(error)))?;
+    entry.value().cloned().ok_or(Outcome::Vanished)
+}
+
+fn strings(reply: Reply) -> Option<Vec<Bytes>> {
+    let Reply::Array(items) = reply else { return None };
+    items.into_iter().map(|item| if let Reply::Bulk(bytes) = item { Some(bytes) } else { None }).collect()
+}
+
+/// Why a key is skipped after an error or an unexpected reply.
+fn failure(reply: Reply) -> Outcome {
+    Outcome::Skipped(match reply {
+        Reply::Error(error) if error == Error::VALUE_TOO_LARGE => TOO_LARGE.to_owned(),
+        Reply::Error(error) => format!("the server replied {}", error.code().escape_debug()),
+        _ => "the server's reply has an unexpected type".to_owned(),
+    })
+}
+
+fn unexpected(command: &str) -> String {
+    format!("the reply to {command} has an unexpected type")
+}

@@ -1,0 +1,140 @@
+//! `starling import redis://` and `starling export --format resp`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::process::Command;
+
+use starling::client::Authority;
+
+use super::connection::{Connection, Reply};
+use super::in_node::RedisNode;
+use super::{Gateway, Valkey};
+use crate::lab::TestLab;
+use crate::program::{Place, eventually};
+
+const BINARY: &[u8] = b"\xff\xc0starling-redis\0\r\n 0123456789abcdef";
+
+/// Each key's type and contents, and whether it expires.
+fn dump(redis: &mut Connection) -> BTreeMap<Reply, String> {
+    let keys = redis.run("KEYS *");
+    let describe = |key: &Reply| {
+        let Reply::Bulk(name) = key else { panic!("{key}") };
+        let kind = redis.call(&[b"TYPE", name]).to_string();
+        let contents = match &*kind {
+            "+string" => redis.call(&[b"GET", name]),
+            "+hash" => redis.call(&[b"HGETALL", name]),
+            "+list" => redis.call(&[b"LRANGE", name, b"0", b"-1"]),
+            "+zset" => redis.call(&[b"ZRANGE", name, b"0", b"-1", b"WITHSCORES"]),
+            _ => {
+                let mut members = redis.call(&[b"SMEMBERS", name]).items().to_vec();
+                members.sort();
+                Reply::Nested('*', members)
+            }
+        };
+        let days = redis.call(&[b"TTL", name]).integer().unwrap().div_euclid(86_400);
+        (key.clone(), format!("{kind} {contents} for {days} days"))
+    };
+    keys.items().iter().map(describe).collect()
+}
+
+#[test]
+fn keys_of_every_type_survive_the_round_trip() {
+    let (Some(old), Some(new)) = (Valkey::start(), Valkey::start()) else { return };
+    let mut source = old.connect();
+    source.check("SET elsewhere 1; SELECT 2; SET '' empty; SET session ada EX 200000", "+OK");
+    for command in [
+        &[&b"SET"[..], BINARY, BINARY][..],
+        &[b"HSET", b"hash", BINARY, b""],
+        &[b"SADD", b"set", BINARY, b"1"],
+    ] {
+        assert!(!source.call(command).to_string().starts_with('-'));
+    }
+    source.check("ZADD zset -inf a 0.1 b 1e300 c; EXPIRE zset 300000", ":1");
+    // More than one page of the scan, and more than one command of the export.
+    let fill = "for n = 1, 1100 do redis.call('rpush', 'list', n) redis.call('set', 'k' .. n % 600, n) end";
+    source.check(&format!("EVAL \"{fill}\" 0"), "$-1");
+    let expected = dump(&mut source);
+    source.check("XADD stream * a 1; SETRANGE large 1100000 x; SETRANGE huge 3000000 x", ":3000001");
+    source.check("CONFIG SET requirepass p@ss", "+OK");
+
+    let (lab, url) = (TestLab::start(1), format!("redis://:p%40ss@127.0.0.1:{}/2", old.port));
+    lab.run(&["import", &url.replace(":p%40ss@", "")]).failed(1, "put the password in the URL");
+    lab.run(&["import", &url.replace("p%40ss", "wrong")]).failed(1, "WRONGPASS");
+    lab.run(&["import", &url, "--trim"]).failed(2, "do not apply");
+    let ran = lab.run(&["import", &url, "--prefix", "app/"]).failed(1, "skipped \"stream\": the type stream");
+    assert!(ran.out.starts_with("610 keys, 607 written, 0 unchanged"), "{}", ran.out);
+    assert!(ran.out.contains("2 skipped because the value is too large"), "{}", ran.out);
+    assert!(ran.err.contains("database 0 has 1 keys too") && !ran.err.contains("p%40ss"), "{}", ran.err);
+
+    let gateway = Gateway::start(&lab, &["--prefix", "app/"]);
+    let mut redis = gateway.connect();
+    redis.check("SET first 1; SELECT 2", "+OK");
+    assert_eq!(dump(&mut redis), expected);
+
+    source.check("DEL stream large huge; PERSIST zset; PERSIST session; RPOP list", "\"1100\"");
+    let repeated = lab.run(&["import", &url, "--prefix", "app/", "--json"]).ok().json_lines();
+    assert_eq!((&repeated[0]["written"], &repeated[0]["unchanged"]), (&3.into(), &604.into()));
+    [&mut source, &mut redis].into_iter().for_each(|redis| redis.check("EXPIRE hash 200000", ":1"));
+
+    let file = new.place.text("commands");
+    lab.run(&["export", &file, "--format", "resp", "--prefix", "app/"]).ok();
+    let mut target = new.connect();
+    target.check("SELECT 2; RPUSH list stale", ":1");
+    let mut pipe = Command::new("valkey-cli");
+    let piped = pipe
+        .args(["-p", &new.port.to_string(), "--pipe"])
+        .stdin(File::open(&file).unwrap())
+        .output()
+        .unwrap();
+    assert!(piped.status.success(), "{piped:?}");
+    assert_eq!(dump(&mut target), dump(&mut source));
+    target.check("SELECT 0; KEYS *", "*[\"first\"]");
+}
+
+#[test]
+fn import_does_not_make_its_source_evict_keys() {
+    let Some(valkey) = Valkey::start() else { return };
+    let mut source = valkey.connect();
+    let fill = "for n = 1, 200 do redis.call('hset', 'k' .. n, 'f', ('x'):rep(1e5)) end";
+    source
+        .check(&format!("EVAL \"{fill}\" 0; CONFIG SET maxmemory 30mb maxmemory-policy allkeys-lru"), "+OK");
+    let ran = TestLab::start(1).run(&["import", &format!("redis://127.0.0.1:{}", valkey.port)]).ok();
+    assert!(ran.out.starts_with("200 keys, 200 written"), "{}", ran.out);
+    source.check("DBSIZE", ":200");
+}
+
+#[test]
+fn files_of_a_redis_server_are_recognised() {
+    let Some(valkey) = Valkey::start() else { return };
+    let mut redis = valkey.connect();
+    redis.check("CONFIG SET appendonly yes", "+OK");
+    eventually("the log is set up", || {
+        redis.run("INFO persistence").text().contains("aof_rewrite_in_progress:0")
+    });
+    redis.check("CONFIG SET appendfsync always; SET k v; SAVE", "+OK");
+    let files =
+        std::fs::read_dir(valkey.place.path("appendonlydir")).unwrap().map(|file| file.unwrap().path());
+    let paths =
+        Vec::from_iter(files.chain(["dump.rdb", "appendonlydir"].map(|name| valkey.place.path(name))));
+    assert_eq!(paths.len(), 5, "{paths:?}");
+    for path in paths {
+        valkey.place.run(&["import", path.to_str().unwrap()]).failed(1, "starling import redis://");
+    }
+}
+
+#[test]
+fn import_over_tls_verifies_the_server() {
+    let place = Place::new();
+    let authority = Authority::create("test").unwrap().issuing_for_hosts(vec!["localhost".to_owned()]);
+    let issued = authority.issue_node("starling", "n1").unwrap();
+    let [ca, cert, key] = [("ca", issued.ca), ("cert", issued.chain), ("key", issued.key)]
+        .map(|(name, pem)| format!("--{name}={}", place.write(name, pem.as_bytes())));
+    let source = RedisNode::start(&place, "n1", &["--rediss", "127.0.0.1:0", &ca, &cert, &key]);
+    source.connect().check("SADD set a", ":1");
+    let address = source.address("rediss").replace("127.0.0.1", "localhost");
+    let (lab, url) = (TestLab::start(1), format!("rediss://:{}@{address}", &source.auth["AUTH ".len()..]));
+    lab.run(&["import", &url]).failed(1, "--source-ca");
+    lab.run(&["import", &url.replace("rediss", "redis")]).failed(1, "use rediss://");
+    lab.run(&["import", &url, "--source-ca", &place.text("ca")]).ok();
+    assert_eq!(lab.run(&["list"]).ok().out, "ready\nset\n");
+}
