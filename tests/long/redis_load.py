@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures the Redis gateway in front of a three-node lab. Needs Linux.
 
-bench: throughput next to Valkey. Needs valkey-server and valkey-benchmark.
+bench: throughput next to Valkey, on 64 connections and on one. Needs valkey-server and valkey-benchmark.
+sizes: the latency of a sorted set's commands by its size. Needs valkey-benchmark.
 churn: memory and disk use under a stream of short-lived sessions.
 """
 
@@ -9,6 +10,7 @@ import argparse
 import csv
 import json
 import os
+import shlex
 import socket
 import statistics
 import subprocess
@@ -19,12 +21,16 @@ from pathlib import Path
 
 KEYS = 100_000
 VALUE_BYTES = 1_024
+LIMITER = (
+    "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 600) end return n"
+)
 WORKLOADS = {
-    "SET, random keys": f"-t set -c 64 -r {KEYS} -d {VALUE_BYTES}",
-    "GET, random keys": f"-t get -c 64 -r {KEYS}",
-    "INCR, one key": "-t incr -c 64",
-    "INCR, one key, one connection": "-t incr -c 1",
+    "SET": f"-t set -r {KEYS} -d {VALUE_BYTES}",
+    "GET": f"-t get -r {KEYS}",
+    "Lua rate limiter": f'-r {KEYS // 10} EVAL "{LIMITER}" 1 rate:__rand_int__',
+    "INCR, one key": "-t incr",
 }
+MANY, ONE = "-c 64", "-c 1 -P 64"
 SESSIONS_PER_TICK = 50
 TICKS_PER_SECOND = 20
 
@@ -60,9 +66,22 @@ class Starling:
         self.binary, self.directory = binary, directory / "lab"
         self.lab("--nodes", "3", "--detach")
         cleanup.callback(self.lab, "stop")
-        flags = ["--lab", self.directory, "--redis", "127.0.0.1:0", "--log", "warn"]
-        self.gateway = spawn(cleanup, binary, "gateway", *flags)
-        self.port = int(self.gateway.stdout.readline().rsplit(":", 1)[1])
+        self.gateway, self.port = self.start_gateway(cleanup, "concurrent")
+        _, self.ordered_port = self.start_gateway(cleanup, "ordered")
+
+    def start_gateway(self, cleanup, pipelines):
+        flags = [
+            "--lab",
+            self.directory,
+            "--redis",
+            "127.0.0.1:0",
+            "--log",
+            "error",
+            "--pipelines",
+            pipelines,
+        ]
+        gateway = spawn(cleanup, self.binary, "gateway", *flags)
+        return gateway, int(gateway.stdout.readline().rsplit(":", 1)[1])
 
     def lab(self, *words):
         return run(self.binary, "lab", "--dir", self.directory, *words)
@@ -90,29 +109,44 @@ def start_replicated_valkey(cleanup, directory):
 
 
 def measure(port, flags):
-    """Returns requests per second, and the 99th percentile of latency in milliseconds."""
-    report = run("valkey-benchmark", "-h", "127.0.0.1", "-p", str(port), "--csv", *flags.split())
+    """Returns requests per second, and the median latency in milliseconds."""
+    report = run("valkey-benchmark", "-h", "127.0.0.1", "-p", str(port), "--csv", *shlex.split(flags))
     [row] = csv.DictReader(report.splitlines())
-    return float(row["rps"]), float(row["p99_latency_ms"])
+    return float(row["rps"]), float(row["p50_latency_ms"])
 
 
 def bench(starling, valkey_port, seconds, rounds):
     ports = [starling.port, valkey_port]
     for port in ports:
-        measure(port, f"{WORKLOADS['SET, random keys']} --sequential -n {KEYS}")
-    print("| workload | Starling | p99 | Valkey | p99 | ratio |")
+        measure(port, f"-c 64 --sequential -n {KEYS} {WORKLOADS['SET']}")
+    # Without pipelines, an ordered gateway is the faster one.
+    setups = [(starling.ordered_port, MANY), (starling.port, ONE), (valkey_port, MANY), (valkey_port, ONE)]
+    print("| per second | Starling, 64 connections | one | ratio | Valkey, 64 connections | one |")
     for name, flags in WORKLOADS.items():
-        windows = [[measure(port, f"{flags} --duration {seconds}") for port in ports] for _ in range(rounds)]
-        cells, rates = [name], []
-        for results in zip(*windows, strict=True):
-            rates.append(statistics.mean(rate for rate, _ in results))
-            cells += [f"{rates[-1]:,.0f}/s", f"{max(p99 for _, p99 in results):.1f} ms"]
-        print("|", " | ".join(cells), f"| {rates[0] / rates[1]:.2f} |", flush=True)
+        runs = [(port, f"{clients} --duration {seconds} {flags}") for port, clients in setups]
+        windows = [[measure(*arguments)[0] for arguments in runs] for _ in range(rounds)]
+        cells = [f"{statistics.median(rates):,.0f}" for rates in zip(*windows, strict=True)]
+        ratios = [one / many for many, one, *_ in windows]
+        cells.insert(2, f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+        print("|", " | ".join([name, *cells]), "|", flush=True)
     connections = [connect(starling.port) for _ in range(1_000)]
     for _ in range(10):
         replies = call_each(connections, (f"SET {number} {'x' * VALUE_BYTES}" for number in range(1_000)))
         assert set(replies) == {"+OK"}, set(replies)
     print(f"gateway memory with 1,000 busy connections: {resident_mib(starling.gateway.pid)} MiB")
+
+
+def sizes(starling, seconds):
+    print("| members | ZSCORE | ZADD |")
+    for size in [100, 1_000, 10_000, 30_000]:
+        add = f"-r {size} ZADD board{size} __rand_int__ m:__rand_int__"
+        for first in range(0, size, 2_000):
+            members = " ".join(f"{n} m:{n:012}" for n in range(first, min(first + 2_000, size)))
+            [added] = call_each([connect(starling.port)], [f"ZADD board{size} {members}"])
+            assert added.startswith(":"), added
+        read = f"-r {size} ZSCORE board{size} m:__rand_int__"
+        latencies = [measure(starling.port, f"-c 1 --duration {seconds} {flags}")[1] for flags in (read, add)]
+        print(f"| {size:,} |", " | ".join(f"{latency:.1f} ms" for latency in latencies), "|", flush=True)
 
 
 def churn(starling, minutes, outage_minutes, recovery_minutes):
@@ -133,17 +167,17 @@ def churn(starling, minutes, outage_minutes, recovery_minutes):
         usage = subprocess.run(
             ["du", "-sm", starling.directory / "n1/data"], capture_output=True, check=False
         )
-        sizes = [resident_mib(node["pid"]), int(usage.stdout.split()[0]), resident_mib(starling.gateway.pid)]
-        print("", minute + 1, round(rate), errors, node["keys"], *sizes, "", sep=" | ", flush=True)
+        memory = [resident_mib(node["pid"]), int(usage.stdout.split()[0]), resident_mib(starling.gateway.pid)]
+        print("", minute + 1, round(rate), errors, node["keys"], *memory, "", sep=" | ", flush=True)
 
 
 def main():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("mode", choices=["bench", "churn"])
+    parser.add_argument("mode", choices=["bench", "sizes", "churn"])
     parser.add_argument("--starling", default="target/release/starling", help="the binary to measure")
-    parser.add_argument("--seconds", type=int, default=15, help="bench: the length of each window")
+    parser.add_argument("--seconds", type=int, default=15, help="the length of each window")
     parser.add_argument("--rounds", type=int, default=3, help="bench: windows per store and workload")
     parser.add_argument("--minutes", type=int, default=15, help="churn: the time with all nodes up")
     parser.add_argument("--outage", type=int, default=5, help="churn: minutes without n3")
@@ -155,6 +189,8 @@ def main():
             bench(
                 starling, start_replicated_valkey(cleanup, Path(directory)), options.seconds, options.rounds
             )
+        elif options.mode == "sizes":
+            sizes(starling, options.seconds)
         else:
             churn(starling, options.minutes, options.outage, options.recovery)
 
