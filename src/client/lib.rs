@@ -177,13 +177,13 @@ impl Client {
         rng: Rng,
     ) -> Result<Client, ConnectError> {
         let found = cluster::discovery::find(&*platform, &options.seeds, options.deadlines.connect).await?;
-        let known_time = match options.via {
-            _ if found.topology.knows_time() => Some(found.time),
-            // A client that is pinned to one node contacts no other.
-            Some(_) => None,
-            None => cluster::discovery::time_of_others(&*platform, &found.topology).await,
+        // A client that is pinned to one node contacts no other.
+        let time = match found.topology.knows_time() {
+            false if options.via.is_none() => {
+                cluster::discovery::time_of_others(&*platform, &found.topology, found.time).await
+            }
+            is_known => Estimator::new(found.time, is_known),
         };
-        let time = Estimator::new(known_time.unwrap_or(found.time), known_time.is_some());
         let node = found.topology.node;
         let view = ClusterView::new(&*platform, found.topology, None).await;
         if let Some(wanted) = &options.via

@@ -1,6 +1,7 @@
 //! Cluster discovery: asks the seed nodes for the topology until one responds.
 
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_lite::future;
@@ -9,7 +10,8 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Topology};
 
 use super::connection::remaining_ms;
-use super::node_time::NodeTime;
+use super::lock;
+use super::node_time::{Estimator, NodeTime};
 use crate::error::{ConnectError, SeedError};
 use crate::platform::{Link, Platform};
 
@@ -52,26 +54,40 @@ pub(crate) async fn find(
     })
 }
 
-/// Asks the other members for the time, because the node that sent `topology` does not know it.
+/// Asks the other members for the time, because the node that sent `topology` has only its own clock, `time`.
+/// If none of them knows the time, their clocks can still outvote that one (`client_outvotes_a_clock`).
 ///
-/// Operations that start from a wrong clock look too old to be retried, so that any lost message would end in
-/// *unknown* (`client_asks_for_the_time`).
-pub(crate) async fn time_of_others(platform: &dyn Platform, topology: &Topology) -> Option<NodeTime> {
+/// Operations that start from a clock that is behind look too old to be retried, so that any lost message would
+/// end in *unknown* (`client_asks_for_the_time`). Those from a clock that is ahead displace other operation ids.
+pub(crate) async fn time_of_others(
+    platform: &dyn Platform,
+    topology: &Topology,
+    time: NodeTime,
+) -> Estimator {
     let Topology { node, members, .. } = topology;
-    let until = platform.now() + TIME_SOURCES_WAIT;
-    let others = members.iter().filter(|member| member.reachable && member.entry.id != *node);
-    let addresses = others.filter_map(|member| member.entry.addresses.first().copied());
+    let (until, clocks) = (platform.now() + TIME_SOURCES_WAIT, &Mutex::new(vec![time]));
+    // A node that has just started has not reached anyone yet, but the client may.
+    let mut others = Vec::from_iter(members.iter().filter(|member| member.entry.id != *node));
+    others.sort_by_key(|member| (!member.reachable, member.health));
+    let addresses = others.into_iter().filter_map(|member| member.entry.addresses.first().copied());
     let ask = |address| async move {
         let other = ask_for_topology(platform, address, until).await.map_err(drop)?;
+        lock(clocks).push(other.time);
         other.topology.knows_time().then_some(other.time).ok_or(())
     };
     let attempts = Vec::from_iter(addresses.take(TIME_SOURCES_MAX).map(ask));
     let first = async { first_success(attempts, || platform.sleep(Duration::ZERO)).await.ok() };
-    future::or(first, async {
+    let known = future::or(first, async {
         platform.sleep_until(until).await;
         None
-    })
-    .await
+    });
+    if let Some(time) = known.await {
+        return Estimator::new(time, true);
+    }
+    let clocks = lock(clocks);
+    let has_majority =
+        |time: &NodeTime| 2 * clocks.iter().filter(|other| other.agrees_with(*time)).count() > clocks.len();
+    Estimator::new(clocks.iter().copied().find(has_majority).unwrap_or(time), false)
 }
 
 async fn ask_for_topology(
