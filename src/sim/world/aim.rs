@@ -36,6 +36,9 @@ const INTERVAL_MS: (u64, u64) = (200, 2_000);
 /// The next fault waits this long for a request of the kind that it is aimed at.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// The first of the choices that corrupt a record.
+const CORRUPTION: usize = 3;
+
 const TARGETS: [OperationKind; 6] = [
     OperationKind::Read,
     OperationKind::Put,
@@ -142,6 +145,11 @@ impl Aim {
         self.next_at = now + self.span(INTERVAL_MS);
         self.target = TARGETS[self.rng.index(TARGETS.len())];
         let choice = self.rng.index(12);
+        // Few runs have both counters and corruption, so those that do take every chance to combine them.
+        let corrupts = OperationKind::of(request) == Some(OperationKind::Increment)
+            && cluster.swarm.kinds.contains(&FaultKind::Rot)
+            && cluster.may_lose_disk(replica);
+        let choice = if corrupts { CORRUPTION } else { choice };
         cluster.inject(FaultKind::Aim) && self.inject(cluster, choice, replica, &key)
     }
 
@@ -156,7 +164,7 @@ impl Aim {
                 self.hold(cluster, Traffic::Copies, Some(replica), (1_000, 4_000));
                 self.maybe_restart(cluster, replica, cluster.hosts[replica].boot + 1);
             }
-            3..=7 if may_lose(FaultKind::Rot) => {
+            CORRUPTION..=7 if may_lose(FaultKind::Rot) => {
                 if disk_faults::corrupt_any_record(cluster, replica, key) && self.rng.chance(400) {
                     self.hold(cluster, Traffic::Copies, Some(replica), (200, 2_000));
                     self.maybe_restart(cluster, replica, cluster.hosts[replica].boot);
