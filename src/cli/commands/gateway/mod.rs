@@ -46,8 +46,9 @@ see docs/applications/redis-reference.md. Without --prefix, FLUSHDB also deletes
 Examples:
   starling gateway --lab ./lab --pipelines concurrent
   starling gateway --lab ./lab --pipelines concurrent --http 127.0.0.1:7480
-  starling gateway --connect db1:7400,db2:7400 --prefix shop/ --pipelines concurrent --wait \\
-      --redis /run/shop/redis.sock --ca ca.pem --cert shop.pem --key shop.key")]
+  starling gateway --connect db1:7400,db2:7400 --prefix shop/ --wait \\
+      --pipelines concurrent --redis /run/shop/redis.sock \\
+      --ca ca.pem --cert shop.pem --key shop.key")]
 #[command(mut_arg("deadline", |deadline| {
     deadline.help("Timeout for each request; keep it below the clients' timeout [default: 2500ms for Redis, 4s for HTTP]")
 }))]
