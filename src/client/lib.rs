@@ -505,7 +505,7 @@ impl Client {
         self.cluster.view().replicas_of(key.as_ref()).to_vec()
     }
 
-    /// Whether so many of a key's replicas have been down for a while that the others are no majority. Sends no
+    /// Whether a key has lost its majority, counting only replicas that have been down for a while. Sends no
     /// request, so the answer may be outdated.
     #[doc(hidden)]
     #[must_use]

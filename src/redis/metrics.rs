@@ -1,4 +1,4 @@
-//! What the gateway counts, for `INFO` and for Prometheus. The HTTP API serves the process's default registry.
+//! The gateway's metrics, for `INFO` and for Prometheus. The HTTP API serves the process's default registry.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};

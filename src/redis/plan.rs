@@ -18,7 +18,7 @@ use crate::resp::Reply;
 use crate::script::Invocation;
 use crate::session::Session;
 
-/// What one command needs from the cluster.
+/// The steps that one command runs on the cluster.
 pub(crate) enum Work {
     /// Nothing, or the command is invalid.
     Done(Result<Reply>),

@@ -10,7 +10,7 @@ use rustls::ServerConnection;
 use socket2::Socket;
 use starling_transport::{Credentials, tls};
 
-/// What the kernel knows about the client's end of the socket.
+/// The state of the client's end of the socket, according to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Peer {
     Open,

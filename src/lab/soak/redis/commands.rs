@@ -9,7 +9,7 @@ use starling_core::rng::Rng;
 #[derive(Clone, Copy)]
 pub(super) struct Key(pub(super) usize);
 
-/// What a command does to the register.
+/// A command's effect on the register.
 pub(super) enum Command {
     Read,
     Write(String),

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::resp::{Reply, parse_float};
 use crate::value::{SortedSet, read_sorted_set, write_sorted_set};
 
-/// What the bounds of a range are compared with.
+/// The kind of bounds that a range has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::commands) enum By {
     Rank,
