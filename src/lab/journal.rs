@@ -178,6 +178,8 @@ mod tests {
             purpose,
             label: "put".to_owned(),
             values: vec![Some(value.to_owned())],
+            ballot: None,
+            hashes: Vec::new(),
             session: Some(session),
         };
         let mut messages = [

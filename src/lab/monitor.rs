@@ -118,6 +118,7 @@ impl Monitor {
         let held = answered
             .iter()
             .map(|(name, answers)| ((*name).clone(), self.held(answers).unwrap_or_else(Held::unknown)));
+        let held = layout.wiped.iter().map(|name| (name.clone(), Held::default())).chain(held);
         Snapshot {
             nodes,
             faults: FaultyLink::between(&names, |from, to| layout.faults.of(&names[from], &names[to])),

@@ -121,6 +121,12 @@ impl NodeProcess {
         remove_tree(&self.directory.join("data")).map_err(failed)
     }
 
+    /// Whether the node has a data directory.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.directory.join("data").exists()
+    }
+
     /// Deletes a stopped node's data, so that it next starts as a new node.
     pub fn empty(&mut self, joins: bool) -> Result<(), LabError> {
         self.waits_to_join = !joins;

@@ -4,12 +4,14 @@
 //! Replies name no key, so the tap remembers the recent requests that the node has sent and received.
 
 mod describe;
+mod hash_tree;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
+use starling_core::wire::antientropy::AntiEntropyMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::tap::{Follow, Party, Purpose, Sighting};
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,7 +36,12 @@ pub struct Tap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestKey {
     Node(NodeId, u64),
-    Client { session: u64, id: u64 },
+    /// Anti-entropy numbers its requests separately.
+    AntiEntropy(NodeId, u64),
+    Client {
+        session: u64,
+        id: u64,
+    },
 }
 
 impl Tap {
@@ -89,6 +96,10 @@ impl Tap {
         } else if let Some(id) = describe::reply_to(message) {
             let (key, request) = self.recall(RequestKey::Node(to, id))?;
             (Some(key.clone()), describe::reply(message, request))
+        } else if let PeerMessage::AntiEntropy(message) = message
+            && let Some((key, description)) = self.hash_tree_message(node, from, to, message)
+        {
+            (Some(key), description)
         } else {
             let sender_is_replica = |key: &[u8]| is_replica(node, from, key);
             let (key, id, description) =
@@ -100,6 +111,23 @@ impl Tap {
         message.encode_payload(&mut payload);
         let sighting = sighting(party(node, from)?, party(node, to)?, key, description);
         Some(Sighting { is_sent: from == node.id(), fingerprint: xxh3_64(&payload), ..sighting })
+    }
+
+    fn hash_tree_message(
+        &mut self,
+        node: &Node,
+        from: NodeId,
+        to: NodeId,
+        message: &AntiEntropyMessage,
+    ) -> Option<(Bytes, Description)> {
+        if let Some(id) = hash_tree::reply_to(message) {
+            let (key, _) = self.recall(RequestKey::AntiEntropy(to, id))?;
+            return Some((key.clone(), hash_tree::reply(message, key)));
+        }
+        let is_shared = |key: &&Bytes| is_replica(node, from, key) && is_replica(node, to, key);
+        let (key, id, description) = hash_tree::request(message, self.follow.keys.iter().filter(is_shared))?;
+        self.remember(RequestKey::AntiEntropy(from, id), &key, &description);
+        Some((key, description))
     }
 
     fn remember(&mut self, request: RequestKey, key: &Bytes, description: &Description) {
@@ -123,7 +151,7 @@ fn party(node: &Node, member: NodeId) -> Option<Party> {
 }
 
 fn sighting(from: Party, to: Party, key: Option<Bytes>, description: Description) -> Sighting {
-    let Description { purpose, label, values, .. } = description;
+    let Description { purpose, label, values, ballot, hashes } = description;
     Sighting {
         is_sent: matches!(from, Party::Node(_)),
         from,
@@ -133,5 +161,7 @@ fn sighting(from: Party, to: Party, key: Option<Bytes>, description: Description
         purpose,
         label,
         values,
+        ballot,
+        hashes,
     }
 }

@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::consensus::Ballot;
+
 /// The messages that a node should report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follow {
@@ -29,6 +31,18 @@ pub struct Sighting {
     pub label: String,
     /// The start of each value that the message carries. `None` is a tombstone.
     pub values: Vec<Option<Vec<u8>>>,
+    /// The ballot that a Paxos request carries, or that the sender of a reply has promised.
+    pub ballot: Option<Ballot>,
+    /// The part of the hash tree that an anti-entropy message carries.
+    pub hashes: Vec<RangeHash>,
+}
+
+/// The hash of a range of slots, or of some records within one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeHash {
+    pub first_slot: u16,
+    pub last_slot: u16,
+    pub hash: u32,
 }
 
 /// One end of a message.
@@ -53,8 +67,10 @@ pub enum Purpose {
     Write,
     Read,
     Hint,
-    /// Read repair, anti-entropy, rebuilds and tombstone GC.
+    /// Read repair, the records of anti-entropy, rebuilds and tombstone GC.
     Repair,
+    /// Anti-entropy's walk down the hash tree.
+    Hashes,
     Paxos,
     Gossip,
 }

@@ -15,6 +15,8 @@ use super::Lab;
 pub struct Layout {
     /// The name, address and state of each node.
     pub nodes: Vec<(String, SocketAddr, State)>,
+    /// The names of the nodes that have no data directory.
+    pub wiped: Vec<String>,
     /// The link faults in effect.
     pub faults: LinkFaults,
     /// Where the nodes are.
@@ -49,7 +51,8 @@ impl Lab {
             .map(|(node, record)| (record.name.clone(), record.address, node.state(&mut self.supervisor)));
         let nodes = nodes.collect();
         let sockets = self.nodes.iter().filter_map(NodeProcess::socket).collect();
-        let layout = Layout { nodes, faults: self.faults.clone(), zones: self.zones.clone(), sockets };
+        let wiped = self.nodes.iter().filter(|node| !node.has_data()).map(|node| node.name.clone()).collect();
+        let layout = Layout { nodes, wiped, faults: self.faults.clone(), zones: self.zones.clone(), sockets };
         *self.layout.0.lock().unwrap_or_else(PoisonError::into_inner) = layout;
     }
 }

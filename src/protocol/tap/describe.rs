@@ -11,7 +11,7 @@ use starling_core::wire::gc::GcMessage;
 use starling_core::wire::gossip::{Body, Gossip};
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
-use starling_core::wire::tap::Purpose;
+use starling_core::wire::tap::{Purpose, RangeHash};
 
 /// A description has at most this many values, and this many bytes of each.
 const VALUES_MAX: usize = 8;
@@ -22,13 +22,13 @@ pub(super) struct Description {
     pub(super) purpose: Purpose,
     pub(super) label: String,
     pub(super) values: Vec<Option<Vec<u8>>>,
-    /// For a Paxos request, its ballot and the label of a vote in its favour.
-    ballot: Option<(Ballot, &'static str)>,
+    pub(super) ballot: Option<Ballot>,
+    pub(super) hashes: Vec<RangeHash>,
 }
 
 impl Description {
-    fn new(purpose: Purpose, label: impl Into<String>) -> Description {
-        Description { purpose, label: label.into(), values: Vec::new(), ballot: None }
+    pub(super) fn new(purpose: Purpose, label: impl Into<String>) -> Description {
+        Description { purpose, label: label.into(), values: Vec::new(), ballot: None, hashes: Vec::new() }
     }
 
     fn with_values<'a>(self, values: impl IntoIterator<Item = Option<&'a Bytes>>) -> Description {
@@ -110,10 +110,7 @@ pub(super) fn peer_request(
     match message {
         PeerMessage::Replicate { request, key, record, .. } => {
             let key = followed(key)?;
-            let paxos = |phase, vote| Description {
-                ballot: record.promised().map(|ballot| (ballot, vote)),
-                ..new(Purpose::Paxos, phase)
-            };
+            let paxos = |phase| Description { ballot: record.promised(), ..new(Purpose::Paxos, phase) };
             let description = if request.0 == 0 {
                 new(Purpose::Repair, "read repair").with_record(record)
             } else if !sender_is_replica(&key) {
@@ -121,9 +118,9 @@ pub(super) fn peer_request(
             } else if !record.is_register() {
                 new(Purpose::Write, "replicate").with_record(record)
             } else if record.is_settled() {
-                paxos("accept", "accepted").with_record(record)
+                paxos("accept").with_record(record)
             } else {
-                paxos("prepare", "promise")
+                paxos("prepare")
             };
             Some((key, request.0, description))
         }
@@ -197,8 +194,13 @@ pub(super) fn reply_to(message: &PeerMessage) -> Option<u64> {
 pub(super) fn reply(message: &PeerMessage, request: &Description) -> Description {
     let named = |label: &str| Description::new(request.purpose, label);
     match (message, request.ballot) {
-        (PeerMessage::Fetched { record: Some(record), .. }, Some((ballot, vote))) => {
-            named(if record.promised() > Some(ballot) { "outvoted" } else { vote }).with_record(record)
+        (PeerMessage::Fetched { record: Some(record), .. }, Some(ballot)) => {
+            let vote = match request.label.as_str() {
+                _ if record.promised() > Some(ballot) => named("rejected"),
+                "prepare" => named("promise").with_record(record),
+                _ => named("accepted"),
+            };
+            Description { ballot: record.promised(), ..vote }
         }
         (PeerMessage::Fetched { record: Some(record), .. }, None) => named("has").with_record(record),
         (PeerMessage::Fetched { record: None, .. }, _) => named("has nothing"),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use starling_core::causality::{Dot, Record, Sibling, VersionVector};
+use starling_core::consensus::Ballot;
 use starling_core::id::Actor;
 use starling_core::ring::slot::Slot;
 
@@ -14,7 +15,7 @@ const VALUE_CHARS_MAX: usize = 80;
 pub struct KeySnapshot {
     pub name: String,
     slot: u16,
-    /// By node name. Nodes that are not running are omitted.
+    /// By node name. A node that is not running is omitted, unless its disk is known to be empty.
     pub held: BTreeMap<String, Held>,
 }
 
@@ -31,6 +32,9 @@ impl KeySnapshot {
 pub struct Held {
     siblings: Vec<ShownSibling>,
     version_vector: Vec<ShownDot>,
+    /// A register's Paxos state.
+    promised: Option<ShownBallot>,
+    accepted: Option<ShownBallot>,
     /// Why the record could not be read.
     problem: Option<String>,
 }
@@ -48,6 +52,16 @@ pub(super) struct ShownDot {
     /// The two parts of the hybrid clock.
     millis: u64,
     counter: u16,
+}
+
+/// A ballot as a text that sorts like the ballot. JavaScript's numbers are too small for it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct ShownBallot(String);
+
+impl ShownBallot {
+    pub(super) fn of(ballot: Ballot) -> ShownBallot {
+        ShownBallot(format!("{:016x}{:016x}", ballot.round, ballot.actor.0))
+    }
 }
 
 impl Held {
@@ -68,10 +82,18 @@ impl Held {
         let mut held = Held {
             siblings: record.siblings().iter().map(sibling).collect(),
             version_vector: actors.vector(record.context()),
-            problem: None,
+            ..Held::default()
         };
         held.siblings.sort_by(|one, other| one.dot.cmp(&other.dot));
-        held
+        held.with_ballots_of(record)
+    }
+
+    /// Adds the ballots of a record, which [`Record::shown_at`] drops.
+    #[must_use]
+    pub fn with_ballots_of(self, record: &Record) -> Held {
+        let [promised, accepted] =
+            [record.promised(), record.accepted()].map(|ballot| ballot.map(ShownBallot::of));
+        Held { promised, accepted, ..self }
     }
 
     /// A record that could not be read.

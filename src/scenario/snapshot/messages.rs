@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 
 use serde::Serialize;
-use starling_core::wire::tap::{Party, Purpose, Sighting};
+use starling_core::wire::tap::{Party, Purpose, RangeHash, Sighting};
+
+use super::key::ShownBallot;
 
 /// The two sightings of a message are matched if fewer than this many other messages lie between them.
 const MATCH_DISTANCE_MAX: usize = 2_000;
@@ -26,6 +28,10 @@ pub struct Message {
     pub label: String,
     /// `None` is a tombstone.
     pub values: Vec<Option<String>>,
+    /// For Paxos.
+    pub ballot: Option<ShownBallot>,
+    /// For a walk down the hash tree.
+    pub hashes: Vec<RangeHash>,
     /// For a request or a response, the number of the client's session on the node.
     #[serde(skip)]
     pub session: Option<u64>,
@@ -103,6 +109,8 @@ impl MessageLog {
             purpose: sighting.purpose,
             label: sighting.label.clone(),
             values: sighting.values.iter().map(value).collect(),
+            ballot: sighting.ballot.map(ShownBallot::of),
+            hashes: sighting.hashes.clone(),
             session: match (&sighting.from, &sighting.to) {
                 (Party::Client(session), _) | (_, Party::Client(session)) => Some(*session),
                 _ => None,
@@ -165,6 +173,8 @@ mod tests {
                 purpose: Purpose::Write,
                 label: "replicate".to_owned(),
                 values: Vec::new(),
+                ballot: None,
+                hashes: Vec::new(),
             };
             log.add(at_us, &sighting, &Plain);
         }

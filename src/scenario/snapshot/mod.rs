@@ -14,7 +14,7 @@ use starling_core::wire::client::{Fault, Health, MemberView};
 
 use super::link_faults;
 use super::zones::Zones;
-pub use key::{ActorNames, Held, KeySnapshot};
+pub use key::{ActorNames, Held, KeySnapshot, ShownBallot};
 pub use messages::{Labels, Message, MessageLog};
 pub use operation::{Operation, OperationEnding, ShownOperation, Verdict};
 pub use ring::{Placement, RingSnapshot, Rings};

@@ -63,6 +63,11 @@ impl Disk {
         engine.peek(Slot::of_key(key), key).ok()
     }
 
+    /// Whether no node has ever started on this disk.
+    pub(in super::super) fn is_blank(&self) -> bool {
+        self.segments.is_empty() && self.durable_start.is_none()
+    }
+
     /// The keys of all records, in the store or in the log.
     pub(in super::super) fn keys(&mut self) -> Vec<(Slot, Bytes)> {
         let Content::Open(engine) = &mut self.content else { return Vec::new() };

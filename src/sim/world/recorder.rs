@@ -1,5 +1,5 @@
-//! Takes snapshots of a simulated cluster at regular intervals, and records its messages. Recording is read-only, so it does not affect
-//! the run.
+//! Takes snapshots of a simulated cluster at regular intervals, and records its messages. Recording is read-only,
+//! so it does not affect the run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,6 +143,9 @@ impl Recorder {
             process.node.ring().into_iter().for_each(|ring| self.rings.update(ring, cluster.replicas));
         }
         let mut held = |host: &Host, name: &String, key: &Bytes| {
+            if host.process.is_none() && host.disk.is_blank() {
+                return Some(Held::default());
+            }
             let Some(value) = host.disk.peek(key)? else { return Some(Held::default()) };
             let decode = || (value.clone(), value.open(key).ok());
             let decoded = self.decoded.entry((name.clone(), key.clone())).or_insert_with(decode);
@@ -155,7 +158,8 @@ impl Recorder {
                     &record.shown_at(host.client_time(cluster.now())),
                     &self.actors,
                     WriteId::label_of,
-                ),
+                )
+                .with_ballots_of(record),
             })
         };
         let key = |(name, key): &(String, Bytes)| {
