@@ -82,14 +82,18 @@ mod tests {
     #[test]
     fn every_lesson_has_a_short_title_a_prediction_and_a_takeaway() {
         let lessons = catalog().lessons;
-        assert!(lessons.len() >= 12 && lessons.len() == LESSONS.len());
+        assert!(lessons.len() >= 16 && lessons.len() == LESSONS.len());
         for Entry { name, tour, .. } in lessons {
             assert!(tour.title.len() <= 30 && tour.takeaway.is_some(), "{name}");
+            assert!(
+                !tour.reveals.is_empty() || tour.steps.iter().any(|step| !step.reveals.is_empty()),
+                "{name} shows every part of the page at once"
+            );
             let questions = Vec::from_iter(tour.steps.iter().flat_map(|step| &step.question));
             assert!(!questions.is_empty(), "{name} asks for no prediction");
             for question in questions {
                 assert!(
-                    question.choices.len() >= 2 && question.answer.is_some(),
+                    question.choices.len() >= 2 && question.answer.is_some() == question.options.is_empty(),
                     "{name}: {}",
                     question.text
                 );

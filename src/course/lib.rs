@@ -11,6 +11,8 @@
 
 mod catalog;
 #[cfg(test)]
+mod lesson_tests;
+#[cfg(test)]
 mod picture_tests;
 mod simulation;
 mod tour;

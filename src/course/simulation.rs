@@ -52,8 +52,10 @@ fn play(text: &str, pause: Duration, replay_options: ReplayOptions) -> Result<Ru
     check_limit(text.lines().count(), LINES_MAX, "lines")?;
     let scenario = Scenario::parse(text).map_err(|error| error.to_string())?;
     check_limit(scenario.names().len(), NODES_MAX, "nodes")?;
+    let tour = Tour::of(text, &scenario);
+    tour.check()?;
     let replay = Replay::of_scenario(&scenario, SEED, pause, replay_options)?;
-    Ok(Run { tour: Some(Tour::of(text, &scenario)), command: None, replay })
+    Ok(Run { tour: Some(tour), command: None, replay })
 }
 
 /// Runs a seed and watches `key`. If that is empty, watches the key of `--trace key=KEY`.

@@ -5,7 +5,22 @@ use starling_scenario::Scenario;
 use starling_scenario::script::Step;
 
 /// A comment line with one of these prefixes starts a paragraph of metadata.
-const LABELS: [&str; 5] = ["Rule:", "Topic:", "Pattern:", "Takeaway:", "Fails with planted bugs:"];
+const LABELS: [&str; 6] = ["Rule:", "Topic:", "Pattern:", "Takeaway:", "Show:", "Fails with planted bugs:"];
+
+/// The parts of the page that `Show:` can reveal.
+const PARTS: [&str; 11] = [
+    "messages",
+    "replicas",
+    "timeline",
+    "membership",
+    "ring",
+    "hashes",
+    "vectors",
+    "contexts",
+    "timestamps",
+    "controls",
+    "commands",
+];
 
 /// A scenario with its explanations.
 #[derive(Debug, Serialize)]
@@ -16,6 +31,8 @@ pub(crate) struct Tour {
     pub(crate) topic: Option<String>,
     pub(crate) patterns: Vec<Pattern>,
     only_in_sim: bool,
+    /// The parts of the page that are shown from the start.
+    pub(crate) reveals: Vec<String>,
     /// The statements before the first step.
     header: Vec<String>,
     pub(crate) steps: Vec<TourStep>,
@@ -31,10 +48,12 @@ pub(crate) struct Pattern {
 pub(crate) struct TourStep {
     /// The comment right above the step.
     pub(crate) explanation: String,
-    /// The prediction to ask for before the step is shown.
+    /// The question to ask before the step is shown.
     pub(crate) question: Option<Question>,
     /// The panel to open for this step.
     panel: Option<String>,
+    /// The parts of the page that are shown from this step on.
+    pub(crate) reveals: Vec<String>,
     /// The step's source line.
     pub(crate) source: String,
     /// The source line without its time and comment.
@@ -42,12 +61,15 @@ pub(crate) struct TourStep {
     pub(crate) key: Option<String>,
 }
 
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Question {
     pub(crate) text: String,
     pub(crate) choices: Vec<String>,
     /// The index of the correct choice.
     pub(crate) answer: Option<usize>,
+    /// If the answer changes the step: for each choice, a request option such as `w=one`. The step's source has one
+    /// of them, which the page replaces.
+    pub(crate) options: Vec<String>,
 }
 
 impl Tour {
@@ -87,6 +109,7 @@ impl Tour {
             topic: labelled("Topic:").next().map(str::to_owned),
             patterns: labelled("Pattern:").map(pattern).collect(),
             only_in_sim: scenario.only_in_sim.is_some(),
+            reveals: labelled("Show:").flat_map(names).collect(),
             header: header
                 .filter(|line| !line.is_empty() && !line.starts_with('#'))
                 .map(|line| (*line).to_owned())
@@ -94,27 +117,48 @@ impl Tour {
             steps: scenario.steps.iter().map(step).collect(),
         }
     }
+
+    /// Finds mistakes in the comments that the page would otherwise ignore.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let mut revealed = self.reveals.iter().chain(self.steps.iter().flat_map(|step| &step.reveals));
+        if let Some(name) = revealed.find(|name| !PARTS.contains(&name.as_str())) {
+            return Err(format!("`Show:` names {name:?}, which is not one of {}", PARTS.join(", ")));
+        }
+        for TourStep { question, command, .. } in &self.steps {
+            let Some(Question { options, choices, .. }) = question else { continue };
+            let has_one = command.split_whitespace().any(|word| options.iter().any(|option| option == word));
+            if !options.is_empty() && (!has_one || options.len() != choices.len()) {
+                return Err(format!(
+                    "each choice above `{command}` needs an option, such as (w=one), and the step must use one of them"
+                ));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl TourStep {
-    /// Parses the comment above a step. A question runs from `Predict:` to its first choice.
+    /// Parses the comment above a step. A question runs from `Predict:` or `Choose:` to its first choice.
     fn of_comment(lines: &[&str]) -> TourStep {
         let mut step = TourStep::default();
         let mut explanation = Vec::new();
         for line in lines {
-            let choice = line.strip_prefix("( )").or_else(|| line.strip_prefix("(x)"));
-            match (&mut step.question, choice) {
-                (Some(question), Some(choice)) => {
-                    if line.starts_with("(x)") {
-                        question.answer = Some(question.choices.len());
+            match (&mut step.question, choice(line)) {
+                (Some(question), Some((mark, choice))) => {
+                    match mark {
+                        " " => {}
+                        "x" => question.answer = Some(question.choices.len()),
+                        option => question.options.push(option.to_owned()),
                     }
                     question.choices.push(choice.trim().to_owned());
                 }
                 (Some(question), None) if question.choices.is_empty() => question.text += &format!(" {line}"),
-                _ if let Some(text) = line.strip_prefix("Predict:") => {
-                    step.question =
-                        Some(Question { text: text.trim().to_owned(), choices: Vec::new(), answer: None });
+                _ if let Some(text) =
+                    line.strip_prefix("Predict:").or_else(|| line.strip_prefix("Choose:")) =>
+                {
+                    step.question = Some(Question { text: text.trim().to_owned(), ..Question::default() });
                 }
+                _ if let Some(list) = line.strip_prefix("Show:") => step.reveals.extend(names(list)),
                 _ if let Some(panel) = line.strip_prefix("Panel:") => {
                     step.panel = Some(panel.trim().to_lowercase())
                 }
@@ -123,6 +167,16 @@ impl TourStep {
         }
         TourStep { explanation: explanation.join(" "), ..step }
     }
+}
+
+/// Splits `( ) text`, `(x) text` or `(w=one) text` into its mark and its text.
+fn choice(line: &str) -> Option<(&str, &str)> {
+    let (mark, text) = line.strip_prefix('(')?.split_once(')')?;
+    (matches!(mark, " " | "x") || (mark.contains('=') && !mark.contains(' '))).then_some((mark, text))
+}
+
+fn names(list: &str) -> impl Iterator<Item = String> {
+    list.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_lowercase)
 }
 
 fn comment(line: &str) -> Option<&str> {
@@ -150,9 +204,31 @@ mod tests {
         let step = &tour.steps[0];
         assert_eq!(
             step.question,
-            Some(Question { text: "Will it heal?".to_owned(), choices, answer: Some(1) })
+            Some(Question {
+                text: "Will it heal?".to_owned(),
+                choices,
+                answer: Some(1),
+                options: Vec::new()
+            })
         );
         assert_eq!((&*step.explanation, step.panel.as_deref()), ("It heals.", Some("ring")));
+    }
+
+    #[test]
+    fn choices_and_reveals_are_parsed_and_checked() {
+        let lesson = |show: &str, level: &str| {
+            tour(&format!(
+                "# Title\n# Show: Ring\n\n# Choose: W?\n# (w=one) 1\n# (w=all) 3\n# (see below) Text.\n\
+                 # Show: {show}\nthen put k v {level}"
+            ))
+        };
+        let tour = lesson("vectors, contexts", "w=all");
+        let step = &tour.steps[0];
+        assert_eq!((tour.check(), &*step.explanation), (Ok(()), "(see below) Text."));
+        assert_eq!([&tour.reveals[..], &step.reveals[..]].concat(), ["ring", "vectors", "contexts"]);
+        assert_eq!(step.question.as_ref().unwrap().options, ["w=one", "w=all"]);
+        assert!(lesson("vector", "w=all").check().unwrap_err().contains("\"vector\", which is not one of"));
+        assert!(lesson("ring", "").check().unwrap_err().contains("must use one of them"));
     }
 
     proptest! {
@@ -160,7 +236,7 @@ mod tests {
 
         #[test]
         fn steps_keep_their_lines_among_any_comments(
-            text in "\u{feff}?(( ?#(Pattern:|Takeaway:|Predict:|Panel:|\\(x\\)|\\( \\)|, in |\\PC){0,6}||then heal)\r?\n){0,12}then heal"
+            text in "\u{feff}?(( ?#(Pattern:|Takeaway:|Predict:|Choose:|Show:|Panel:|\\(r=all\\)|\\(x\\)|\\( \\)|, in |\\PC){0,6}||then heal)\r?\n){0,12}then heal"
         ) {
             let tour = tour(&text);
             prop_assert!(tour.header.is_empty() && tour.steps.iter().all(|step| step.source == "then heal"));

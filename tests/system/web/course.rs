@@ -3,22 +3,27 @@
 use serde_json::json;
 
 use super::film::Film;
-use super::{WebLab, open_panel, pictures, request};
+use super::{WebLab, click_command, legibility, open_panel, pictures, request};
 use crate::browser::{Browser, DOWN};
+use crate::program::eventually;
 
 /// Checks the picture against the command of the current step.
 #[track_caller]
 fn picture_matches_command(browser: &Browser) {
-    let (caption, command) = (browser.text("#caption"), browser.text("#caption .muted code"));
+    // A lesson hides this line.
+    let line = browser.evaluate("command.textContent");
+    let (command, response) =
+        line.as_str().unwrap().split_once(" → ").unwrap_or((line.as_str().unwrap(), ""));
     match Vec::from_iter(command.split(' '))[..] {
-        ["put", _, value, ..] if caption.contains("→ committed") => browser.sees("#key-marks", value),
+        ["put", _, value, ..] if response.starts_with("committed") => browser.sees("#key-marks", value),
+        ["kill", "west"] => assert_eq!(browser.count(".node.down"), 2),
         ["kill", node] => browser.sees(&format!("#nodes [data-id={node}]"), "down"),
-        ["clock", node, _] => browser.sees(&format!("#nodes [data-id={node}] .skew"), "+1 h"),
+        ["clock", node, _] => browser.sees(&format!("#nodes [data-id={node}] .skew"), "+30 s"),
         ["partition", ..] => assert_eq!(browser.count("#sides path"), 2, "{command}"),
         ["cut", ..] => assert_ne!(browser.count(".link.cut"), 0, "{command}"),
         ["heal"] => assert_eq!(browser.count(".link.cut"), 0),
         ["add"] => browser.sees("#moves", "(17 %)"),
-        _ => assert!(!command.is_empty(), "{caption}"),
+        _ => assert!(!command.is_empty(), "{line}"),
     }
 }
 
@@ -35,21 +40,23 @@ fn each_lesson_asks_answers_concludes_and_leads_to_the_next() {
             if browser.count("#choices") > 0 {
                 questions += 1;
                 browser.click("#choices button");
-                assert_eq!(browser.count("#verdict"), 1);
+                eventually("the step is shown", || browser.count("#verdict, #options") == 1);
             }
             let search = browser.evaluate("location.search");
             assert!(search.as_str().unwrap().ends_with(&format!("&step={step}")), "{search}");
             picture_matches_command(&browser);
+            legibility::assert_no_overlaps(&browser);
         }
         assert!(questions > 0, "lesson {lesson}");
         browser.click("#next");
         browser.sees("#caption", "Takeaway:");
-        browser.sees("#patterns", "(Patterns of Distributed Systems) in src/");
+        browser.sees("#caption", "book Patterns of Distributed Systems");
+        browser.sees("#patterns", "implemented in src/");
         if lesson < lessons {
             browser.click("#next-lesson");
         }
     }
-    assert_eq!(browser.count("#course-lessons .finished"), 12);
+    assert_eq!(browser.count("#course-lessons .finished"), lessons);
     assert_eq!(browser.errors(), [""; 0]);
 }
 
@@ -64,6 +71,7 @@ fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
     browser.click("#show-course");
     browser.click("#course-lessons [data-id=split-brain]");
     browser.sees("#guide-title", "Lesson 4: Split brain");
+    browser.click("#show-all");
     for panel in ["replicas", "timeline", "ring", "commands", "messages"] {
         open_panel(&browser, panel);
         assert!(!browser.text("main").contains("live-"), "{panel}: {}", browser.text("main"));
@@ -74,6 +82,7 @@ fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
         .map((x, index, all) => all[index + 1] - x).slice(0, -1)";
     assert_eq!(browser.evaluate(&format!("Math.max(...{gaps}) - Math.min(...{gaps}) < 1")), true);
 
+    browser.click("#show-all");
     browser.open(&lab.url("lesson=split-brain&step=4"));
     browser.sees("#key-marks [data-node=n1]", "apple");
     browser.click("#next-message");
@@ -103,6 +112,82 @@ fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
     assert_eq!(browser.errors(), [""; 0]);
 }
 
+#[test]
+fn lessons_reveal_the_page_gradually_and_show_their_subjects() {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    let open = |lesson: &str, step: u32| {
+        browser.open(&lab.url(&format!("lesson={lesson}&step={step}")));
+        browser.sees("#guide-title", &format!("Step {step} of"));
+    };
+    let advanced =
+        "#tabs, #key-pin .pin, #key-marks .vector, #clients .context, #command, #composer, #faults";
+    open("replication", 1);
+    assert_eq!(browser.text(advanced), "");
+    browser.click("#show-all");
+    for part in ["Membership", "cart", "{n1: 1}", "context", "w=all", "Try a request"] {
+        browser.sees(advanced, part);
+    }
+    browser.click("#show-all");
+    open("replication", 3);
+    assert_eq!([browser.text("#tabs"), browser.text(".pin")], ["Messages Ring", "cart: slot 13304"]);
+
+    open("clocks", 4);
+    let time = |node| browser.text(&format!("#key-marks [data-node={node}] .detail"));
+    assert!(
+        time("n1") > time("n3") && time("n3").len() == "11:06:56".len(),
+        "{}",
+        browser.text("#key-marks")
+    );
+
+    open("choosing-quorums", 5);
+    browser.click("#choices [data-id=choice-0]");
+    browser.sees("[data-id=option-1-0]", "milk (stale)");
+    browser.click("[data-id=option-2-0]");
+    browser.sees("[data-id=option-2-0]", "apple");
+    browser.sees("[data-client=bob]", "got apple");
+    pictures::take(&browser, "quorums");
+
+    open("hash-trees", 5);
+    browser.click("#next");
+    browser.sees("#hash-tree", "Hashes compared: 82");
+    assert_eq!([browser.count("#hash-tree .differs"), browser.count("#hash-tree .equal")], [4, 77]);
+    pictures::take(&browser, "hash-tree");
+
+    open("compare-and-set", 3);
+    assert_eq!(browser.text("#key-marks [data-node=n2] .detail"), "accepted #1 promised #2");
+    browser.sees("#key-state", "Only n1 has accepted ballot #2");
+
+    open("quorums", 8);
+    browser.click("#next");
+    browser.sees("#sequence", "retries) unavailable ×");
+    assert_eq!(browser.count(".message"), 2);
+
+    open("split-brain", 4);
+    click_command(&browser, &["n1"], "wipe n1");
+    browser.sees("#key-state", "Data loss: apple was committed, but its last copy was on n1");
+    browser.click("#leave-branch");
+    click_command(&browser, &["n3"], "wipe n3");
+    assert!(!browser.text("#key-state").contains("loss"), "n4 still has milk");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+fn speed_scales_the_animation_and_survives_a_reload() {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    let played_in_half_a_second = || {
+        browser.open(&lab.url("lesson=replication"));
+        browser.sees("#next", "Start");
+        Film::start(&browser);
+        browser.click("#next");
+        browser.evaluate("window.filmMs += 500, new Promise(requestAnimationFrame)");
+        browser.evaluate("played.value").as_f64().unwrap()
+    };
+    let normal = played_in_half_a_second();
+    browser.click("#speed [value='2']");
+    let ratio = played_in_half_a_second() / normal;
+    assert!((ratio - 2.0).abs() < 0.01, "{ratio}");
+}
+
 /// With `STARLING_BLESS=1`, this test also makes the README's animation.
 #[test]
 fn split_brain_lesson_is_animated() {
@@ -113,6 +198,8 @@ fn split_brain_lesson_is_animated() {
     // The replicas get the value only when the message arrives.
     film.play_until("#flights", "replicate milk");
     assert_eq!(browser.text("#key-marks [data-node=n3]"), "replicaempty");
+    browser.sees("#key-state", "The write is on its way to n3 and n4");
+    assert_eq!(browser.evaluate("preview.textContent"), "Alice is waiting for the response.");
     browser.click("#pause");
     browser.evaluate("window.filmMs += 10000, new Promise(requestAnimationFrame)");
     browser.sees("#flights", "replicate milk");

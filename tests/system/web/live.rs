@@ -84,7 +84,9 @@ fn live_messages_are_drawn_and_die_at_a_cut_link() {
     // Otherwise n2 and n3 could finish the ballot before n1 has promised.
     lab.run("cut n2 > n3").ok();
     lab.run("put seat taken if-absent via n2 as bob").ok();
-    ["n2 to n1: prepare", "n1 to n2: promise", "n2 to n1: accept taken"].into_iter().for_each(sees_message);
+    ["n2 to n1: prepare", "n1 to n2: promise", "n2 to n1: accept #1 taken"]
+        .into_iter()
+        .for_each(sees_message);
     assert_eq!(browser.count(".message.gossip"), 0);
     browser.click("#gossip");
     browser.sees("#sequence", "heartbeat ack");
@@ -125,7 +127,7 @@ fn page_shows_divergence_during_a_partition_and_convergence_after_it() {
     request(&browser, "alice", "get", "unavailable");
     browser.click("[data-client=bob]");
     put(&browser, "bread", "n3", "majority");
-    browser.sees("#copies [data-node=n1]", "apple (n1: 2) {n1: 2}");
+    browser.sees("#copies [data-node=n1]", "apple (write 2 of n1) {n1: 2}");
     browser.sees("#key-changes", "replaced milk with bread");
     browser.sees("#comparison", "are concurrent");
     browser.hover("#copies [data-node=n1] .ahead");
@@ -201,6 +203,21 @@ fn mouse_and_keyboard_inject_node_and_link_faults() {
     member("n2", "left");
     member("n5", "running 16,384");
     sees_in("replicas", "#copies [data-node=n5]", text);
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+fn wiping_the_only_copy_is_reported_as_a_loss() {
+    let Some((_lab, browser)) = WebLab::in_browser("3") else { return };
+    browser.click("#start-experiment");
+    click_command(&browser, &["n1"], "partition n1");
+    put(&browser, "milk", "n1", "one");
+    browser.sees("#key-marks [data-node=n1]", "milk");
+    click_command(&browser, &["n1"], "kill n1");
+    browser.sees("#key-marks [data-node=n1]", "last seenmilk");
+    assert!(!browser.text("#key-state").contains("loss"));
+    click_command(&browser, &["n1"], "wipe n1");
+    browser.sees("#key-state", "Data loss: milk was committed, but its last copy was on n1");
     assert_eq!(browser.errors(), [""; 0]);
 }
 

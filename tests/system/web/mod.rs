@@ -2,6 +2,7 @@
 
 mod course;
 mod film;
+mod legibility;
 mod live;
 mod pictures;
 mod replays;

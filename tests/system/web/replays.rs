@@ -51,7 +51,7 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     browser.sees("#guide-title", "Step 4 of 9");
     browser.click("#marks li:last-child a");
     browser.sees("#caption", "The checkers found no violation");
-    browser.sees("#patterns", "Majority Quorum (Patterns of Distributed Systems) in src/protocol/");
+    browser.sees("#patterns", "Majority Quorum, implemented in src/protocol/");
 
     // Two writes start at the same moment here. The first one's step must show its value.
     browser.open(&lab.url("scenario=split_brain&step=4"));
@@ -107,7 +107,7 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
 fn zones_are_drawn_and_can_be_selected() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.open(&lab.url("scenario=lost_site&step=4"));
-    browser.sees("#zone-labels", "40 ms");
+    browser.sees("#round-trips", "east–north 40 ms");
     assert_eq!((browser.count(".zone"), browser.count(".link.impaired")), (3, 0));
     browser.click(".zone-name");
     eventually("both nodes of the zone are selected", || browser.count(".node[aria-pressed=true]") == 2);

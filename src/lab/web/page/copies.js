@@ -2,7 +2,7 @@
 
 import { lastChange, nextReplicasOf, replicasIn, replicasOf } from "./placement.js";
 import { followedKey, state } from "./store.js";
-import { covers } from "./vectors.js";
+import { ahead, covers } from "./vectors.js";
 
 /** @param {string | null} value `null` is a tombstone */
 export const valueText = (value) => (value === null ? "tombstone" : value || "(empty)");
@@ -30,6 +30,32 @@ export function copies(snapshot = state.snapshot) {
 
 export const replicas = () => copies().filter(({ role }) => role.endsWith("replica"));
 
+/** The replicas that are running and can read their copy. */
+export const responding = () =>
+  replicas().flatMap(({ node, held }) => {
+    const isDown = state.snapshot.nodes.some(({ name, process }) => name === node && process === "down");
+    return held && !held.problem && !isDown ? { node, held } : [];
+  });
+
+/** The replicas that respond, grouped by their version vector. */
+export function versions() {
+  const known = responding();
+  const groups = Map.groupBy(known, ({ held }) => JSON.stringify(held.version_vector));
+  return [...groups.values()].map((group) => ({ nodes: group.map(({ node }) => node).sort(), ...group[0].held }));
+}
+
+/** Two different versions: a concurrent pair if there is one, and otherwise the newer and the older. */
+export function difference() {
+  const all = versions();
+  const pairs = all.flatMap((one) =>
+    all.map((other) => ({ one, other, lead: ahead(one.version_vector, other.version_vector) })),
+  );
+  const compared = pairs
+    .filter(({ lead }) => lead.length)
+    .map((pair) => ({ ...pair, lag: ahead(pair.other.version_vector, pair.one.version_vector) }));
+  return compared.find(({ lag }) => lag.length) ?? compared.at(0);
+}
+
 /** Describes how the key changed between two snapshots. @param {Snapshot} before @param {Snapshot} after */
 export function changes(before, after) {
   const [old, key] = [followedKey(before), followedKey(after)];
@@ -40,12 +66,13 @@ export function changes(before, after) {
     const [was, is] = [old.held[node], key.held[node]];
     if (!was || !is || was.problem || is.problem || JSON.stringify(was.siblings) === JSON.stringify(is.siblings))
       return "";
+    if (after.nodes.some(({ name, process }) => name === node && process === "down")) return "lost its disk";
     if (!is.siblings.length)
       return roles.get(node) === "replica" ? "dropped the record" : "handed it over to the replicas";
     if (roles.get(node) === "hint") return `stored ${valuesText(is)} as a hint`;
     if (is.siblings.length > 1) return `kept concurrent writes as siblings: ${valuesText(is)}`;
     if (!was.siblings.length) return `stored ${valuesText(is)}`;
-    return `replaced ${valuesText(was)} with ${valuesText(is)}, whose version includes it`;
+    return `replaced ${valuesText(was)} with ${valuesText(is)}, which is newer`;
   };
   const lines = [...Map.groupBy(roles.keys(), describe)]
     .filter(([what]) => what)

@@ -7,6 +7,7 @@
 import "./guide/welcome.js";
 import "./panels/beliefs.js";
 import "./panels/composer.js";
+import "./panels/hash-tree.js";
 import "./panels/members.js";
 import "./panels/replicas.js";
 import "./panels/ring.js";
@@ -21,12 +22,14 @@ import "./picture/controls.js";
 import "./picture/flights.js";
 import "./picture/gestures.js";
 import "./picture/key-marks.js";
+import "./picture/key-state.js";
 import "./picture/ring.js";
 import "./picture/zones.js";
 import "./tooltip.js";
 import { isStatic } from "./api.js";
 import { byId, dialog, input, onSubmit, setText } from "./dom.js";
 import { loadCatalog } from "./guide/catalog.js";
+import { shows } from "./parts.js";
 import { recall, remember } from "./preferences.js";
 import { onPlainClick, urlOf, visit } from "./routes.js";
 import { keepPolling, showLive } from "./sources/live.js";
@@ -56,8 +59,11 @@ subscribe(() => {
   const kind = state.source?.kind;
   document.body.dataset.source = kind;
   document.body.toggleAttribute("data-welcome", state.isWelcome);
+  for (const part of document.querySelectorAll("[data-part]")) {
+    part.classList.toggle("unrevealed", !shows(String(part.getAttribute("data-part"))));
+  }
   byId("guide").hidden = isExperiment();
-  setText("origin", kind === "live" ? "Real nodes, running on this machine" : "Simulated nodes, running the real code");
+  setText("origin", kind === "live" ? "Real nodes, running on this machine" : "Simulated nodes, real code");
   const query = new URLSearchParams(location.search);
   const views = { course: "lesson", experiment: "experiment", scenarios: "scenario", simulator: "seed" };
   for (const [view, parameter] of Object.entries(views)) {

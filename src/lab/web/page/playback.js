@@ -1,7 +1,9 @@
 // Plays a scene in slow motion. A cursor moves along the schedule, and the store gets the state at the cursor.
 
+import { shows } from "./parts.js";
 import { interpolate, schedule } from "./schedule.js";
 import { change, state } from "./store.js";
+import { ballotsIn } from "./vectors.js";
 
 const BEAT_MS = 750;
 /** A longer animation is played faster. */
@@ -10,7 +12,7 @@ const BEATS_AT_NORMAL_SPEED = 14;
 const FRAME_LAG_US = 450_000;
 
 /** The labels of the messages whose receiver stores a record at once. */
-const STORED = /^((forward )?(put|delete)|replicate|accept|(deliver )?hint|read repair|anti-entropy|copy)$/;
+const STORED = /^((forward )?(put|delete)|replicate|prepare|accept|(deliver )?hint|read repair|anti-entropy|copy)$/;
 
 /** @type {Scene | null} */
 let scene = null;
@@ -21,6 +23,8 @@ let [animation, published] = [0, ""];
 export const cursor = {
   beat: 0,
   isPaused: false,
+  /** The factor that the user has chosen. */
+  speed: 1,
   /** The id of the message that the user has stepped to. @type {number | null} */
   focus: null,
 };
@@ -108,7 +112,7 @@ export function playFrom(beat) {
   cancelAnimationFrame(animation);
   [cursor.focus, cursor.isPaused] = [null, false];
   if (matchMedia("(prefers-reduced-motion)").matches) return moveTo(Infinity);
-  const speed = Math.max(1, (plan.beats - beat) / BEATS_AT_NORMAL_SPEED) / BEAT_MS;
+  const speed = (cursor.speed * Math.max(1, (plan.beats - beat) / BEATS_AT_NORMAL_SPEED)) / BEAT_MS;
   const began = performance.now();
   const tick = () => {
     moveTo(beat + (performance.now() - began) * speed);
@@ -140,7 +144,9 @@ export function focus(flight) {
  */
 export function show(next, how) {
   const before = plan;
-  [scene, plan, published] = [next, schedule(next, state.key, state.showsGossip), ""];
+  const messages = next.messages.filter(({ purpose }) => purpose !== "hashes" || shows("hashes"));
+  [scene, plan, published] = [next, schedule({ ...next, messages }, state.key, state.showsGossip), ""];
+  Object.assign(state, { sceneUs: next.fromUs, ballots: ballotsIn(next) });
   if (how !== "continue") return playFrom(how === "play" ? 0 : Infinity);
   const focused = plan.flights.find(({ message }) => message.id === cursor.focus);
   if (focused) return focus(focused);

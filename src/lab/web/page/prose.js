@@ -6,15 +6,25 @@ import { hue } from "./store.js";
 /** Patterns and definitions. A longer term must come before any term that it starts with. */
 const GLOSSARY = Object.entries({
   "version vectors?": "Labels a version. {n1: 2} means that it includes the first two writes that went through n1.",
+  "fixed partitions?":
+    "Another name for slots: parts of the data whose number never changes. It is unrelated to network partitions.",
+  "hash trees?": "A tree in which each hash covers everything below it. Equal hashes mean equal data.",
   "sloppy quorums?": "A quorum in which hints on other nodes count, if too few replicas can be reached.",
   "read repair": "When a read finds a stale replica, its coordinator sends that replica the newer record.",
   "anti-entropy": "Background repair: replicas compare hashes of their data, and exchange the records that differ.",
+  "repairs?": "Replicas send each other the records that one of them is missing, during reads or in the background.",
+  "operation ids?": "A unique number that a client gives to a write, and repeats in every retry of it.",
+  "rendezvous hashing":
+    "Each node gets a pseudo-random score for each slot, and the best scores win. A new node changes no other node's scores.",
+  "consistent hashing": "Any way to assign keys to nodes in which a new node moves only its own share of them.",
+  failover: "Switching to a standby, or electing a new leader, after a failure.",
+  "proposers?": "The node that runs a Paxos ballot for a client.",
   "split brain": "Both sides of a partition accept writes to the same key, each unaware of the other.",
   "replicas?": "One of the nodes that store a key. By default a key has three.",
   "coordinat(?:or|es?|ed)":
     "The coordinator is the replica that handles a request: it contacts the other replicas and answers the client.",
   "quorums?": "The number of replicas that must answer before a request succeeds.",
-  "majorit(?:y|ies)": "More than half of a key's replicas: two of three.",
+  "majorit(?:y|ies)": "More than half of a key's replicas, such as two of three.",
   "contexts?":
     "The version vector that a client got with its last read or write. It tells the store what the client has seen.",
   "siblings?": "Values of one key that were written concurrently. All are kept until a client merges them.",
@@ -23,11 +33,15 @@ const GLOSSARY = Object.entries({
   "partitions?": "A network failure that splits the nodes into groups that cannot reach each other.",
   "hints?": "A write that another node keeps for an unreachable replica, and delivers later.",
   "tombstones?": "A record that says that a key was deleted. It is replicated like a value.",
-  "slots?": "One of 16,384 equal parts of the ring. The hash of a key determines its slot.",
-  ring: "All slots, drawn as a circle, with the nodes that store each of them.",
+  "slots?":
+    "One of 16,384 groups of keys. The hash of a key determines its slot, and the slot determines its replicas.",
+  ring: "All slots, drawn as a circle, and their assignment to nodes.",
   gossip: "Nodes tell a few others what they know about the members, until all of them know it.",
   "heartbeats?": "A small message that a node sends regularly, to find out whether another node answers.",
   Paxos: "A protocol in which a majority agrees on one value in two phases, prepare and accept.",
+  "ballots?":
+    "The number of one attempt to decide a value. A higher ballot overrides a lower one that has not finished.",
+  "zones?": "A group of nodes that may fail together, such as a rack or a site.",
   "acks?": "An acknowledgement: the replica has the write on disk.",
   committed: "Stored on as many replicas as the client asked for.",
   "[rw]=one": "The client waits for one replica only. r is for reads, w for writes. The default is a majority.",

@@ -42,22 +42,58 @@ function flightOf(scene, message) {
   };
 }
 
-/** Merges the resends of a lost message into its first copy. @param {Flight[]} flights */
-function withoutResends(flights) {
-  const groups = Map.groupBy(flights, ({ message: { id, from, to, label, values }, fate }) =>
-    fate === "lost" ? JSON.stringify([from, to, label, values]) : id,
-  );
-  return [...groups.values()].map((copies) => ({ ...copies[0], copies: copies.length }));
+/** The labels of the responses that end an attempt successfully. */
+const SUCCESSES = ["committed", "value", "no value", "digest", "reply"];
+
+/**
+ * Merges the repeats of a message into its first copy: the resends of a lost message, and the retries of an operation.
+ * @param {Flight[]} flights @param {Operation[]} operations
+ */
+function withoutRepeats(flights, operations) {
+  /** The operation that a message belongs to, if there is only one that it can belong to. @param {Flight} flight */
+  const operationOf = ({ from, to, message: { key, sent_us } }) => {
+    const client = [from, to].find((party) => party.startsWith("@"))?.slice(1);
+    const [one, another] = operations.filter(
+      (operation) =>
+        operation.key === key &&
+        operation.client === (client ?? operation.client) &&
+        operation.started_us <= sent_us &&
+        sent_us <= (operation.ending?.at_us ?? Infinity),
+    );
+    return another ? undefined : one;
+  };
+  const owners = flights.map(operationOf);
+  const successes = owners.filter((_, index) => {
+    const { purpose, label } = flights[index].message;
+    return purpose === "response" && SUCCESSES.includes(label);
+  });
+  const groups = Map.groupBy(flights, ({ message: { id, from, to, purpose, label, values, ballot }, fate }, index) => {
+    const [content, owner] = [[from, to, purpose, label, values, ballot, fate], owners[index]];
+    if (fate === "lost") return JSON.stringify(content);
+    // An operation with several successes consists of several requests, which are not retries.
+    const mayRepeat = owner && purpose !== "hashes" && successes.indexOf(owner) === successes.lastIndexOf(owner);
+    return mayRepeat ? JSON.stringify([content, owner.started_us]) : id;
+  });
+  return [...groups.values()].map((copies) => {
+    const message = { ...copies[0].message };
+    // The copies look alike, so the log cannot tell which of them arrived first.
+    if (message.arrived_us !== null)
+      message.arrived_us = Math.min(...copies.map((copy) => Number(copy.message.arrived_us)));
+    const isUnknown = owners[flights.indexOf(copies[0])]?.ending?.verdict === "unknown";
+    if (isUnknown && message.label === "not applied") message.label = "retry failed";
+    return { ...copies[0], message, copies: copies.length };
+  });
 }
 
 /** @param {Scene} scene @param {string} key @param {boolean} showsGossip @returns {Schedule} */
 export function schedule(scene, key, showsGossip) {
   const isInScene = (/** @type {Message} */ { sent_us, arrived_us }) =>
     sent_us < scene.untilUs && (arrived_us ?? sent_us) >= scene.fromUs;
+  const operations = scene.operations.filter(({ ending }) => !ending || ending.at_us >= scene.fromUs);
   /** @param {string | null} wanted */
   const about = (wanted) =>
     scene.messages.filter((message) => message.key === wanted && isInScene(message)).map((m) => flightOf(scene, m));
-  const flights = withoutResends(about(key)).slice(0, FLIGHTS_MAX);
+  const flights = withoutRepeats(about(key), operations).slice(0, FLIGHTS_MAX);
   const events = flights
     .flatMap((flight) => [
       { flight, isArrival: false, us: Math.max(scene.fromUs, flight.message.sent_us) },

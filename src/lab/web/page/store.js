@@ -1,5 +1,7 @@
 // The state that the picture and the panels draw from.
 
+import { recall } from "./preferences.js";
+
 /** The state that belongs to one data source. It is reset when the source changes, so that nothing leaks. */
 const fresh = () => ({
   /** @type {Source | null} */
@@ -8,6 +10,8 @@ const fresh = () => ({
   snapshot: { nodes: [], faults: [], zones: [], ring: null, keys: [] },
   /** The time of the snapshot, in microseconds. */
   nowUs: 0,
+  /** When the current scene starts. */
+  sceneUs: 0,
   /** The frames up to now. @type {Frame[]} */
   history: [],
   /** The operations that have started by now. @type {Operation[]} */
@@ -37,6 +41,14 @@ const fresh = () => ({
   panel: "messages",
   /** @type {string | null} */
   stepPanel: null,
+  /** Whether the tour hides the parts of the page that it has not revealed yet. */
+  isGradual: false,
+  /** @type {string[]} */
+  revealed: [],
+  /** Whether the user has asked to see those parts anyway. */
+  showsAll: recall("show-all") === "true",
+  /** The Paxos ballots of the followed key, in ascending order. @type {string[]} */
+  ballots: [],
   /** @type {Traffic[]} */
   traffic: [],
   /** Only set for the live nodes. @type {LoadReport | null} */
@@ -77,8 +89,6 @@ export function follow(key) {
 export const members = () => state.snapshot.nodes.filter((node) => node.process !== "left");
 
 export const followedKey = (snapshot = state.snapshot) => snapshot.keys.find((key) => key.name === state.key);
-
-export const shownPanel = () => state.stepPanel ?? state.panel;
 
 /** Whether the user drives the cluster, as opposed to watching a script. */
 export const isExperiment = () => state.source?.kind === "live" || state.source?.kind === "sandbox";

@@ -25,12 +25,20 @@ type Zone = { name: string; nodes: string[]; round_trips_ms: Record<string, numb
 type Ring = { version: number; stage: string; placement: number; next: number | null };
 type Placement = { members: string[]; owners: string };
 type Key = { name: string; slot: number; held: Record<string, Held | undefined> };
-type Held = { siblings: Sibling[]; version_vector: Dot[]; problem: string | null };
 type Sibling = { dot: Dot; value: string | null };
 type Dot = { actor: string; millis: number; counter: number };
 type Traffic = { done: number; failed: number; p50_us: number | null; p99_us: number | null };
 type Reply = { out: string; err: string; ok: boolean };
 type Frame = { at_us: number; snapshot: Snapshot };
+type RangeHash = { first_slot: number; last_slot: number; hash: number };
+
+interface Held {
+  siblings: Sibling[];
+  version_vector: Dot[];
+  promised: string | null;
+  accepted: string | null;
+  problem: string | null;
+}
 
 interface Message {
   id: number;
@@ -39,9 +47,11 @@ interface Message {
   sent_us: number;
   arrived_us: number | null;
   key: string | null;
-  purpose: "request" | "response" | "forward" | "write" | "read" | "hint" | "repair" | "paxos" | "gossip";
+  purpose: "request" | "response" | "forward" | "write" | "read" | "hint" | "repair" | "hashes" | "paxos" | "gossip";
   label: string;
   values: (string | null)[];
+  ballot: string | null;
+  hashes: RangeHash[];
 }
 
 interface Operation {
@@ -73,6 +83,7 @@ interface Tour {
   topic: string | null;
   patterns: { name: string; file: string }[];
   only_in_sim: boolean;
+  reveals: string[];
   header: string[];
   steps: TourStep[];
 }
@@ -81,12 +92,13 @@ interface TourStep {
   explanation: string;
   question: Question | null;
   panel: string | null;
+  reveals: string[];
   source: string;
   command: string;
   key: string | null;
 }
 
-type Question = { text: string; choices: string[]; answer: number | null };
+type Question = { text: string; choices: string[]; answer: number | null; options: string[] };
 type CatalogEntry = { name: string; former_name: string | null; file: string; script: string; tour: Tour };
 type Catalog = { lessons: CatalogEntry[]; scenarios: CatalogEntry[] };
 
@@ -109,6 +121,11 @@ interface Run {
 // Types used only within the page.
 
 type Point = { x: number; y: number };
+type Size = { width: number; height: number };
+/** A rectangle, given by its centre. */
+type Box = Point & Size;
+/** A quadratic Bézier curve. */
+type Curve = [Point, Point, Point];
 
 /** The page's data source: the live nodes, or a simulated run. */
 interface Source {
@@ -146,6 +163,6 @@ interface Flight {
   start: number;
   end: number;
   fate: "arrived" | "lost" | "pending";
-  /** How many times a lost message was sent. */
+  /** How many times the message was sent. */
   copies: number;
 }

@@ -1,4 +1,5 @@
 // Version vectors in textbook form. Starling's entries are timestamps; the page numbers them 1, 2, 3 per actor.
+// Ballots are numbered in the same way.
 
 import { html, svg } from "./dom.js";
 import { followedKey, state } from "./store.js";
@@ -11,6 +12,11 @@ const entry = (vector, actor) => vector.find((dot) => dot.actor === actor);
 
 /** @param {Dot[]} vector @param {Dot} dot */
 export const covers = (vector, dot) => order(entry(vector, dot.actor), dot) >= 0;
+
+/** Whether a copy has seen a write, and no longer has its value. @param {Held} held @param {Dot} dot */
+export const hasReplaced = ({ version_vector, siblings }, dot) =>
+  covers(version_vector, dot) &&
+  !siblings.some((sibling) => sibling.dot.actor === dot.actor && !order(sibling.dot, dot));
 
 /** The entries in which one vector is ahead of another. @param {Dot[]} vector @param {Dot[]} other */
 export const ahead = (vector, other) => vector.filter((dot) => !covers(other, dot));
@@ -47,10 +53,35 @@ export function learn(frames, operations) {
 export const forget = () => state.source && known.delete(state.source);
 
 /** @param {Dot} dot */
-export const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
+const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
+
+/** @param {Dot} dot */
+export const writeText = (dot) => `write ${numberOf(state.key, dot)} of ${dot.actor}`;
 
 /** @param {Dot[]} vector */
 export const vectorText = (vector) => `{${vector.map(dotText).join(", ")}}`;
+
+/** @param {string} ballot */
+export const ballotText = (ballot) => `#${state.ballots.indexOf(ballot) + 1}`;
+
+/** The ballots of the followed key in a scene, in ascending order. @param {Scene} scene */
+export function ballotsIn({ frames, messages }) {
+  const copies = frames.flatMap(({ snapshot }) => Object.values(followedKey(snapshot)?.held ?? {}));
+  const ballots = [
+    ...messages.map(({ key, ballot }) => key === state.key && ballot),
+    ...copies.flatMap((held) => [held?.promised, held?.accepted]),
+  ];
+  return [...new Set(ballots.flatMap((ballot) => ballot || []))].sort();
+}
+
+/** A register's Paxos state, or nothing for another kind of key. @param {Held} held */
+export const ballotLines = ({ promised, accepted }) => [
+  ...(accepted ? [`accepted ${ballotText(accepted)}`] : []),
+  ...(promised && promised !== accepted ? [`promised ${ballotText(promised)}`] : []),
+];
+
+/** The time of day of a write. @param {Dot} dot */
+export const timeText = ({ millis }) => new Date(millis).toISOString().slice(11, 19);
 
 /** An actor that belongs to no known node, such as that of a Paxos ballot, is shown by its id. @param {Dot} dot */
 export const isAnonymous = ({ actor }) => /^[0-9a-f]{6}$/.test(actor);

@@ -3,10 +3,12 @@
 import { button, byId, html, input, setText, update } from "../dom.js";
 import { plainResponse } from "../message-text.js";
 import { drawSteps } from "../panels/steps.js";
+import { shows } from "../parts.js";
 import { prose } from "../prose.js";
 import { onPlainClick, urlOf } from "../routes.js";
 import { findings } from "../sources/simulation.js";
 import { catalog, finish, finished, link } from "./catalog.js";
+import { drawOptions } from "./outcomes.js";
 
 /** @typedef {import("../sources/tour.js").TourSource} TourSource */
 
@@ -14,11 +16,16 @@ import { catalog, finish, finished, link } from "./catalog.js";
 const sentence = (text) => html("p", { class: "sentence" }, prose(text));
 
 /** @param {TourSource} source @param {Question} question */
-function ask(source, { text, choices }) {
+function ask(source, { text, choices, options }) {
   const choice = (/** @type {string} */ label, /** @type {number} */ index) =>
     button(label, () => source.answer(index), { "data-id": `choice-${index}` });
   return [
-    html("p", { class: "sentence" }, html("b", { class: "accent" }, "Your prediction: "), prose(text)),
+    html(
+      "p",
+      { class: "sentence" },
+      html("b", { class: "accent" }, options.length ? "Your choice: " : "Your prediction: "),
+      prose(text),
+    ),
     html("div", { id: "choices" }, choices.map(choice)),
   ];
 }
@@ -38,9 +45,15 @@ function explain(source) {
         html("b", {}, question.choices[answer]),
       ),
     sentence(explanation),
+    Boolean(question?.options.length) && drawOptions(source),
     source.step > source.shared &&
       html("p", { class: "muted" }, "You have left the script. Add more steps of your own, or go back to it."),
-    html("p", { class: "muted" }, html("code", {}, command), responseOf(source, source.step - 1)),
+    html(
+      "p",
+      { id: "command", class: "muted", hidden: source.step <= source.shared && !shows("commands") && "" },
+      html("code", {}, command),
+      responseOf(source, source.step - 1),
+    ),
   ];
 }
 
@@ -55,18 +68,24 @@ function responseOf({ current: { run } }, index) {
 /** @param {TourSource} source */
 function conclude({ tour, entry, current }) {
   const pattern = (/** @type {Tour["patterns"][number]} */ { name, file }) =>
-    html(
-      "li",
-      {},
-      html("b", {}, name),
-      !name.includes("(") && html("cite", { class: "muted" }, " (Patterns of Distributed Systems)"),
-      file && [" in ", html("code", {}, file)],
-    );
+    html("li", {}, html("b", {}, name), file && [", implemented in ", html("code", {}, file)]);
   const again = entry && `starling ${tour.only_in_sim ? "sim" : "lab"} --scenario ${entry.file}`;
   return [
     tour.takeaway
       ? html("p", { class: "sentence" }, html("b", { class: "accent" }, "Takeaway: "), prose(tour.takeaway))
       : sentence(`All faults are healed, and every key is read from all replicas. ${findings(current.run)}`),
+    tour.patterns.length > 0 &&
+      html(
+        "p",
+        { class: "muted" },
+        "To read more, look up these patterns in Unmesh Joshi's book ",
+        html("cite", {}, "Patterns of Distributed Systems"),
+        tour.patterns.some(({ name }) => name.includes("(Dynamo")) && [
+          ", or in the numbered section of the paper ",
+          html("cite", {}, "Dynamo: Amazon's Highly Available Key-value Store"),
+        ],
+        ":",
+      ),
     html(
       "ul",
       { id: "patterns" },
@@ -115,7 +134,7 @@ export function drawTour(source) {
     html("small", {}, isBranch ? `Your branch, ${position.toLowerCase()}` : position),
   ]);
   const hadFocus = byId("caption").contains(document.activeElement);
-  update("caption", [tour, step, source.answers.get(step), source.current.run.findings], () => {
+  update("caption", [tour, step, shows("commands"), source.answers.get(step), source.current.run.findings], () => {
     if (openQuestion) return ask(source, openQuestion);
     if (step === 0) return [sentence(tour.summary || "Press Next to run the first step.")];
     return isEnd ? conclude(source) : explain(source);

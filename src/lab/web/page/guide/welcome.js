@@ -17,11 +17,5 @@ subscribe(() => {
   );
 });
 
-byId("welcome-legend").append(
-  ...prose(
-    "The outer ring shows where keys are stored: the key cart is on it, next to its replicas. Lessons run on a simulated cluster.",
-  ),
-);
-
 byId("start").addEventListener("click", () => visit({ lesson: "split-brain", step: "1" }));
 byId("start-experiment").addEventListener("click", () => visit({ experiment: "" }));

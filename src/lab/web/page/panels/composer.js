@@ -6,7 +6,7 @@ import { abridged, button, byId, html, input, onSubmit, setText, update } from "
 import { isCut, isRunning } from "../network.js";
 import { prose, value } from "../prose.js";
 import { change, follow, isExperiment, members, state, subscribe } from "../store.js";
-import { covers, isAnonymous } from "../vectors.js";
+import { covers, hasReplaced } from "../vectors.js";
 import { failure, replyText, run } from "./console.js";
 
 const VALUES = ["milk", "apple", "bread", "cheese", "mango", "peach", "olive", "melon"];
@@ -40,8 +40,11 @@ function obstacle(node) {
 
 /** Says which values a put would replace, and which it would keep as siblings. */
 function preview() {
-  const { name, node, context } = client(state.client);
-  const siblings = copies().flatMap(({ held }) => held?.siblings ?? []);
+  const { name, node, context, last } = client(state.client);
+  const records = copies().flatMap(({ held }) => held ?? []);
+  const siblings = records
+    .flatMap((held) => held.siblings)
+    .filter(({ dot }) => !records.some((held) => hasReplaced(held, dot)));
   /** @param {boolean} isSeen */
   const values = (isSeen) => [
     ...new Set(siblings.flatMap(({ dot, value }) => (value !== null && covers(context, dot) === isSeen ? value : []))),
@@ -51,12 +54,14 @@ function preview() {
     onKey.some((operation) => operation.client === name && operation.request === `put ${text}`);
   return {
     who: displayName(name),
+    // The response will change the client's context.
+    isWaiting: last !== undefined && !last.ending,
     seen: values(true),
     unseen: values(false).filter((text) => !isOwn(text)),
     uncovered: values(false).filter(isOwn),
-    // A snapshot does not say whether the key is a counter or a register, but these are the signs.
+    // A snapshot does not say whether the key is a counter.
     isPlain:
-      !onKey.some(({ request }) => request.startsWith("increment")) && !siblings.some(({ dot }) => isAnonymous(dot)),
+      !onKey.some(({ request }) => request.startsWith("increment")) && !copies().some(({ held }) => held?.promised),
     warning: node ? obstacle(node) : "",
   };
 }
@@ -66,7 +71,8 @@ const valueList = (texts) =>
   texts.slice(0, 5).flatMap((text, index) => [index ? ", " : "", value(abridged(valueText(text), 24))]);
 
 function drawPreview() {
-  const { who, seen, unseen, uncovered, isPlain, warning } = preview();
+  const { who, isWaiting, seen, unseen, uncovered, isPlain, warning } = preview();
+  if (isWaiting) return setText("preview", `${who} is waiting for the response.`, "muted");
   const outcome = `so the put will add a sibling${isPlain ? "" : ", or be refused if this is a counter or a compare-and-set key"}`;
   update("preview", preview(), () => [
     seen.length
@@ -87,7 +93,12 @@ let shown = { key: "", source: state.source };
 
 subscribe(() => {
   if (shown.source !== state.source) {
-    [suggestion, used, input("value").value, input("level").value] = ["", new Set(), "", "one"];
+    [suggestion, used, input("value").value, input("level").value] = [
+      "",
+      new Set(),
+      "",
+      state.isGradual ? "majority" : "one",
+    ];
   }
   if (shown.key !== state.key || shown.source !== state.source) {
     shown = { key: state.key, source: state.source };
@@ -168,5 +179,5 @@ onSubmit("key-form", async ({ submitter }) => {
   if (!source || !submitter) return;
   setText("key-answer", "running…", "muted");
   const reply = await operate(source, submitter.id).catch(failure);
-  if (state.source === source) setText("key-answer", `Last request: ${replyText(reply)}`, reply.ok ? "muted" : "bad");
+  if (state.source === source) setText("key-answer", `Last response: ${replyText(reply)}`, reply.ok ? "muted" : "bad");
 });

@@ -1,10 +1,11 @@
 // Each node's siblings and version vector, and how the vectors compare.
 
-import { changes, copies, replicas, valueText } from "../copies.js";
+import { changes, copies, difference, valueText } from "../copies.js";
 import { headRow, html, input, listed, onSubmit, row, update } from "../dom.js";
+import { shownPanel } from "../parts.js";
 import { badge, prose, value } from "../prose.js";
-import { follow, followedKey, isExperiment, shownPanel, state, subscribe } from "../store.js";
-import { ahead, dotText, dotTip, vectorParts, vectorText } from "../vectors.js";
+import { follow, state, subscribe } from "../store.js";
+import { ballotLines, dotTip, vectorParts, vectorText, writeText } from "../vectors.js";
 
 const CHANGES_SHOWN = 4;
 
@@ -18,51 +19,18 @@ function siblingsCell(held) {
       "div",
       {},
       text ? value(text) : html("em", {}, valueText(text)),
-      html("code", { class: "muted whole", "data-tip": dotTip(dot) }, ` (${dotText(dot)})`),
+      html("code", { class: "muted whole", "data-tip": dotTip(dot) }, ` (${writeText(dot)})`),
     ),
   );
 }
 
-/** The replicas that respond, grouped by their version vector. */
-function versions() {
-  const known = replicas().flatMap(({ node, held }) => (held && !held.problem ? { node, held } : []));
-  const groups = Map.groupBy(known, ({ held }) => JSON.stringify(held.version_vector));
-  return [...groups.values()].map((group) => ({ nodes: group.map(({ node }) => node).sort(), ...group[0].held }));
-}
-
-/** Two different versions: a concurrent pair if there is one, and otherwise the newer and the older. */
-function difference() {
-  const all = versions();
-  const pairs = all.flatMap((one) =>
-    all.map((other) => ({ one, other, lead: ahead(one.version_vector, other.version_vector) })),
-  );
-  const compared = pairs
-    .filter(({ lead }) => lead.length)
-    .map((pair) => ({ ...pair, lag: ahead(pair.other.version_vector, pair.one.version_vector) }));
-  return compared.find(({ lag }) => lag.length) ?? compared.at(0);
-}
-
-/** Summarises the state of the key in a sentence. Returns it and its CSS class. */
-function summary() {
-  if (!followedKey()) return [state.snapshot.ring && !isExperiment() ? "No step uses this key." : "", "muted"];
-  const [all, differing] = [versions(), difference()];
-  if (differing) {
-    const [one, other] = [differing.one, differing.other].map(({ nodes }) => listed(nodes));
-    if (differing.lag.length) return [`One version is on ${one}, another on ${other}. They are concurrent.`, "bad"];
-    return [`The replicas differ: ${other} ${differing.other.nodes.length > 1 ? "are" : "is"} behind.`, "warn"];
-  }
-  const [responding, siblings] = [all[0]?.nodes.length ?? 0, all[0]?.siblings.length ?? 0];
-  if (responding < replicas().length) return [`${responding} of ${replicas().length} replicas respond.`, "warn"];
-  if (siblings > 1) return [`The replicas agree on ${siblings} siblings, one from each concurrent write.`, "good"];
-  return siblings
-    ? ["The replicas agree.", "good"]
-    : [`The key has no value. Its replicas are ${listed(all[0]?.nodes ?? [])}.`, "muted"];
-}
-
 function comparison() {
+  if (copies().some(({ held }) => held?.promised)) {
+    return "This key uses compare-and-set, so its copies are ordered by Paxos ballots instead of version vectors.";
+  }
   const differing = difference();
   if (!differing?.other.version_vector.length) {
-    return "A version vector counts the writes that each node has coordinated. Starling really stores the time of the last such write; hover over an entry to see it.";
+    return "A version vector counts the writes that each node has coordinated.";
   }
   const [one, other] = [differing.one, differing.other].map(({ version_vector }) => vectorText(version_vector));
   const [lead, lag] = [differing.lead, differing.lag].map((dots) => listed(dots.map(({ actor }) => actor)));
@@ -80,22 +48,20 @@ function latestChanges() {
 }
 
 subscribe(() => {
-  const [text, tone] = summary();
-  const isRepairDue = state.source?.kind === "live" && !state.snapshot.faults.length && difference();
-  const advice = isRepairDue ? " Repair takes up to half a minute." : "";
-  update("key-state", [text, advice], () => [html("span", { class: tone }, prose(text)), advice]);
   if (shownPanel() !== "replicas") return;
   const shown = copies();
-  update("copies", [shown, shown.map(({ held }) => held && vectorText(held.version_vector))], () => [
-    headRow(["node", "value (which write made it)", "version vector"]),
+  update("copies", [shown, state.ballots, shown.map(({ held }) => held && vectorText(held.version_vector))], () => [
+    headRow(["node", "value", "version vector"]),
     shown.map(({ node, role, held, owedTo }) =>
       row(
         [
           [badge(node), html("span", { class: role }, ` ${owedTo.length ? `hint for ${owedTo.join(", ")}` : role}`)],
           siblingsCell(held),
-          held?.siblings.length
-            ? html("code", { class: "vector" }, vectorParts(held.version_vector, { compares: true }))
-            : "",
+          held?.promised
+            ? ballotLines(held).join(", ")
+            : held?.siblings.length
+              ? html("code", { class: "vector" }, vectorParts(held.version_vector, { compares: true }))
+              : "",
         ],
         { "data-node": node },
       ),
@@ -103,7 +69,10 @@ subscribe(() => {
   ]);
   update("comparison", comparison(), () => prose(comparison()));
   const lines = latestChanges();
-  update("key-changes", lines, () => lines.map((line) => html("li", {}, line)));
+  update("key-changes", lines, () => [
+    lines.length > 0 && html("li", {}, html("b", {}, "Recent changes, newest first")),
+    lines.map((line) => html("li", {}, line)),
+  ]);
   input("follow").placeholder = state.key;
 });
 

@@ -1,9 +1,10 @@
 // The ring in detail: the way from a key to its replicas, the slots around it, and what a ring change moves.
 
 import { abridged, grouped, headRow, html, row, update } from "../dom.js";
+import { shownPanel } from "../parts.js";
 import { fingerprint, gainers, lastChange, placements, replicasIn, SLOTS, slotsOwned } from "../placement.js";
 import { badge, prose, value } from "../prose.js";
-import { followedKey, hue, shownPanel, state, subscribe } from "../store.js";
+import { followedKey, hue, state, subscribe } from "../store.js";
 
 /** The table shows this many slots on each side of the chosen one. */
 const NEIGHBOURS = 2;
@@ -25,13 +26,13 @@ function drawSlots([before, after], chosen) {
 function movesText(change) {
   const ring = state.snapshot.ring;
   if (!change.length)
-    return "Each node is a replica of about the same number of slots. Click the ring to see other slots.";
+    return "A hash ranks the nodes anew for each slot, and the best become its replicas. Neighbouring slots are unrelated, and every node gets about the same share. Click a node to see its slots on the ring.";
   let moved = 0;
   for (let slot = 0; slot < SLOTS; slot++) moved += gainers(change, slot).length;
   const share = `${grouped(moved)} of ${grouped(change[1].owners.length)} slot copies (${Math.round((100 * moved) / change[1].owners.length)} %)`;
   return ring?.next === null
-    ? `The last change moved ${share}. They are highlighted on the ring.`
-    : `The ring is changing (${ring?.stage}): ${share} move to another node. They are highlighted on the ring.`;
+    ? `The last change moved ${share}. The ring highlights a sample of them.`
+    : `The ring is changing (${ring?.stage}): ${share} move to another node. The ring highlights a sample of them.`;
 }
 
 /** @param {Placement[]} change */

@@ -12,6 +12,8 @@ import { isExperiment, members, state, subscribe } from "../store.js";
 const ALL_LANES_MAX = 7;
 /** A longer gap between two messages gets a row of its own. */
 const GAP_US = 300_000;
+/** A simulated message that takes longer than this gets a second row for its arrival. */
+const SLOW_US = 100_000;
 
 function lanes() {
   const parties = new Set(state.flights.flatMap(({ from, to }) => [from, to]));
@@ -24,15 +26,30 @@ function lanes() {
 /** @param {string} party */
 const nameOf = (party) => (party.startsWith("@") ? abridged(displayName(party.slice(1)), 9) : party);
 
+const isLive = () => state.source?.kind === "live";
+
+/** @param {Flight} flight */
+const tookUs = ({ message }) => (message.arrived_us ?? 0) - message.sent_us;
+
+/** @param {Flight} flight */
+const isSlow = (flight) => flight.fate === "arrived" && tookUs(flight) > (isLive() ? GAP_US : SLOW_US);
+
+/** @param {string} text */
+const note = (text) => html("p", { class: "gap" }, html("bdi", {}, text));
+
 /** @param {Flight} flight @param {string[]} all the lanes */
 function drawRow(flight, all) {
-  const { message, fate, copies } = flight;
+  const { message, fate } = flight;
   const [from, to] = [all.indexOf(flight.from), all.indexOf(flight.to)];
-  const tookUs = (message.arrived_us ?? 0) - message.sent_us;
-  const text = `${messageText(message)}${copies > 1 ? ` ×${copies}` : ""}${tookUs > GAP_US ? ` (takes ${duration(tookUs)})` : ""}`;
+  const remark = isSlow(flight)
+    ? ` (takes ${duration(tookUs(flight))})`
+    : fate === "pending" && !isLive()
+      ? " (in flight)"
+      : "";
+  const text = messageText(flight) + remark;
   const attributes = {
     type: "button",
-    class: `message ${message.purpose} ${fate} ${from < to ? "right" : "left"} ${from + to > all.length ? "far" : ""}`,
+    class: `message ${message.purpose} ${fate} ${isSlow(flight) ? "slow" : ""} ${from < to ? "right" : "left"} ${from + to > all.length ? "far" : ""}`,
     "data-id": message.id,
     "aria-label": `${nameOf(flight.from)} to ${nameOf(flight.to)}: ${text}, ${fate}`,
     tabindex: -1,
@@ -57,17 +74,21 @@ function drawRows() {
       ),
     ];
   }
-  let previousUs = state.flights[0].message.sent_us;
+  let previousUs = state.source?.kind === "tour" ? state.sceneUs : state.flights[0].message.sent_us;
+  const travelling = new Set(state.flights.filter((flight) => flight.message.key && isSlow(flight)));
+  /** The arrivals of the slow messages up to this time. @param {number} us */
+  const arrivals = (us) =>
+    [...travelling]
+      .filter((flight) => Number(flight.message.arrived_us) <= us && travelling.delete(flight))
+      .map((flight) => note(`"${messageText(flight)}" now reaches ${nameOf(flight.to)}`));
   const rows = state.flights.flatMap((flight) => {
     const gapUs = flight.message.sent_us - previousUs;
     previousUs = Math.max(previousUs, flight.message.sent_us);
-    return [
-      gapUs > GAP_US && html("p", { class: "gap" }, html("span", {}, `${duration(gapUs)} later`)),
-      drawRow(flight, all),
-    ];
+    return [gapUs > GAP_US && note(`${duration(gapUs)} later`), ...arrivals(previousUs), drawRow(flight, all)];
   });
   return [
     ...rows,
+    ...arrivals(Infinity),
     state.flights.length >= FLIGHTS_MAX && html("p", { class: "muted" }, "Later messages are not shown."),
   ];
 }
@@ -96,7 +117,11 @@ function drawCursor() {
   followed = flights[latest]?.message.id;
   setText("message-count", index >= 0 ? `${index + 1} of ${flights.length}` : "");
   const help =
-    index >= 0 ? messageMeaning(flights[index]) : flights.length ? "Click a message to see what it does." : "";
+    index >= 0
+      ? messageMeaning(flights[index])
+      : flights.length
+        ? "Click a message to see what it does. Dashed ones are lost or slow."
+        : "";
   update("message-help", help, () => prose(help));
 }
 
@@ -106,7 +131,7 @@ subscribe(() => {
   for (const id of ["previous-message", "next-message"]) input(id).disabled = !state.flights.length;
   update("lanes", all, () => all.map((party) => (party.startsWith("@") ? html("b", {}, nameOf(party)) : badge(party))));
   const outline = state.flights.map(({ message, fate, copies }) => [message, fate, copies]);
-  update("sequence", [all, outline, state.key, isExperiment()], drawRows);
+  update("sequence", [all, outline, state.ballots, state.key, isExperiment()], drawRows);
   drawCursor();
 });
 

@@ -3,14 +3,17 @@
 import { displayName } from "../clients.js";
 import { abridged, byId, duration, html, svg, update } from "../dom.js";
 import { sides } from "../network.js";
+import { shownPanel } from "../parts.js";
 import { interpolate } from "../schedule.js";
-import { shownPanel, state, subscribe } from "../store.js";
+import { state, subscribe } from "../store.js";
 
 const [LEFT, LANE] = [76, 30];
 /** The timeline shows the latest operations, up to this many, of at most this many clients. */
 const [OPERATIONS_MAX, LANES_MAX] = [400, 10];
 /** Up to this many operations, idle time is compressed so that each is visible, and labelled if it fits. */
 const SPARSE_MAX = 30;
+/** The bar of an operation that takes this long shows its duration. */
+const SLOW_US = 10_000;
 /** @type {Record<string, string>} */
 const SIGNS = { ok: "✓", failed: "✕", unknown: "?", pending: "…" };
 
@@ -103,12 +106,13 @@ function draw(width) {
     const size = Math.max(isSparse ? 16 : 2, x(endUs) - left);
     const following = isSparse && operations.slice(index + 1).find((other) => other.client === client);
     const room = Math.floor(((following ? x(following.started_us) : width) - left - size - 6) / 7);
+    const took = ending && endUs - started_us >= SLOW_US && size > 60 ? ` ${duration(endUs - started_us)}` : "";
     const tip = `${displayName(client)}: ${request} → ${ending?.response ?? "in flight"} (${duration(endUs - started_us)})`;
     return svg(
       "g",
       { class: `operation ${verdict}`, "data-tip": tip },
       svg("rect", { x: left, y: y + 6, width: size, height: LANE - 12, rx: 3 }),
-      isSparse && svg("text", { x: left + size / 2, y: y + LANE / 2, class: "sign" }, SIGNS[verdict]),
+      isSparse && svg("text", { x: left + size / 2, y: y + LANE / 2, class: "sign" }, SIGNS[verdict] + took),
       isSparse && room > 2 && svg("text", { x: left + size + 4, y: y + LANE / 2 }, abridged(request, room)),
     );
   });
@@ -116,11 +120,12 @@ function draw(width) {
     svg("path", { d: `M0 ${(lane + 1) * LANE}H${width}` }),
     svg("text", { x: 0, y: (lane + 0.5) * LANE, class: "lane" }, abridged(name, 10)),
   ]);
-  let free = 0;
+  let [free, previous] = [0, ""];
   const ticks = anchors.map(([position, us]) => {
-    if (position < free) return null;
-    free = position + 70;
-    return svg("text", { x: position, y: height + 12, class: "tick" }, `${((us - originUs) / 1e6).toFixed(1)} s`);
+    const text = `${((us - originUs) / 1e6).toFixed(1)} s`;
+    if (position < free || text === previous) return null;
+    [free, previous] = [position + 70, text];
+    return svg("text", { x: position, y: height + 12, class: "tick" }, text);
   });
   return [
     svg(

@@ -2,6 +2,7 @@
 
 import { byId, html, input, setText, update } from "../dom.js";
 import { runOnCluster } from "../panels/console.js";
+import { shows } from "../parts.js";
 import { change, isExperiment, members, state, subscribe } from "../store.js";
 
 /** The commands that apply to the current selection, with their tooltips. */
@@ -36,10 +37,10 @@ function actions() {
     [allAre("running"), `pause ${names}`, "Freeze the process (SIGSTOP)"],
     [allAre("paused"), `resume ${names}`, "Let the frozen process continue (SIGCONT)"],
     [!isNone, `restart ${names}`, "Stop if running, then start"],
-    [!isNone, `wipe ${names}`, "Crash the process, and delete its data"],
-    [allAre("running"), `leave ${names}`, "Hand over the data, then exit"],
-    [allAre("down"), `remove ${names}`, "Remove permanently"],
-    [names.length === 1 && !allAre("paused"), `replace ${one}`, "Move its slots to a new node"],
+    [!isNone, `wipe ${names}`, "Crash the process, and delete its data; it stays down"],
+    [shows("ring") && allAre("running"), `leave ${names}`, "Hand over the data, then exit"],
+    [shows("ring") && allAre("down"), `remove ${names}`, "Remove permanently"],
+    [shows("ring") && names.length === 1 && !allAre("paused"), `replace ${one}`, "Move its slots to a new node"],
   ];
   return all.filter(([isOffered]) => isOffered).map(([, command, title]) => ({ command, title }));
 }

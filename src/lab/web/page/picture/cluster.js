@@ -3,6 +3,7 @@
 import { byId, duration, svg, update } from "../dom.js";
 import { sides } from "../network.js";
 import { hue, members, state, subscribe } from "../store.js";
+import { arrangement, CLOCK_TAG } from "./arrangement.js";
 import { arrowhead, between, path } from "./geometry.js";
 import { canvas, layout } from "./layout.js";
 
@@ -54,24 +55,26 @@ function drawLinks() {
   );
 }
 
-/** A tag beside a node whose clock is wrong. @param {Member} node @param {number} radius @param {number} side */
-function clockTag({ name, clock_offset_s: offset }, radius, side) {
-  if (Math.abs(offset) < 2) return null;
+/** A tag beside a node whose clock is wrong. @param {Member} node @param {Box | undefined} box */
+function clockTag({ name, clock_offset_s: offset }, box) {
+  if (!box) return null;
+  const { x, y } = layout().at(name);
   const span = duration(Math.abs(offset) * 1e6).replace(".0", "");
   return svg(
     "g",
     {
       class: "skew",
-      transform: `translate(${side * (radius + 44)} 0)`,
+      transform: `translate(${box.x - x} ${box.y - y})`,
       "data-tip": `The clock of ${name} is ${span} ${offset > 0 ? "ahead of" : "behind"} the others.`,
     },
-    svg("rect", { x: -40, y: -13, width: 80, height: 26, rx: 13 }),
+    svg("rect", { x: -CLOCK_TAG.width / 2, y: -CLOCK_TAG.height / 2, ...CLOCK_TAG, rx: 13 }),
     svg("path", { d: "M-34 0a8 8 0 1 0 16 0a8 8 0 1 0-16 0M-26-5v5h4" }),
     svg("text", { x: 11 }, `${offset > 0 ? "+" : "−"}${span}`),
   );
 }
 
-function drawNodes() {
+/** @param {Map<string, Box>} clockTags */
+function drawNodes(clockTags) {
   const { at, radius, isCrowded } = layout();
   return members().map((node) => {
     const { name, process } = node;
@@ -98,7 +101,7 @@ function drawNodes() {
       svg("circle", { r: radius, class: "body" }),
       svg("text", { "font-size": radius * Math.min(0.7, 2.8 / name.length), y: hasWord ? -7 : 0 }, name),
       hasWord && svg("text", { "font-size": word.length > 6 ? 10 : 14, y: 11 }, word),
-      clockTag(node, radius, at(name).x > 100 ? -1 : 1),
+      clockTag(node, clockTags.get(name)),
     );
   });
 }
@@ -112,5 +115,6 @@ subscribe(() => {
   update("sides", [names, faults], drawSides);
   update("links", [names, faults, state.selected], drawLinks);
   const nodes = members().map((node) => [node.name, node.process, node.clock_offset_s, node.slots_refilling > 0]);
-  update("nodes", [names, nodes, state.selected], drawNodes);
+  const { clockTags } = arrangement();
+  update("nodes", [names, nodes, state.selected, [...clockTags]], () => drawNodes(clockTags));
 });

@@ -5,26 +5,49 @@ import { messageText } from "../message-text.js";
 import { isCut, isRunning } from "../network.js";
 import { cursor, onTick } from "../playback.js";
 import { state, subscribe } from "../store.js";
-import { between, distance } from "./geometry.js";
-import { canvas, layout, placedClients } from "./layout.js";
+import { arrangement } from "./arrangement.js";
+import { along, between, distance } from "./geometry.js";
+import { canvas, layout } from "./layout.js";
 
-/** The position of each node and client. @type {Map<string, Point>} */
-let positions = new Map();
+/** The line from each client to its node. @type {Map<string, Curve>} */
+let clientLines = new Map();
+
+/** The way of a message, unless the picture omits one of its ends. @param {Flight} flight @returns {Curve | null} */
+function wayOf({ from, to }) {
+  const { names, at } = layout();
+  const [origin, target] = [from, to].map((party) => (names.includes(party) ? at(party) : clientLines.get(party)?.[0]));
+  if (!origin || !target) return null;
+  const line = clientLines.get(from) ?? clientLines.get(to);
+  const isOnLine = line && [origin, target].some((end) => distance(end, line[2]) < 1);
+  return [origin, isOnLine ? line[1] : between(origin, target, 0.5), target];
+}
+
+/** Messages that are still in flight when the scene ends queue up on their link. @param {Flight} flight */
+function waitsAt(flight) {
+  const queue = state.flights.filter(
+    ({ from, to, fate, message }) =>
+      fate === "pending" && message.key && String([from, to].sort()) === String([flight.from, flight.to].sort()),
+  );
+  const share = Math.max(0.2, 0.68 - 0.13 * Math.max(0, queue.indexOf(flight)));
+  return flight.from === (queue[0] ?? flight).from ? share : 1 - share;
+}
 
 /** @param {Flight} flight */
-function drawFlight({ message, from, to, start, end, fate }) {
-  const [origin, target] = [positions.get(from), positions.get(to)];
+function drawFlight(flight) {
+  const { message, from, to, start, end, fate } = flight;
   const progress = (cursor.beat - start) / (end - start);
   const isGossip = message.purpose === "gossip";
   // Where a message about the key was lost stays marked until the scene ends.
-  if (!origin || !target || progress < 0 || (progress >= 1 && (fate === "arrived" || isGossip))) return null;
-  const margin = (layout().radius + 8) / distance(origin, target);
+  if (progress < 0 || (progress >= 1 && (fate === "arrived" || isGossip))) return null;
+  const way = wayOf(flight);
+  if (!way) return null;
+  const margin = (layout().radius + 8) / distance(way[0], way[2]);
   const diesAt = isRunning(to) || isCut(from, to) ? 0.5 : 1 - 1.3 * margin;
-  const reach = fate === "arrived" ? 1 - margin : fate === "lost" ? diesAt : 0.6;
+  const reach = fate === "arrived" ? 1 - margin : fate === "lost" ? diesAt : waitsAt(flight);
   const share = margin + (reach - margin) * Math.min(1, fate === "lost" ? progress / 0.7 : progress);
-  const { x, y } = between(origin, target, share);
+  const { x, y } = along(way, share);
   const isDead = fate === "lost" && progress >= 0.7;
-  const text = messageText(message);
+  const text = messageText(flight);
   const width = 8 * [...text].length + 18;
   const hasLabel = (!isGossip && (progress < 1 || fate === "pending")) || cursor.focus === message.id;
   const isDimmed = cursor.focus !== null && cursor.focus !== message.id;
@@ -51,9 +74,7 @@ function draw() {
 }
 
 subscribe(() => {
-  const { names, at } = layout();
-  positions = new Map(names.map((name) => [name, at(name)]));
-  for (const client of placedClients()) positions.set(`@${client.name}`, between(client, at(client.node), 0.05));
+  clientLines = new Map(arrangement().clients.map(({ name, line }) => [`@${name}`, line]));
 });
 
 onTick(draw);

@@ -20,6 +20,13 @@ export const between = (from, to, share) => ({
   y: from.y + (to.y - from.y) * share,
 });
 
+/** The point at this share of a curve. @param {Curve} curve @param {number} share */
+export const along = ([from, control, to], share) =>
+  between(between(from, control, share), between(control, to, share), share);
+
+/** Points that trace a curve. @param {Curve} curve */
+export const trace = (curve) => Array.from({ length: 41 }, (_, index) => along(curve, index / 40));
+
 /** An SVG path through points. @param {Point[]} points */
 export const path = (...points) => `M${points.map(({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L")}`;
 

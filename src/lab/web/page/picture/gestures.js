@@ -4,6 +4,7 @@ import { CAST } from "../clients.js";
 import { byId, svg } from "../dom.js";
 import { runOnCluster } from "../panels/console.js";
 import { showPanel } from "../panels/tabs.js";
+import { shows } from "../parts.js";
 import { SLOTS } from "../placement.js";
 import { visit } from "../routes.js";
 import { change, followedKey, state } from "../store.js";
@@ -32,6 +33,8 @@ function partitionAlong(from, to) {
   return second.length ? `partition ${first} | ${second}` : "";
 }
 
+const acceptsFaults = () => state.isWelcome || (state.source?.kind !== "seed" && shows("controls"));
+
 /** Touching the picture on the first screen starts an experiment. */
 const leaveWelcome = () => state.isWelcome && visit({ experiment: "" });
 
@@ -54,7 +57,7 @@ picture.addEventListener("pointerdown", (event) => {
 });
 
 addEventListener("pointermove", (event) => {
-  if (!drag || state.source?.kind === "seed") return;
+  if (!drag || !acceptsFaults()) return;
   const [from, to] = [drag.from, pointOf(event)];
   if (distance(from, to) < LINE_MIN) return byId("knife").replaceChildren();
   byId("knife").replaceChildren(
@@ -67,12 +70,12 @@ addEventListener("pointerup", (event) => {
   if (!drag) return;
   const [{ from, target }, to] = [drag, pointOf(event)];
   endDrag();
-  leaveWelcome();
   const [radius, isKey] = [Math.hypot(to.x, to.y), target.closest(".pin") !== null];
+  leaveWelcome();
   if (distance(from, to) >= LINE_MIN) {
     const command = partitionAlong(from, to);
-    if (command && state.source?.kind !== "seed") runOnCluster(command);
-  } else if (isKey || (radius >= RING_INNER && radius <= RING_OUTER)) {
+    if (command && acceptsFaults()) runOnCluster(command);
+  } else if (isKey || (shows("ring") && radius >= RING_INNER && radius <= RING_OUTER)) {
     change({ slot: isKey ? followedKey()?.slot : (Math.floor(turnOf(to) * SEGMENTS) * SLOTS) / SEGMENTS });
     showPanel("ring");
   } else {

@@ -1,77 +1,67 @@
-// The ring of slots, with one band per replica, and the followed key's place on it.
+// The ring of slots, and the followed key's place on it. A slot's replicas do not follow from its position, so the
+// ring has no nodes on it. It colours the slots of one node at a time, or those that a ring change moves.
 
-import { abridged, byId, svg, update } from "../dom.js";
+import { svg, update } from "../dom.js";
+import { shownPanel } from "../parts.js";
 import { fingerprint, gainers, lastChange, nextReplicasOf, SLOTS } from "../placement.js";
-import { followedKey, hue, shownPanel, state, subscribe } from "../store.js";
-import { path, polar } from "./geometry.js";
-import { RING_INNER, RING_OUTER } from "./layout.js";
+import { followedKey, hue, state, subscribe } from "../store.js";
+import { arrangement, route } from "./arrangement.js";
+import { path, polar, trace } from "./geometry.js";
+import { layout, RING_INNER, RING_OUTER } from "./layout.js";
 
 /** The ring shows the first slot of each segment. */
 export const SEGMENTS = 128;
 
-const isInspected = () => shownPanel() === "ring" && !state.isWelcome;
+const RADIUS = (RING_INNER + RING_OUTER) / 2;
+
+const isInspected = () => shownPanel() === "ring";
 
 /** The ring change to highlight: one in progress or, in the ring's panel, the last one. */
 const shownChange = () => (isInspected() || state.snapshot.ring?.next !== null ? lastChange() : []);
 
 function drawRing() {
-  const change = shownChange();
-  /** @type {Map<string, string>} */
-  const paths = new Map();
-  const width = (RING_OUTER - RING_INNER) / nextReplicasOf(0).length;
-  for (let segment = 0; segment < SEGMENTS; segment++) {
+  const [change, selected] = [shownChange(), state.selected.at(-1)];
+  /** @param {number} segment */
+  const colouredBy = (segment) => {
     const slot = (segment * SLOTS) / SEGMENTS;
-    nextReplicasOf(slot).forEach((name, rank) => {
-      const isStrong = state.selected.length
-        ? state.selected.includes(name)
-        : change.length
-          ? gainers(change, slot).includes(name)
-          : isInspected();
-      const ends = [segment, segment + 1].map((end) => polar(end / SEGMENTS, RING_OUTER - (rank + 0.5) * width));
-      const group = JSON.stringify([name, isStrong]);
-      paths.set(group, (paths.get(group) ?? "") + path(...ends));
-    });
-  }
-  return [...paths].map(([group, d]) => {
-    const [name, isStrong] = JSON.parse(group);
-    return svg("path", { d, "--hue": hue(name), "stroke-width": width - 1, class: isStrong ? "band strong" : "band" });
-  });
+    return selected ? nextReplicasOf(slot).find((name) => name === selected) : gainers(change, slot).at(0);
+  };
+  /** @param {number} segment */
+  const arc = (segment) => path(...[0.08, 0.92].map((end) => polar((segment + end) / SEGMENTS, RADIUS)));
+  return [...Map.groupBy(Array(SEGMENTS).keys(), colouredBy)].map(([name, segments]) =>
+    svg("path", {
+      d: segments.map(arc).join(""),
+      class: name ? "band coloured" : "band",
+      "--hue": name && hue(name),
+      "stroke-width": RING_OUTER - RING_INNER,
+    }),
+  );
 }
 
-/** Draws the key on the ring, followed by its replicas. */
-function drawKey() {
-  const key = followedKey();
-  if (!key) return [];
-  const [turn, radius] = [key.slot / SLOTS, (RING_INNER + RING_OUTER) / 2];
-  const [point, text] = [polar(turn, radius), abridged(key.name, 5)];
-  const width = 10 * [...text].length + 14;
-  const replicas = nextReplicasOf(key.slot);
-  const tip = `The ring has 16,384 slots, coloured by their replicas. This key hashes to slot ${key.slot}, which is stored on ${replicas.join(", ")}.`;
-  // The label covers more of the ring at the top and bottom than at the sides.
-  const covered = 14 + (width / 2 - 14) * Math.abs(Math.cos(2 * Math.PI * turn));
-  const replica = (/** @type {string} */ name, /** @type {number} */ rank) => {
-    const { x, y } = polar(turn + (covered + 16 + 28 * rank) / (2 * Math.PI * radius), radius);
-    return svg(
-      "g",
-      { class: "key-replica", "--hue": hue(name) },
-      svg("circle", { cx: x, cy: y, r: 14 }),
-      svg("text", { x, y }, abridged(name, 3)),
-    );
-  };
+/** Draws the key on the ring and, while the ring's panel is open, a line to each replica. @param {Box & { text: string }} label */
+function drawKey({ text, x, y, width }) {
+  const slot = Number(followedKey()?.slot);
+  const [point, replicas, { names }] = [polar(slot / SLOTS, RADIUS), nextReplicasOf(slot), layout()];
+  const tip = `The ring has 16,384 slots. This key hashes to slot ${slot}, which is stored on ${replicas.join(", ")}.`;
+  const spokes = replicas
+    .filter((name) => isInspected() && names.includes(name))
+    .map((name) => svg("path", { d: path(...trace(route(point, name).line)), class: "spoke", "--hue": hue(name) }));
   return [
+    spokes,
     svg(
       "g",
       { "data-tip": tip, class: "pin" },
-      svg("rect", { x: point.x - width / 2, y: point.y - 14, width, height: 28, rx: 14 }),
-      svg("text", point, text),
-      replicas.map(replica),
+      svg("path", { d: path(point, { x, y }) }),
+      svg("circle", { cx: point.x, cy: point.y, r: 6 }),
+      svg("rect", { x: x - width / 2, y: y - 12, width, height: 24, rx: 12 }),
+      svg("text", { x, y }, text),
     ),
   ];
 }
 
 subscribe(() => {
   const change = shownChange().map(({ members }) => members);
-  byId("ring").classList.toggle("contrast", change.length > 0 || state.selected.length > 0);
-  update("ring", [fingerprint(), change, state.selected, isInspected()], drawRing);
-  update("key-pin", [fingerprint(), state.key, followedKey()?.slot], drawKey);
+  const label = arrangement().texts.find(({ id }) => id === "key");
+  update("ring", [fingerprint(), change, state.selected], drawRing);
+  update("key-pin", [fingerprint(), layout().names, followedKey()?.slot, label], () => (label ? drawKey(label) : []));
 });

@@ -64,7 +64,7 @@ class SeedSource {
     if (this.nowUs >= this.endUs) this.seek(0);
     setText("play", "Pause");
     this.timer = setInterval(() => {
-      if (state.source === this) this.seek(this.nowUs + 2000 * TICK_MS);
+      if (state.source === this) this.seek(this.nowUs + 2000 * TICK_MS * playback.cursor.speed);
       if (state.source !== this || this.nowUs >= this.endUs) this.pause();
     }, TICK_MS);
   }

@@ -2,12 +2,13 @@
 // that command. The sandbox is a tour of one step, in which the user only ever branches.
 
 import { messageOf } from "../api.js";
-import { html } from "../dom.js";
+import { html, setText } from "../dom.js";
+import { withOption } from "../guide/outcomes.js";
 import { drawTour } from "../guide/tour-card.js";
 import { plainResponse } from "../message-text.js";
 import * as playback from "../playback.js";
 import { navigate } from "../routes.js";
-import { state, switchTo } from "../store.js";
+import { state, subscribe, switchTo } from "../store.js";
 import { forget, learn } from "../vectors.js";
 import { findings, report, simulate } from "./simulation.js";
 
@@ -32,12 +33,16 @@ function script(tour, steps = tour.steps.length) {
 
 /** A run with the input that produced it. @typedef {{ kind: string, text: string | Blob, run: Run }} Version */
 
+/** @typedef {{ response: string, isStale: boolean }} Outcome */
+
 /** @implements {Source} */
 export class TourSource {
   /** The step that is shown. 0 is the introduction, and the number after the last step is the conclusion. */
   step = 0;
   /** The user's answer to the question of each step, or -1 if it was skipped. @type {Map<number, number>} */
   answers = new Map();
+  /** The result of each combination of options that the user has tried. @type {Map<string, Outcome>} */
+  outcomes = new Map();
   /** How many steps the branch shares with the original. */
   shared = Infinity;
   /** Commands run in order, each extending the branch that the previous one created. */
@@ -87,11 +92,21 @@ export class TourSource {
   go(step, how) {
     this.step = Math.max(0, Math.min(step, this.steps + (this.isBranch ? 0 : 1)));
     const { key, panel } = this.tour.steps[this.step - 1] ?? {};
-    Object.assign(state, { key: key ?? state.key, stepPanel: panel ?? null, selected: [] });
+    Object.assign(state, { key: key ?? state.key, stepPanel: panel ?? null, selected: [] }, this.revealedParts());
     this.showScene(this.shownSteps === this.step ? how : "end");
     if (this.entry && !this.isBranch) {
       navigate({ [this.tour.takeaway ? "lesson" : "scenario"]: this.entry.name, step: String(this.step) });
     }
+  }
+
+  /** A branch shows the same parts of the page as the step where it left the script. */
+  revealedParts() {
+    const { reveals, steps } = /** @type {Tour} */ (this.original.run.tour);
+    const shown = steps.slice(0, Math.min(this.shownSteps, this.shared));
+    return {
+      isGradual: reveals.length > 0 || steps.some((step) => step.reveals.length > 0),
+      revealed: [...reveals, ...shown.flatMap((step) => [...step.reveals, step.panel ?? ""])],
+    };
   }
 
   /** @param {"play" | "end"} how */
@@ -124,14 +139,31 @@ export class TourSource {
 
   /** @param {number} choice */
   answer(choice) {
+    if (choice >= 0 && this.tour.steps[this.step - 1].question?.options.length) {
+      this.choose(new Map([[this.step, choice]]));
+      return;
+    }
     this.answers.set(this.step, choice);
     this.go(this.step, "play");
+  }
+
+  /** Runs the tour again with other options. @param {Map<number, number>} choices by step */
+  async choose(choices) {
+    const steps = this.tour.steps.map((step, index) => withOption(step, choices.get(index + 1) ?? -1));
+    const [tour, step] = [{ ...this.tour, steps }, this.step];
+    const run = await simulate("scenario", script(tour), state.showsGossip).catch(report);
+    if (!run || state.source !== this) return;
+    this.original = { kind: "scenario", text: script(tour), run: { ...run, tour } };
+    this.load(this.original);
+    this.answers = new Map([...this.answers, ...choices]);
+    this.go(step, "play");
   }
 
   async refresh() {
     const version = this.current;
     if (state.showsGossip && !version.run.messages.some(({ key }) => key === null)) {
-      version.run = (await simulate(version.kind, version.text, true).catch(report)) ?? version.run;
+      const run = await simulate(version.kind, version.text, true).catch(report);
+      version.run = { ...(run ?? version.run), tour: version.run.tour };
     }
     if (state.source === this) this.showScene("play");
   }
@@ -174,6 +206,7 @@ export class TourSource {
     const step = this.shared;
     this.shared = Infinity;
     this.load(this.original);
+    for (const id of ["last-command", "key-answer"]) setText(id, "");
     this.go(step, "end");
   }
 
@@ -190,7 +223,8 @@ async function open(kind, text, entry) {
   if (!run?.tour) return null;
   const source = new TourSource(kind, { kind: "scenario", text, run }, entry);
   playback.clear();
-  switchTo(source, { key: run.tour.steps.find(({ key }) => key)?.key ?? "cart", isComposing: kind === "sandbox" });
+  const key = run.tour.steps.find(({ key }) => key)?.key ?? "cart";
+  switchTo(source, { key, isComposing: kind === "sandbox", ...source.revealedParts() });
   source.load(source.original);
   return source;
 }
@@ -213,3 +247,10 @@ export async function openSandbox(isWelcome) {
   if (source) state.isWelcome = isWelcome;
   source?.go(0, "end");
 }
+
+let showedAll = state.showsAll;
+
+subscribe(() => {
+  if (showedAll !== state.showsAll && state.source instanceof TourSource) drawTour(state.source);
+  showedAll = state.showsAll;
+});

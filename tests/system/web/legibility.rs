@@ -1,0 +1,71 @@
+//! The picture stays readable when it is full, and usable on a phone.
+
+use serde_json::json;
+
+use super::{WebLab, pictures};
+use crate::browser::Browser;
+
+/// Six nodes in three zones, a partition, a wrong clock, siblings, a hint and three clients.
+const CROWDED: &str = "\
+nodes 6
+zones east,west,north
+key cart owned by n1,n2,n3
+at 0s  rtt 40ms
+at 0s  clock n5 +1h
+at 3s  put cart apple via n1 w=all as alice
+then   put cart bread via n2 w=all as bob
+then   partition north
+at 12s put cart cheese via n3 w=one as carol
+then   put cart mango via n1 sloppy as alice
+then   get cart via n1 as bob
+then   get cart via n1 as carol
+";
+
+#[track_caller]
+pub(super) fn assert_no_overlaps(browser: &Browser) {
+    let found = browser.evaluate(&format!("({})()", include_str!("overlaps.js").replacen("export", "", 1)));
+    assert_eq!(found, json!([]), "{}", browser.text("#guide-title"));
+}
+
+#[test]
+fn nothing_overlaps_with_zones_a_partition_and_siblings() {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    browser.click("#show-simulator");
+    browser.send_keys("#scenario-file", &lab.place.write("crowded.scenario", CROWDED.as_bytes()));
+    browser.sees("#nodes", "n6");
+    for _ in 0..9 {
+        browser.click("#next");
+        for screen in [pictures::PHONE, pictures::LAPTOP] {
+            pictures::use_screen(&browser, screen);
+            browser.evaluate("new Promise(requestAnimationFrame)");
+            assert_no_overlaps(&browser);
+        }
+    }
+    browser.sees("#key-marks", "mango | bread");
+    assert_eq!([".zone-name", ".side", ".client"].map(|part| browser.count(part)), [3, 2, 3]);
+    pictures::take(&browser, "zones");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+fn phone_shows_put_with_the_picture_and_errors_in_full() {
+    let Some((lab, browser)) = WebLab::in_browser("3") else { return };
+    pictures::use_screen(&browser, pictures::PHONE);
+    browser.click("#start-experiment");
+    browser.sees("#preview", "The next put");
+    let span = browser.evaluate("put.getBoundingClientRect().bottom - cluster.getBoundingClientRect().top");
+    assert!(span.as_f64().unwrap() < 600.0, "the picture and Put span {span} pixels");
+
+    lab.run("kill n2,n3").ok();
+    browser.sees("#key-state", "1 of 3 replicas is up");
+    browser.click("#via [value=n1]");
+    browser.click("#level [value=majority]");
+    browser.click("#get");
+    browser.sees("#key-answer .bad", "unavailable");
+    assert_eq!(
+        browser.evaluate(
+            "(answer => answer.scrollHeight - answer.clientHeight)(document.querySelector('#key-answer'))"
+        ),
+        0
+    );
+}
