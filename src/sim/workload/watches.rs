@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_lite::future;
 use starling_check::history::watch::{KeyVersion, Report, Watched};
 use starling_client::{Changes, Cursor, WatchEvent};
+use starling_core::time::Moment;
 use starling_core::wire::client::{Level, ReadAnswer};
 
 use super::{Phase, SimClient};
@@ -21,12 +22,14 @@ struct Watcher {
     sim: SimClient,
     changes: Changes,
     watched: Watched,
+    /// When the watch last had anything to report other than an expiry.
+    busy_at: Moment,
 }
 
 pub(super) async fn run(mut sim: SimClient) {
     let changes = start(&mut sim, None).await;
     let watched = Watched { since: sim.now(), sessions: vec![Vec::new()], ..Watched::default() };
-    let (run, mut watcher) = (Rc::clone(&sim.run), Watcher { sim, changes, watched });
+    let (run, mut watcher) = (Rc::clone(&sim.run), Watcher { busy_at: sim.now(), sim, changes, watched });
     while watcher.sim.is_running() {
         if let Some(cursor) = watcher.next().await
             && watcher.sim.rng.chance(40)
@@ -66,6 +69,7 @@ async fn start(sim: &mut SimClient, after: Option<Cursor>) -> Changes {
 impl Watcher {
     /// Records the next event. Returns its cursor if it is a checkpoint.
     async fn next(&mut self) -> Option<Cursor> {
+        let mut is_expiry = false;
         match self.changes.next_event().await {
             Ok(WatchEvent::Checkpoint(cursor)) => {
                 self.sim.update_route();
@@ -78,6 +82,8 @@ impl Watcher {
             Ok(WatchEvent::Changed(reading)) => {
                 let (key, state) = (reading.key().clone(), KeyVersion::from(&ReadAnswer::from(reading)));
                 let watched = self.watched.keys.entry(key.clone()).or_default();
+                is_expiry =
+                    state.context == watched.last.context && state.values.len() < watched.last.values.len();
                 watched.covered.join(&state.context);
                 watched.last = state.clone();
                 self.watched.sessions.last_mut()?.push(Report { at: self.sim.now(), key, state });
@@ -86,17 +92,17 @@ impl Watcher {
                 self.sim.pause(RETRY_PAUSE_MAX).await;
             }
         }
+        if !is_expiry {
+            self.busy_at = self.sim.now();
+        }
         None
     }
 
-    /// Follows the watch until it has been idle for a whole checkpoint interval.
+    /// Follows the watch until it has been idle for a whole checkpoint interval. Expiries do not count: after the
+    /// clocks have jumped back, values keep expiring long after the last write.
     async fn catch_up(&mut self) {
-        loop {
-            let since = self.sim.now();
-            if self.next().await.is_some() && self.sim.now() >= since + IDLE_CHECKPOINTS {
-                return;
-            }
-        }
+        self.busy_at = self.sim.now();
+        while self.next().await.is_none() || self.sim.now() < self.busy_at + IDLE_CHECKPOINTS {}
     }
 
     /// Reads each reported key from all replicas, for the checker.
