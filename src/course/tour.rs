@@ -5,7 +5,7 @@ use starling_scenario::Scenario;
 use starling_scenario::script::Step;
 
 /// A comment line with one of these prefixes starts a paragraph of metadata.
-const LABELS: [&str; 6] = ["Rule:", "Topic:", "Pattern:", "Takeaway:", "Show:", "Fails with planted bugs:"];
+const LABELS: [&str; 5] = ["Rule:", "Topic:", "Pattern:", "Takeaway:", "Fails with planted bugs:"];
 
 /// The parts of the page that `Show:` can reveal.
 const PARTS: [&str; 11] = [
@@ -79,7 +79,8 @@ impl Tour {
         let top: Vec<&str> = lines.iter().copied().map_while(comment).collect();
         let labelled = |label| top.iter().filter_map(move |line| line.strip_prefix(label)).map(str::trim);
         let until_next_label = |lines: &[&str]| {
-            let is_text = |line: &&str| !LABELS.iter().any(|label| line.starts_with(label));
+            let is_text =
+                |line: &&str| !LABELS.iter().any(|label| line.starts_with(label)) && revealed(line).is_none();
             Vec::from_iter(lines.iter().copied().take_while(is_text)).join(" ").trim().to_owned()
         };
         let takeaway = top.iter().enumerate().find_map(|(at, line)| {
@@ -109,7 +110,7 @@ impl Tour {
             topic: labelled("Topic:").next().map(str::to_owned),
             patterns: labelled("Pattern:").map(pattern).collect(),
             only_in_sim: scenario.only_in_sim.is_some(),
-            reveals: labelled("Show:").flat_map(names).collect(),
+            reveals: top.iter().filter_map(|line| revealed(line)).flatten().collect(),
             header: header
                 .filter(|line| !line.is_empty() && !line.starts_with('#'))
                 .map(|line| (*line).to_owned())
@@ -118,12 +119,8 @@ impl Tour {
         }
     }
 
-    /// Finds mistakes in the comments that the page would otherwise ignore.
+    /// Checks that the page can apply every option that a question offers.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let mut revealed = self.reveals.iter().chain(self.steps.iter().flat_map(|step| &step.reveals));
-        if let Some(name) = revealed.find(|name| !PARTS.contains(&name.as_str())) {
-            return Err(format!("`Show:` names {name:?}, which is not one of {}", PARTS.join(", ")));
-        }
         for TourStep { question, command, .. } in &self.steps {
             let Some(Question { options, choices, .. }) = question else { continue };
             let has_one = command.split_whitespace().any(|word| options.iter().any(|option| option == word));
@@ -142,6 +139,9 @@ impl TourStep {
     fn of_comment(lines: &[&str]) -> TourStep {
         let mut step = TourStep::default();
         let mut explanation = Vec::new();
+        let has_options = lines.iter().filter_map(|line| choice(line)).any(|(mark, _)| mark.contains('='));
+        let is_choice = has_options && lines.iter().any(|line| line.starts_with("Choose:"));
+        let question_label = if is_choice { "Choose:" } else { "Predict:" };
         for line in lines {
             match (&mut step.question, choice(line)) {
                 (Some(question), Some((mark, choice))) => {
@@ -153,12 +153,10 @@ impl TourStep {
                     question.choices.push(choice.trim().to_owned());
                 }
                 (Some(question), None) if question.choices.is_empty() => question.text += &format!(" {line}"),
-                _ if let Some(text) =
-                    line.strip_prefix("Predict:").or_else(|| line.strip_prefix("Choose:")) =>
-                {
+                _ if let Some(text) = line.strip_prefix(question_label) => {
                     step.question = Some(Question { text: text.trim().to_owned(), ..Question::default() });
                 }
-                _ if let Some(list) = line.strip_prefix("Show:") => step.reveals.extend(names(list)),
+                _ if let Some(parts) = revealed(line) => step.reveals.extend(parts),
                 _ if let Some(panel) = line.strip_prefix("Panel:") => {
                     step.panel = Some(panel.trim().to_lowercase())
                 }
@@ -175,8 +173,10 @@ fn choice(line: &str) -> Option<(&str, &str)> {
     (matches!(mark, " " | "x") || (mark.contains('=') && !mark.contains(' '))).then_some((mark, text))
 }
 
-fn names(list: &str) -> impl Iterator<Item = String> {
-    list.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_lowercase)
+/// The parts that a `Show:` line names. If it has any other word, it is an ordinary comment.
+fn revealed(line: &str) -> Option<Vec<String>> {
+    let names = line.strip_prefix("Show:")?.split([',', ' ']).filter(|name| !name.is_empty());
+    names.map(|name| Some(name.to_lowercase()).filter(|name| PARTS.contains(&name.as_str()))).collect()
 }
 
 fn comment(line: &str) -> Option<&str> {
@@ -222,12 +222,13 @@ mod tests {
                  # Show: {show}\nthen put k v {level}"
             ))
         };
+        assert_eq!(tour("# T\n\n# Choose: a node\nthen heal").steps[0].explanation, "Choose: a node");
         let tour = lesson("vectors, contexts", "w=all");
         let step = &tour.steps[0];
         assert_eq!((tour.check(), &*step.explanation), (Ok(()), "(see below) Text."));
         assert_eq!([&tour.reveals[..], &step.reveals[..]].concat(), ["ring", "vectors", "contexts"]);
         assert_eq!(step.question.as_ref().unwrap().options, ["w=one", "w=all"]);
-        assert!(lesson("vector", "w=all").check().unwrap_err().contains("\"vector\", which is not one of"));
+        assert!(lesson("the ring", "w=all").steps[0].explanation.ends_with("Show: the ring"));
         assert!(lesson("ring", "").check().unwrap_err().contains("must use one of them"));
     }
 
