@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use starling_core::codec;
 use starling_core::wire::frame::{self, CLIENT_REQUEST_BYTES_MAX, FrameReader};
-use starling_core::wire::tap::{Follow, Sighting};
+use starling_core::wire::tap::{Follow, Purpose, Sighting};
 use starling_scenario::snapshot::{Labels, Message, MessageLog};
 
 /// The number of messages to keep. The page gets all of them with every snapshot.
@@ -102,7 +102,10 @@ fn read_sightings(mut socket: &UnixStream, log: &Mutex<MessageLog>) {
         for (at_us, sighting) in
             frames.drain(..).filter_map(|frame| codec::decode::<(u64, Sighting)>(&frame).ok())
         {
-            log.add(at_us, &sighting, &AsText);
+            // Only lessons show the hash tree, and its regular messages would push the others out of the log.
+            if sighting.purpose != Purpose::Hashes {
+                log.add(at_us, &sighting, &AsText);
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 // The copies of the followed key: which nodes hold one, in what role, and how the copies have changed.
 
+import { isRunning } from "./network.js";
 import { lastChange, nextReplicasOf, replicasIn, replicasOf } from "./placement.js";
 import { followedKey, state } from "./store.js";
 import { ahead, covers } from "./vectors.js";
@@ -32,10 +33,7 @@ export const replicas = () => copies().filter(({ role }) => role.endsWith("repli
 
 /** The replicas that are running and can read their copy. */
 export const responding = () =>
-  replicas().flatMap(({ node, held }) => {
-    const isDown = state.snapshot.nodes.some(({ name, process }) => name === node && process === "down");
-    return held && !held.problem && !isDown ? { node, held } : [];
-  });
+  replicas().flatMap(({ node, held }) => (held && !held.problem && isRunning(node) ? { node, held } : []));
 
 /** The replicas that respond, grouped by their version vector. */
 export function versions() {

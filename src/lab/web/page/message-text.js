@@ -23,7 +23,8 @@ const MEANINGS = {
   "deliver hint": "A node with a hint sends it to every replica that it can reach, and keeps it until all have it.",
   "read repair": "The read found a stale replica, so the coordinator sends it the newer record.",
   "anti-entropy": "Two replicas found by anti-entropy that their copies differ, and exchange them.",
-  compare: "Anti-entropy: a replica sends its hash of a range of slots. The first range is the whole ring.",
+  compare:
+    "Anti-entropy: a replica sends its hash of a range of slots. The first range has all slots that the two share.",
   equal: "Anti-entropy: the other replica has the same hash, and so the same data in that range.",
   differs: "Anti-entropy: the other replica has a different hash. It sends its hashes of the parts of the range.",
   offer: "Anti-entropy: a replica sends one hash for each of its records in the slot that differs.",

@@ -3,7 +3,7 @@
 import { shows } from "./parts.js";
 import { interpolate, schedule } from "./schedule.js";
 import { change, state } from "./store.js";
-import { ballotsIn } from "./vectors.js";
+import { learnBallots } from "./vectors.js";
 
 const BEAT_MS = 750;
 /** A longer animation is played faster. */
@@ -146,7 +146,7 @@ export function show(next, how) {
   const before = plan;
   const messages = next.messages.filter(({ purpose }) => purpose !== "hashes" || shows("hashes"));
   [scene, plan, published] = [next, schedule({ ...next, messages }, state.key, state.showsGossip), ""];
-  Object.assign(state, { sceneUs: next.fromUs, ballots: ballotsIn(next) });
+  Object.assign(state, { sceneUs: next.fromUs, ballots: learnBallots(messages) });
   if (how !== "continue") return playFrom(how === "play" ? 0 : Infinity);
   const focused = plan.flights.find(({ message }) => message.id === cursor.focus);
   if (focused) return focus(focused);

@@ -68,8 +68,21 @@ export function subscribe(draw) {
   views.push(draw);
 }
 
+let revision = 0;
+
+/** Caches a function of the state until the next change. @template T @param {() => T} compute @returns {() => T} */
+export function derived(compute) {
+  /** @type {{ revision: number, result: T } | undefined} */
+  let cached;
+  return () => {
+    if (cached?.revision !== revision) cached = { revision, result: compute() };
+    return cached.result;
+  };
+}
+
 /** @param {Partial<typeof state>} changes */
 export function change(changes) {
+  revision++;
   Object.assign(state, changes);
   state.selected = state.selected.filter((name) => members().some((node) => node.name === name));
   for (const draw of views) draw();

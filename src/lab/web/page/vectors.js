@@ -13,10 +13,12 @@ const entry = (vector, actor) => vector.find((dot) => dot.actor === actor);
 /** @param {Dot[]} vector @param {Dot} dot */
 export const covers = (vector, dot) => order(entry(vector, dot.actor), dot) >= 0;
 
+/** @param {Dot} one @param {Dot} other */
+export const isSameDot = (one, other) => one.actor === other.actor && order(one, other) === 0;
+
 /** Whether a copy has seen a write, and no longer has its value. @param {Held} held @param {Dot} dot */
 export const hasReplaced = ({ version_vector, siblings }, dot) =>
-  covers(version_vector, dot) &&
-  !siblings.some((sibling) => sibling.dot.actor === dot.actor && !order(sibling.dot, dot));
+  covers(version_vector, dot) && !siblings.some((sibling) => isSameDot(sibling.dot, dot));
 
 /** The entries in which one vector is ahead of another. @param {Dot[]} vector @param {Dot[]} other */
 export const ahead = (vector, other) => vector.filter((dot) => !covers(other, dot));
@@ -45,12 +47,17 @@ function numberOf(key, dot) {
 export function learn(frames, operations) {
   for (const { name, held } of frames.flatMap(({ snapshot }) => snapshot.keys)) {
     for (const dot of Object.values(held).flatMap((copy) => copy?.version_vector ?? [])) numberOf(name, dot);
+    for (const ballot of Object.values(held).flatMap((copy) => [copy?.promised, copy?.accepted])) {
+      if (ballot) ballotsOf(name).add(ballot);
+    }
   }
   for (const { key, context } of operations) for (const dot of context) numberOf(key ?? "", dot);
 }
 
 /** Discards the numbers, because the source has switched to another run. */
-export const forget = () => state.source && known.delete(state.source);
+export function forget() {
+  for (const numbers of [known, knownBallots]) if (state.source) numbers.delete(state.source);
+}
 
 /** @param {Dot} dot */
 const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
@@ -64,14 +71,22 @@ export const vectorText = (vector) => `{${vector.map(dotText).join(", ")}}`;
 /** @param {string} ballot */
 export const ballotText = (ballot) => `#${state.ballots.indexOf(ballot) + 1}`;
 
-/** The ballots of the followed key in a scene, in ascending order. @param {Scene} scene */
-export function ballotsIn({ frames, messages }) {
-  const copies = frames.flatMap(({ snapshot }) => Object.values(followedKey(snapshot)?.held ?? {}));
-  const ballots = [
-    ...messages.map(({ key, ballot }) => key === state.key && ballot),
-    ...copies.flatMap((held) => [held?.promised, held?.accepted]),
-  ];
-  return [...new Set(ballots.flatMap((ballot) => ballot || []))].sort();
+/** Every ballot that a source has shown, by key. @type {WeakMap<Source, Map<string, Set<string>>>} */
+const knownBallots = new WeakMap();
+
+/** @param {string} key */
+function ballotsOf(key) {
+  const source = /** @type {Source} */ (state.source);
+  const sets = knownBallots.get(source) ?? new Map();
+  const ballots = /** @type {Set<string>} */ (sets.get(key) ?? new Set());
+  knownBallots.set(source, sets.set(key, ballots));
+  return ballots;
+}
+
+/** Adds the ballots of these messages, and returns all ballots of the followed key in ascending order. @param {Message[]} messages */
+export function learnBallots(messages) {
+  for (const { key, ballot } of messages) if (key && ballot) ballotsOf(key).add(ballot);
+  return [...ballotsOf(state.key)].sort();
 }
 
 /** A register's Paxos state, or nothing for another kind of key. @param {Held} held */

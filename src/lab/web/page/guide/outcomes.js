@@ -18,12 +18,15 @@ export function withOption(step, choice) {
 /** The result of the current step. A read is stale if it misses the latest committed put. @param {TourSource} source */
 function outcome({ current: { run }, step }) {
   const index = run.steps[step - 1].operation ?? -1;
-  const { request, ending } = run.operations[index] ?? {};
+  const { key, request, ending } = run.operations[index] ?? {};
   const put = run.operations
     .slice(0, index)
-    .findLast((put) => put.request.startsWith("put ") && put.ending?.verdict === "ok");
+    .findLast((put) => put.key === key && put.request.startsWith("put ") && put.ending?.verdict === "ok");
   const response = ending?.response ?? "";
-  return { response, isStale: request === "get" && put !== undefined && !response.includes(put.request.slice(4)) };
+  if (ending?.verdict !== "ok") return { text: response, tone: "warn" };
+  const values = response.replace(/^\d+ values: /, "").split(", ");
+  const isStale = request === "get" && put !== undefined && !values.includes(put.request.slice("put ".length));
+  return isStale ? { text: `${response} (stale)`, tone: "bad" } : { text: response, tone: "good" };
 }
 
 /** Buttons that change the option of the current step, or the table if it is the second such step. @param {TourSource} source */
@@ -32,7 +35,7 @@ export function drawOptions(source) {
   const earlier = tour.steps.slice(0, step - 1).findLastIndex(({ question }) => question?.options.length) + 1;
   const [rows, columns] = [earlier, step].map((number) => tour.steps[number - 1]?.question?.choices ?? []);
   const chosen = [earlier, step].filter(Boolean).map((number) => chosenOption(tour.steps[number - 1]));
-  /** @param {string} label @param {number[]} options @param {string | false} [tone] */
+  /** @param {string} label @param {number[]} options @param {string} [tone] */
   const option = (label, options, tone) =>
     button(
       label,
@@ -49,12 +52,11 @@ export function drawOptions(source) {
       { id: "options", class: "row" },
       columns.map((label, column) => option(label, [column])),
     );
-  outcomes.set(String(chosen), outcome(source));
+  outcomes.set(`${step} ${chosen}`, outcome(source));
   /** @param {number[]} options */
   const cell = (options) => {
-    const { response, isStale } = outcomes.get(String(options)) ?? {};
-    const label = response === undefined ? "?" : `${response}${isStale ? " (stale)" : ""}`;
-    return html("td", {}, option(label, options, response !== undefined && (isStale ? "bad" : "good")));
+    const { text, tone } = outcomes.get(`${step} ${options}`) ?? { text: "?" };
+    return html("td", {}, option(text, options, tone));
   };
   return html(
     "table",

@@ -2,6 +2,7 @@
 
 import { grouped, html, update } from "../dom.js";
 import { shownPanel } from "../parts.js";
+import { SLOTS } from "../placement.js";
 import { cursor } from "../playback.js";
 import { prose } from "../prose.js";
 import { state, subscribe } from "../store.js";
@@ -16,13 +17,17 @@ const isSameRange = (one, other) => one.first_slot === other.first_slot && one.l
 /** The messages of the first session that found a difference, or else of the first one, as far as they have arrived. */
 function session() {
   const flights = state.flights.filter(({ message, fate }) => message.purpose === "hashes" && fate === "arrived");
-  const reply = Math.max(
-    1,
-    flights.findIndex(({ message }) => message.label === "differs"),
+  const roots = flights.filter(({ message: { label, hashes } }) => {
+    return label === "compare" && hashes[0].last_slot - hashes[0].first_slot === SLOTS - 1;
+  });
+  const sessions = roots.map((root) =>
+    flights.slice(flights.indexOf(root)).filter(({ from, to, message }) => {
+      const [asker, responder] = ["compare", "offer"].includes(message.label) ? [from, to] : [to, from];
+      return asker === root.from && responder === root.to;
+    }),
   );
-  const pair = [flights[reply]?.from, flights[reply]?.to];
-  const first = flights.findLastIndex(({ to }, index) => index < reply && to === pair[0]);
-  const own = flights.slice(first).filter(({ from, to }) => pair.includes(from) && pair.includes(to));
+  const answered = (/** @type {string} */ label) => sessions.find(([, reply]) => reply?.message.label === label);
+  const own = answered("differs") ?? answered("equal") ?? sessions.at(0) ?? [];
   const last = own.findIndex(({ message }) => ["equal", "offer", "not now"].includes(message.label));
   return own.flatMap(({ message, end }, index) => ((last < 0 || index <= last) && end <= cursor.beat ? message : []));
 }
@@ -68,7 +73,7 @@ function draw(messages) {
     drawLevel(
       `${from} sends its root hash, which covers ${slotsText(root[0])}:`,
       root,
-      () => reply && reply.label !== "equal",
+      () => ({ differs: true, equal: false })[reply?.label],
     ),
     levels,
     html("p", {}, html("b", {}, `Hashes compared: ${count}`)),

@@ -26,7 +26,7 @@ function drawSlots([before, after], chosen) {
 function movesText(change) {
   const ring = state.snapshot.ring;
   if (!change.length)
-    return "A hash ranks the nodes anew for each slot, and the best become its replicas. Neighbouring slots are unrelated, and every node gets about the same share. Click a node to see its slots on the ring.";
+    return "A hash ranks the nodes separately for each slot, and the best become its replicas. Neighbouring slots are unrelated, and every node gets about the same share. Click a node to see its slots on the ring.";
   let moved = 0;
   for (let slot = 0; slot < SLOTS; slot++) moved += gainers(change, slot).length;
   const share = `${grouped(moved)} of ${grouped(change[1].owners.length)} slot copies (${Math.round((100 * moved) / change[1].owners.length)} %)`;

@@ -4,7 +4,7 @@ import { shownClients } from "../clients.js";
 import { abridged } from "../dom.js";
 import { shownPanel, shows } from "../parts.js";
 import { SLOTS } from "../placement.js";
-import { followedKey, members } from "../store.js";
+import { derived, followedKey, members } from "../store.js";
 import { copyCards } from "./copy-text.js";
 import { between, distance, polar, trace, turnOf } from "./geometry.js";
 import { around, overlap, place, textWidth } from "./labels.js";
@@ -115,7 +115,7 @@ function arrange(clientNodes, cards, wrongClocks, texts) {
 /** The latest result of `arrange`, and its inputs as JSON. */
 let cached = { inputs: "", lines: /** @type {Curve[]} */ ([]), boxes: /** @type {Map<string, Box>} */ (new Map()) };
 
-export function arrangement() {
+export const arrangement = derived(() => {
   const [clients, cards, texts] = [shownClients(), copyCards(), textLabels()];
   const wrongClocks = members().flatMap(({ name, clock_offset_s }) => (Math.abs(clock_offset_s) >= 2 ? name : []));
   const sizes = cards.map(({ node, width, height, zoom }) => ({ node, width, height, zoom }));
@@ -130,4 +130,4 @@ export function arrangement() {
     clockTags: new Map(wrongClocks.map((node) => [node, box(`clock ${node}`)])),
     texts: texts.map(({ id, text }) => ({ id, text, ...box(id) })),
   };
-}
+});

@@ -3,7 +3,7 @@
 import { difference, replicas, responding, versions } from "../copies.js";
 import { abridged, html, listed, update } from "../dom.js";
 import { losses } from "../losses.js";
-import { sides } from "../network.js";
+import { isRunning, sides } from "../network.js";
 import { cursor } from "../playback.js";
 import { prose, value } from "../prose.js";
 import { followedKey, isExperiment, state, subscribe } from "../store.js";
@@ -55,22 +55,34 @@ function vectorSummary() {
   ];
 }
 
+/** Says which replicas are missing from the comparison, if any. */
+function absences() {
+  const all = replicas().map(({ node }) => node);
+  const up = all.filter((node) => isRunning(node));
+  if (up.length < all.length) {
+    const isSplit = sides().filter((side) => up.some((node) => side.includes(node))).length > 1;
+    const count = `${up.length} of ${all.length} replicas ${up.length === 1 ? "is" : "are"} up`;
+    return `${count}${isSplit ? ", but a partition separates them" : ""}.`;
+  }
+  const unreadable = all.filter((name) => !responding().some(({ node }) => node === name));
+  return unreadable.length ? `The key cannot be read on ${listed(unreadable)}.` : "";
+}
+
 /** Returns the sentence and its CSS class. */
 function summary() {
   if (!followedKey()) return [state.snapshot.ring && !isExperiment() ? "No step uses this key." : "", "muted"];
-  const running = responding();
-  const differing = replicas().some(({ held }) => held?.accepted) ? ballotSummary() : vectorSummary();
-  if (running.length < replicas().length) {
-    const isSplit = sides().filter((side) => running.some(({ node }) => side.includes(node))).length > 1;
-    const count = `${running.length} of ${replicas().length} replicas ${running.length === 1 ? "is" : "are"} up${isSplit ? ", but a partition separates them" : ""}.`;
-    return differing ? [`${differing[0]} ${count}`, differing[1]] : [count, "warn"];
-  }
-  if (differing) return differing;
-  const siblings = versions()[0]?.siblings.length ?? 0;
-  if (siblings > 1) return [`The replicas agree on ${siblings} siblings, one from each concurrent write.`, "good"];
-  return siblings
+  const [differing, absent] = [
+    replicas().some(({ held }) => held?.accepted) ? ballotSummary() : vectorSummary(),
+    absences(),
+  ];
+  if (differing) return [`${differing[0]} ${absent}`.trim(), differing[1]];
+  if (absent) return [absent, "warn"];
+  const { nodes = [], siblings = [] } = versions().at(0) ?? {};
+  if (siblings.length > 1)
+    return [`The replicas agree on ${siblings.length} siblings, one from each concurrent write.`, "good"];
+  return siblings.length
     ? ["The replicas agree.", "good"]
-    : [`The key has no value. Its replicas are ${listed(running.map(({ node }) => node).sort())}.`, "muted"];
+    : [`The key has no value. Its replicas are ${listed(nodes)}.`, "muted"];
 }
 
 /** @param {ReturnType<typeof losses>[number]} loss */

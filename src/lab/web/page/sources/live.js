@@ -75,9 +75,7 @@ async function poll() {
   frames = [...frames.slice(-FRAMES_MAX), { at_us, snapshot }];
   learn(frames.slice(-1), operations);
   Object.assign(state, { load, traffic: load.traffic });
-  const aboutKey = messages
-    .filter((message) => message.key === key && message.purpose !== "hashes")
-    .slice(-MESSAGES_MAX);
+  const aboutKey = messages.filter((message) => message.key === key).slice(-MESSAGES_MAX);
   const gossip = messages.filter((message) => message.key === null && message.sent_us > at_us - GOSSIP_US);
   /** @param {Message} message */
   const mayArrive = ({ from, to, sent_us }) => {

@@ -33,7 +33,7 @@ function script(tour, steps = tour.steps.length) {
 
 /** A run with the input that produced it. @typedef {{ kind: string, text: string | Blob, run: Run }} Version */
 
-/** @typedef {{ response: string, isStale: boolean }} Outcome */
+/** @typedef {{ text: string, tone?: string }} Outcome */
 
 /** @implements {Source} */
 export class TourSource {
