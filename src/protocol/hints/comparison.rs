@@ -9,6 +9,10 @@
 //! listed ──Offer──┼── a replica is missing it ──▶ make it a hint, and replay it
 //!                 └── some did not reply ───────▶ list its slot again later
 //! ```
+//!
+//! After a restart, hints look the same as leftover records. If they waited uncounted for an absent replica,
+//! every restart would make room for another `bytes_max` of hints. The first scan therefore postpones nothing
+//! until it has tracked that many bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +52,8 @@ pub struct Comparison {
     /// The *postponed* slots: some of their records could not be compared, so the scan will list them again.
     postponed: BTreeSet<Slot>,
     retry_at: Moment,
+    /// Whether the scan that runs at startup has finished.
+    has_counted_hints: bool,
 }
 
 /// An offer that is waiting for replies.
@@ -117,6 +123,7 @@ pub fn tick(env: &mut HintsEnv<'_>) {
     }
     let is_scan_complete = env.store.scan.is_complete();
     let comparison = &mut env.store.comparison;
+    comparison.has_counted_hints |= is_scan_complete && comparison.is_idle();
     if comparison.offer.is_some() {
         return;
     }
@@ -192,7 +199,8 @@ pub fn on_answer(from: NodeId, request: RequestId, answers: &[OfferAnswer], env:
 /// Completes the offer: removes, replays or postpones each record.
 fn finish(env: &mut HintsEnv<'_>) {
     let Some(Offer { records, .. }) = env.store.comparison.offer.take() else { return };
-    let mut lacking: BTreeMap<Slot, Vec<Bytes>> = BTreeMap::new();
+    let may_postpone = env.store.comparison.has_counted_hints || env.store.bytes() >= env.config.bytes_max;
+    let mut to_replay: BTreeMap<Slot, Vec<Bytes>> = BTreeMap::new();
     for Candidate { key, hash, digest, held_by, is_lacking } in records {
         let slot = env.node.slots.view.slot(key.0);
         // Skip the record if this node has reacquired the slot, or if a hint for the key has arrived and will
@@ -202,17 +210,16 @@ fn finish(env: &mut HintsEnv<'_>) {
         }
         let is_held = held_by == slot.read_set().len();
         planted!(SilentReplicasHold => let is_held = true);
-        if slot.digest != digest {
-            env.store.comparison.postponed.insert(key.0);
-        } else if is_lacking {
-            lacking.entry(key.0).or_default().push(key.1);
-        } else if is_held {
+        let is_current = slot.digest == digest;
+        if is_current && is_held && !is_lacking {
             env.store.insert(key.clone(), None, 0);
             replay::remove_from_disk(&key, hash, env);
+        } else if is_current && is_lacking || !may_postpone {
+            to_replay.entry(key.0).or_default().push(key.1);
         } else {
             env.store.comparison.postponed.insert(key.0);
         }
     }
     env.store.comparison.retry_at = env.node.now.monotonic + RETRY_AFTER;
-    lacking.into_iter().for_each(|(slot, keys)| env.store.scan.read(slot, keys));
+    to_replay.into_iter().for_each(|(slot, keys)| env.store.scan.read(slot, keys));
 }

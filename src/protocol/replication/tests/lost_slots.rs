@@ -19,8 +19,10 @@ const REPLICAS: [NodeId; 3] = [B, C, STRANGER];
 /// A node that has left the ring with one leftover record.
 fn former_replica() -> Harness {
     let mut harness = Harness::after_ring_change(&[OWN, B, C], &REPLICAS);
+    harness.tick_hints(Duration::ZERO);
+    harness.run_disk();
     harness.records.insert(key(), written(7, Some("v1")));
-    harness.restart_hints();
+    harness.hints.on_ring_change(OWN, &harness.view, Some(&Harness::new().view));
     harness
 }
 
@@ -136,6 +138,22 @@ fn record_waits_for_a_replica_that_cannot_be_reached() {
     harness.peers.unreachable.clear();
     harness.tick_hints(Duration::from_secs(1));
     assert_eq!(offers(&mut harness).len(), REPLICAS.len());
+}
+
+#[test]
+fn record_found_after_a_restart_counts_towards_the_limit_for_hints() {
+    for (bytes_max, tracked) in [(1_000, 1), (0, 0)] {
+        let mut harness = former_replica();
+        harness.hint_config.bytes_max = bytes_max;
+        harness.restart_hints();
+        harness.peers.unreachable = vec![C];
+        for (replica, request) in offers(&mut harness) {
+            answer(&mut harness, replica, request, Held);
+        }
+        harness.run_disk();
+        assert!(harness.hints.is_scan_complete() && !harness.hints.has_none());
+        assert_eq!(harness.hints.len(), tracked);
+    }
 }
 
 #[test]
