@@ -10,6 +10,7 @@ use futures_lite::future::block_on;
 use memchr::memrchr;
 use serde::{Deserialize, Serialize};
 use starling_client::{Client, ReadError, Reading};
+use starling_text::map::FieldJson;
 use starling_text::{self as text, Text, to_line};
 
 use crate::batches::{Batches, sized};
@@ -32,6 +33,14 @@ struct SiblingsJson {
     context: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Vec<FieldJson>>,
+}
+
+#[derive(Serialize)]
+struct MapJson {
+    key: Text,
+    fields: Vec<FieldJson>,
 }
 
 /// The only field of a line that is needed to resume an export.
@@ -165,7 +174,7 @@ impl Exporter<'_> {
             {
                 let reading = reading.map_err(|error| stopped(error, keys, after.as_ref()))?;
                 after = Some(key.clone());
-                if reading.values().iter().all(|value| is_marked(value)) {
+                if !reading.is_map() && reading.values().iter().all(|value| is_marked(value)) {
                     leases += u64::from(!reading.is_absent());
                     continue;
                 }
@@ -178,7 +187,7 @@ impl Exporter<'_> {
                     continue;
                 };
                 keys += 1;
-                conflicts += u64::from(reading.values().len() > 1);
+                conflicts += u64::from(reading.values().len() > 1 && !reading.is_map());
                 out.write_all(&record).map_err(unwritten)?;
             }
             self.progress.status(format!("{keys} keys"));
@@ -202,10 +211,16 @@ impl Exporter<'_> {
         let text = |bytes: &Bytes| Text::of(bytes, false);
         let key = text(reading.key());
         let expires_at_ms = reading.expires().and_then(text::unix_millis);
+        let fields = FieldJson::list(&reading.items(), false);
         if let Format::Siblings = self.format {
+            // In a map, each field has its own expiry time.
+            let expires_at_ms = expires_at_ms.filter(|_| fields.is_none());
             let values = reading.values().iter().map(text).collect();
             let context = reading.context().token().map(text::context_text);
-            return to_line(&SiblingsJson { key, values, context, expires_at_ms });
+            return to_line(&SiblingsJson { key, values, context, expires_at_ms, fields });
+        }
+        if let Some(fields) = fields {
+            return to_line(&MapJson { key, fields });
         }
         let value = reading.values().last().map_or_else(|| Text::Plain(String::new()), text);
         to_line(&RecordJson { key, value, expires_at_ms })

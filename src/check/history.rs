@@ -10,6 +10,7 @@
 //! Identifiers call a key's replicas its `replicas`.
 
 mod lost_disks;
+pub mod maps;
 mod registers;
 pub mod shared_keys;
 pub mod watch;
@@ -137,6 +138,10 @@ pub struct History {
     pub counters: Vec<Counter>,
     /// Keys that clients update by compare-and-set.
     pub registers: Vec<Register>,
+    /// Keys that clients edit as maps.
+    pub maps: Vec<maps::MapHistory>,
+    /// Whether the healed cluster was asked to edit and read the maps, and has not done so.
+    pub owes_maps: bool,
     /// Keys on which clients combine all features.
     pub shared_keys: Vec<shared_keys::SharedKey>,
     /// Whether an operation takes effect at most once, however often it is retried. False if node clocks

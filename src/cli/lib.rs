@@ -40,7 +40,7 @@ use starling_transport::pem::holds_private_key;
 
 use self::commands::{
     backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, lab,
-    lease, list, members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
+    lease, list, map, members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -78,6 +78,7 @@ enum Command {
     Delete(delete::DeleteArgs),
     Increment(increment::IncrementArgs),
     Expire(expire::ExpireArgs),
+    Map(map::MapArgs),
     Lease(lease::LeaseArgs),
     List(list::ListArgs),
     Watch(watch::WatchArgs),
@@ -120,7 +121,7 @@ pub fn main() -> ExitCode {
         Err(error) if error.kind() == ErrorKind::DisplayHelp && is_put_value(std::env::args_os()) => {
             eprintln!("{error}");
             return Failure::Usage(
-                "nothing was stored; for a value that looks like an option, write `starling put [OPTIONS] -- KEY VALUE`, or the same with set".to_owned(),
+                "nothing was stored; for a value that looks like an option, write `starling put [OPTIONS] -- KEY VALUE`, or the same with set or map".to_owned(),
             )
             .report();
         }
@@ -142,6 +143,7 @@ fn is_put_value(arguments: impl Iterator<Item = OsString>) -> bool {
         |argument: OsString| if argument == "--help" || argument == "-h" { "text".into() } else { argument };
     let command = Cli::try_parse_from(arguments.map(text)).map(|cli| cli.command);
     matches!(command, Ok(Command::Set(_) | Command::Put(_)))
+        || matches!(command, Ok(Command::Map(map)) if map.is_edit())
 }
 
 impl Command {
@@ -169,6 +171,7 @@ impl Command {
             Command::Delete(args) => args.run(),
             Command::Increment(args) => args.run(),
             Command::Expire(args) => args.run(),
+            Command::Map(args) => args.run(),
             Command::Lease(args) => args.run(),
             Command::LeaseWatchdog(args) => lease::run_watchdog(&args),
             Command::List(args) => args.run(),

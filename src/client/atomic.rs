@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Revision, number_in};
+use starling_core::causality::{Refusal, Revision, number_in};
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Problem};
 
@@ -105,6 +105,7 @@ impl AtomicKey {
     ///
     /// If the key has concurrent values, `function` sees the newest, and a change replaces them all. If the
     /// key is a [counter](Client::increment), `function` sees the total, and a change replaces the counter.
+    /// A [map](Client::map) is refused.
     ///
     /// # Errors
     ///
@@ -138,6 +139,9 @@ impl AtomicKey {
         }
         let get = self.client.get(&self.key).atomic();
         let reading = get.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
+        if reading.is_map() {
+            return Err(ReadError::Refused(Problem::new(Code::BadRequest, Refusal::IsAMap.to_string())));
+        }
         let expires = reading.expiries().last().flatten();
         Ok(AtomicEntry::new(reading.values().last().cloned(), expires, self.client.node_time()))
     }

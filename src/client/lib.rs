@@ -17,6 +17,7 @@
 //! | reading | [`Get`], [`Reading`], [`Level`]; [`List`], [`KeyPage`] |
 //! | watching | [`Watch`], [`Changes`], [`WatchEvent`], [`Cursor`] |
 //! | writing | [`Set`], [`Updated`], [`Edit`], [`Put`], [`Receipt`], [`Context`] |
+//! | maps and sets that merge | [`Map`], [`FieldValue`] |
 //! | deleting a prefix | [`DeletePrefix`], [`PrefixDeletion`], [`DeletePrefixError`] |
 //! | conditional writes (CAS) | [`Condition`], [`ConditionalPut`], [`Decided`], [`Found`] |
 //! | atomic read-modify-write | [`AtomicKey`], [`AtomicEntry`], [`Revision`] |
@@ -72,6 +73,7 @@ pub use requests::get::Get;
 pub use requests::held_lease;
 pub use requests::lease::{Acquired, Lease};
 pub use requests::list::{KeyPage, List};
+pub use requests::map::{FieldValue, Map};
 pub use requests::put::Put;
 pub use requests::reading::{Conflict, ReadAnswer, Reading};
 pub use requests::receipt::Receipt;
@@ -142,22 +144,22 @@ pub type Unsettled = UnknownOutcome;
 ///
 /// // Read-modify-write: the closure receives all concurrent values and returns their replacement.
 /// let updated = client
-///     .update("cart:7", |carts| {
-///         let mut items: Vec<&[u8]> = carts.iter().flat_map(|cart| cart.split(|byte| *byte == b',')).collect();
-///         items.push(b"apple");
-///         items.sort();
-///         items.dedup();
-///         items.join(&b',')
+///     .update("visitors", |lists| {
+///         let mut names: Vec<&[u8]> = lists.iter().flat_map(|list| list.split(|byte| *byte == b',')).collect();
+///         names.push(b"Ada");
+///         names.sort();
+///         names.dedup();
+///         names.join(&b',')
 ///     })
 ///     .await;
 /// match updated {
-///     Ok(_) => println!("the apple is in the cart"),
+///     Ok(_) => println!("Ada is in the list"),
 ///     // Also committed, so do not retry. The next update merges the concurrent values.
-///     Err(CommittedWithConflict(left)) => println!("the apple is in one of the carts: {}", left.reason),
+///     Err(CommittedWithConflict(left)) => println!("Ada is in one of the lists: {}", left.reason),
 ///     Err(error) => return Err(error.into()),
 /// }
 ///
-/// for value in client.get("cart:7").await?.values() {
+/// for value in client.get("visitors").await?.values() {
 ///     println!("{}", String::from_utf8_lossy(value));
 /// }
 /// # Ok(())

@@ -12,6 +12,7 @@ pub(crate) mod insert;
 pub(crate) mod inspect;
 pub(crate) mod lease;
 pub(crate) mod list;
+pub(crate) mod map;
 pub(crate) mod put;
 pub(crate) mod reading;
 pub(crate) mod receipt;

@@ -151,6 +151,12 @@ bugs! {
     JointQuorumOfUnion,
     JointQuorumOfOldSize,
     RemainingUnsynchronised,
+    MapJoinsContext,
+    MapRemovesUnseen,
+    MapRemovalDeletesKey,
+    MapFieldsShareAMark,
+    MapEditsWhileBehind,
+    MapsFlattened,
     /// Not in the catalogue: found by the storage engine's tests. Outside those tests, the slot checksums
     /// reveal the missing data before it does any harm.
     FlushForgetsReplaced,

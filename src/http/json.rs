@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use starling_client::{Name, Problem, Reading, Status, WatchEvent};
 
+use crate::text::map::FieldJson;
 use crate::text::{self, Text};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -30,6 +31,8 @@ pub struct ReadingJson {
     version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Vec<FieldJson>>,
 }
 
 impl ReadingJson {
@@ -44,13 +47,14 @@ impl ReadingJson {
             context: reading.context().token().map(text::context_text),
             version: reading.version().map(|version| version.to_string()),
             expires_at_ms: expires_at_ms(reading),
+            fields: reading.is_map().then(|| FieldJson::list(&reading.items(), base64)).flatten(),
         }
     }
 }
 
-/// When the newest value expires, in milliseconds since the Unix epoch.
+/// When the newest value expires, in milliseconds since the Unix epoch. A map's fields have their own times.
 pub fn expires_at_ms(reading: &Reading) -> Option<u64> {
-    text::unix_millis(reading.expires()?)
+    text::unix_millis(reading.expires().filter(|_| !reading.is_map())?)
 }
 
 /// A watch event.

@@ -2,6 +2,7 @@
 
 mod atomic;
 mod leases;
+mod maps;
 mod ranges;
 
 use std::time::{Duration, Instant};
@@ -87,7 +88,8 @@ enum Basis {
 #[derive(Serialize)]
 struct WrittenJson {
     outcome: &'static str,
-    context: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<String>,
     version: Option<String>,
     siblings: u32,
     /// The replicas that have the write on disk.
@@ -152,8 +154,8 @@ impl KeyRequest<'_> {
         self.client.get(key).deadline(self.time_left()).wait_for_owners(self.wait_for_owners())
     }
 
-    async fn reading(&self) -> Result<Reading, HttpError> {
-        let get = self.read().r(self.level("r")?);
+    async fn reading(&self, get: Get) -> Result<Reading, HttpError> {
+        let get = get.r(self.level("r")?);
         Ok(if self.query.flag("atomic")? { get.atomic() } else { get }.await?)
     }
 
@@ -165,10 +167,15 @@ impl KeyRequest<'_> {
                 "`json` and `latest` cannot be combined: `json` returns all values, with the newest last",
             ));
         }
-        let reading = self.reading().await?;
+        let reading = self.reading(self.read()).await?;
         let response = match reading.values() {
             [] => not_found().into_response(),
             _ if is_json => json(StatusCode::OK, &self.gateway.namespace.reading_json(&reading)),
+            _ if reading.is_map() => {
+                let message = "the key is a map: read it at /v1/map?key=KEY";
+                let found = Found { values: reading.values().to_vec(), version: reading.version() };
+                not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
+            }
             [_, _, ..] if !takes_latest => siblings.response(&reading, &self.gateway.namespace),
             [.., value] if str::from_utf8(value).is_ok() => response(StatusCode::OK, TEXT, value.clone()),
             [.., value] => response(StatusCode::OK, "application/octet-stream", value.clone()),
@@ -178,7 +185,7 @@ impl KeyRequest<'_> {
 
     /// Returns the same JSON shape whether the key has zero, one or several values.
     pub(super) async fn get_entry(self) -> Result<Response, HttpError> {
-        let reading = self.reading().await?;
+        let reading = self.reading(self.read()).await?;
         let mut entry = serde_json::json!(self.gateway.namespace.reading_json(&reading));
         // Never return null here. A client that passed a null context on to a write would omit the header,
         // and the write would then replace values that the client has not read.
@@ -236,13 +243,29 @@ impl KeyRequest<'_> {
             None => put,
         };
         Ok(match self.operation.into_iter().fold(put, Put::idempotency_key).decide().await? {
-            Decided::Done(receipt) => committed(&self.client, &receipt),
+            Decided::Done(receipt) => self.committed(&receipt),
             Decided::NotDone(found) => {
                 let message = "the key uses conditional writes, and this write is not based on its current \
                                value; read it again";
                 not_done(HttpError::new(StatusCode::CONFLICT, "conflict", message), &found)
             }
         })
+    }
+
+    fn committed(&self, receipt: &Receipt) -> Response {
+        // A client that passed on the empty context of a map edit would remove nothing with its next edit.
+        let context = self.query.bytes("field").is_none().then(|| context_text(&receipt.context));
+        let version = receipt.version().map(|version| version.to_string());
+        let name = |node: &NodeId| {
+            self.client.name_of(*node).map_or_else(|| node.to_string(), |name| name.to_string())
+        };
+        let [acks, hinted] = [&receipt.acks, &receipt.hinted].map(|nodes| nodes.iter().map(name).collect());
+        let written =
+            WrittenJson { outcome: "committed", context, version, siblings: receipt.siblings, acks, hinted };
+        let mut response = json(StatusCode::OK, &written);
+        set_header(&mut response, "etag", receipt.version().map(entity_tag));
+        set_header(&mut response, CONTEXT_HEADER, written.context);
+        response
     }
 
     /// Runs a conditional write. A `condition` of `None` requires only that the key has a value.
@@ -266,7 +289,7 @@ impl KeyRequest<'_> {
             let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
             let put = self.operation.into_iter().fold(put, |put, operation| put.repeating(operation));
             found = match put.await.map_err(conflict_if_bad)? {
-                Decided::Done(receipt) => return Ok(committed(&self.client, &receipt)),
+                Decided::Done(receipt) => return Ok(self.committed(&receipt)),
                 Decided::NotDone(found) => found,
             };
             next = found.version.map(Condition::Version).filter(|next| condition.is_none() && *next != tried);
@@ -356,20 +379,6 @@ fn conflict_if_bad(error: WriteError) -> HttpError {
 
 fn entity_tag(version: u64) -> String {
     format!("\"{version}\"")
-}
-
-fn committed(client: &Client, receipt: &Receipt) -> Response {
-    let (context, version) =
-        (context_text(&receipt.context), receipt.version().map(|version| version.to_string()));
-    let name =
-        |node: &NodeId| client.name_of(*node).map_or_else(|| node.to_string(), |name| name.to_string());
-    let [acks, hinted] = [&receipt.acks, &receipt.hinted].map(|nodes| nodes.iter().map(name).collect());
-    let written =
-        WrittenJson { outcome: "committed", context, version, siblings: receipt.siblings, acks, hinted };
-    let mut response = json(StatusCode::OK, &written);
-    set_header(&mut response, "etag", receipt.version().map(entity_tag));
-    set_header(&mut response, CONTEXT_HEADER, Some(written.context));
-    response
 }
 
 fn not_done(error: HttpError, found: &Found) -> Response {

@@ -32,6 +32,9 @@ enum Action {
     Delete,
     Increment,
     Expire,
+    GetMap,
+    PutField,
+    RemoveField,
     AcquireLease,
     RenewLease,
     ReleaseLease,
@@ -81,6 +84,15 @@ const ROUTES: &[Route] = {
             &["key", "by", "w", "sloppy", "deadline", "atomic", "ttl"],
         ),
         route(Action::Expire, "PUT", "/v1/ttl", WRITER, &["key", "ttl", "deadline"]),
+        route(Action::GetMap, "GET", "/v1/map", READER, &["key", "r", "atomic", "deadline"]),
+        route(
+            Action::PutField,
+            "PUT",
+            "/v1/map",
+            WRITER,
+            &["key", "field", "ttl", "w", "sloppy", "deadline"],
+        ),
+        route(Action::RemoveField, "DELETE", "/v1/map", WRITER, &["key", "field", "w", "sloppy", "deadline"]),
         route(Action::AcquireLease, "POST", "/v1/lease", WRITER, &["key", "ttl", "holder"]),
         route(Action::RenewLease, "PUT", "/v1/lease", WRITER, &["key", "id"]),
         route(Action::ReleaseLease, "DELETE", "/v1/lease", WRITER, &["key", "id"]),
@@ -209,10 +221,12 @@ pub(super) async fn dispatch(
         return Err(Problem::new(Code::BadKey, "the key or prefix must not be empty").into());
     }
     let operation = match route.action {
-        Action::Put | Action::Delete | Action::Increment => idempotency::operation_of(request)?,
+        Action::Put | Action::Delete | Action::Increment | Action::PutField | Action::RemoveField => {
+            idempotency::operation_of(request)?
+        }
         _ if route.method != "GET" && request.header(idempotency::HEADER)?.is_some() => {
             return Err(HttpError::bad_request(
-                "Idempotency-Key applies only to a put, delete or increment of one key",
+                "Idempotency-Key applies only to a put, delete, increment or map edit of one key",
             ));
         }
         _ => None,
@@ -229,6 +243,9 @@ pub(super) async fn dispatch(
         Action::Delete => keys.await?.write(request, None).await,
         Action::Increment => keys.await?.increment(request).await,
         Action::Expire => keys.await?.expire(request).await,
+        Action::GetMap => keys.await?.get_map().await,
+        Action::PutField => keys.await?.put_field(request, gateway.config().value_bytes_max).await,
+        Action::RemoveField => keys.await?.remove_field(request).await,
         Action::AcquireLease => keys.await?.acquire_lease().await,
         Action::RenewLease => keys.await?.renew_lease().await,
         Action::ReleaseLease => keys.await?.release_lease().await,

@@ -22,6 +22,8 @@ impl Error {
     pub(crate) const OVERFLOW: Error = Error::fixed("ERR increment or decrement would overflow");
     pub(crate) const WRONG_TYPE: Error =
         Error::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
+    pub(crate) const IS_A_MAP: Error =
+        Error::fixed("WRONGTYPE the key holds a Starling map; use `starling map`, HTTP or the Rust library");
     pub(crate) const VALUE_TOO_LARGE: Error =
         Error::fixed("ERR the value would exceed the cluster's size limit");
     pub(crate) const REPLY_TOO_LARGE: Error =
@@ -81,6 +83,7 @@ impl Error {
             | Code::Connection => NOT_APPLIED,
             Code::Forbidden => "NOPERM",
             Code::ValueTooLarge => return Error::VALUE_TOO_LARGE,
+            _ if problem.is_key_a_map() => return Error::IS_A_MAP,
             _ => "ERR",
         };
         Error::new(code, message)

@@ -183,7 +183,7 @@ pub(crate) async fn run_each(
         match results {
             Ok(results) => results.into_iter().map(|result| budget.admit(result)).collect(),
             Err(error) => {
-                has_failed.store(true, Ordering::Relaxed);
+                has_failed.fetch_or(error != Error::IS_A_MAP, Ordering::Relaxed);
                 vec![Err(error); count]
             }
         }

@@ -84,12 +84,13 @@ impl Listing<'_> {
         Ok(Some(matches.collect()))
     }
 
-    /// Applies an action to each key of a page, and returns the replies.
+    /// Applies an action to each key of a page, and returns the replies. Skips maps, whose reply is `map`.
     async fn apply(&self, page: &[Listed], action: Action) -> Result<Vec<Reply>> {
         let steps =
             page.iter().map(|listed| (listed.key.clone(), vec![Step::Command(action, Vec::new())])).collect();
         let results = executor::run_each(&self.session.gateway, steps, &ReplyBudget::default()).await;
-        results.into_iter().flatten().collect()
+        let skip_map = |error| if error == Error::IS_A_MAP { Ok(Reply::text("map")) } else { Err(error) };
+        results.into_iter().flatten().map(|result| result.or_else(skip_map)).collect()
     }
 }
 

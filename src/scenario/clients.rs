@@ -10,7 +10,7 @@ use starling_check::history::{
 use starling_core::causality::{ContextToken, Record, Sibling, VersionVector};
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::changes::{ChangePage, KeyChange, PollChanges, WatchCursor};
-use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Problem, ReadAnswer, Written};
+use starling_core::wire::client::{Answer, Level, MapEdit, Mutation, Outcome, Problem, ReadAnswer, Written};
 use starling_core::wire::insert::Insertion;
 
 use super::command::Command;
@@ -31,7 +31,7 @@ const EXPIRY_CLIENT: u32 = 999;
 pub(super) struct Clients {
     /// Maps key names in the script to the actual keys.
     keys: BTreeMap<String, Bytes>,
-    /// The keys that a step increments or writes conditionally. Their writes are left out of the history.
+    /// The keys that the checkers [skip](Scenario::unchecked_keys). Their writes are left out of the history.
     unchecked: BTreeSet<Bytes>,
     clients: BTreeMap<String, Client>,
     /// Watch cursors, by client name.
@@ -231,6 +231,14 @@ impl Clients {
                     }
                 }
             }
+            ClientOperation::MapEdit { key: key_name, field, value, w, sloppy, context, ttl } => {
+                let mut edit = MapEdit::field(field.clone().into(), value.clone().map(Bytes::from));
+                if let Some(source) = context {
+                    edit = edit.with_context(self.held(None, source, key_name).map(|held| held.token));
+                }
+                let mutation = Mutation::from(edit).with_ttl(*ttl);
+                TargetOperation::Write { key, mutation, w: *w, sloppy: *sloppy }
+            }
             ClientOperation::Atomic { updates, .. } => {
                 TargetOperation::AtomicUpdates { key, updates: updates.clone() }
             }
@@ -326,6 +334,7 @@ impl Clients {
                     latest: latest_of(&read.values),
                     expiring: read.expires.is_some() || !read.others_expire.is_empty(),
                     deleted: read.deleted,
+                    is_map: !read.fields.is_empty(),
                     replies: names(target, &read.replies).into_iter().collect(),
                     ..StepResult::default()
                 }
@@ -366,6 +375,7 @@ impl Clients {
                         | ClientOperation::Delete { .. }
                         | ClientOperation::Increment { .. }
                         | ClientOperation::Atomic { .. }
+                        | ClientOperation::MapEdit { .. }
                 );
                 self.end(index, if is_write { Ending::NotApplied } else { Ending::Unavailable }, reply);
                 let problem = match other {

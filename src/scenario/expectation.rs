@@ -83,6 +83,8 @@ pub struct StepResult {
     pub siblings: Option<usize>,
     /// Whether a read reported the key as deleted.
     pub deleted: bool,
+    /// Whether the values are the entries of a map.
+    pub is_map: bool,
     /// The replicas that acknowledged the write.
     pub acks: BTreeSet<String>,
     /// The nodes that hold a hint for the write.

@@ -192,7 +192,7 @@ fn step(scenario: &mut Scenario, start: StepStart, words: &mut Words, line: &str
     let names = scenario.names();
     let zones = current_zones(scenario).map_err(|error| words.error(verb.column, &error))?;
     let action = match verb.text.as_str() {
-        known if requests::verbs().any(|verb| verb == known) => {
+        known if known == "map" || requests::verbs().any(|verb| verb == known) => {
             StepAction::Request(client_request(&verb, words, &names)?)
         }
         known if sim_faults::VERBS.contains(&known) => {
@@ -301,7 +301,7 @@ fn with_named_node(mut command: Command, scenario: &mut Scenario) -> Result<Comm
 fn verb_of(action: &StepAction) -> &'static str {
     match action {
         StepAction::Request(request) => match request.operation {
-            ClientOperation::Put { .. } => "put",
+            ClientOperation::Put { .. } | ClientOperation::MapEdit { .. } => "put",
             ClientOperation::Delete { .. } => "delete",
             ClientOperation::Increment { .. } | ClientOperation::Atomic { .. } => "increment",
             ClientOperation::Get { .. } => "get",

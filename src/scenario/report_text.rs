@@ -59,6 +59,8 @@ pub(super) fn detail(label: &str, text: &str) -> String {
 pub(super) fn request(operation: &ClientOperation) -> String {
     match operation {
         ClientOperation::Put { value, .. } => format!("put {value}"),
+        ClientOperation::MapEdit { field, value: Some(_), .. } => format!("map put {field}"),
+        ClientOperation::MapEdit { field, value: None, .. } => format!("map remove {field}"),
         ClientOperation::Delete { .. } => "delete".to_owned(),
         ClientOperation::Atomic { updates, .. } => match &updates.change {
             AtomicChange::Add(number) => format!("increment {number}"),
@@ -81,6 +83,7 @@ pub(super) fn answer(found: &StepResult, took: Duration) -> String {
         match values.len() {
             0 if found.deleted => "no value: it was deleted".to_owned(),
             0 => "no value".to_owned(),
+            _ if found.is_map => format!("{{{}}}", quoted(values.iter())),
             1 => quoted(values.iter()),
             count => format!("{count} values: {}", quoted(values.iter())),
         }

@@ -156,6 +156,17 @@ pub enum ClientOperation {
         /// The write's precondition.
         condition: Option<Condition>,
     },
+    /// Puts a field of a map, or removes it if `value` is `None`.
+    MapEdit {
+        key: String,
+        field: String,
+        value: Option<String>,
+        w: Level,
+        sloppy: bool,
+        /// An edit has a context only if the step names one.
+        context: Option<ContextSource>,
+        ttl: Option<Duration>,
+    },
     Atomic {
         key: String,
         updates: AtomicUpdates,
@@ -278,8 +289,8 @@ impl Scenario {
         })
     }
 
-    /// The names of the keys that a step increments, or writes conditionally or repeatedly. The checkers skip
-    /// these keys, because they track only plain puts and who has read them.
+    /// The names of the keys that a step increments, edits as a map, or writes conditionally or repeatedly. The
+    /// checkers skip these keys, because they track only plain puts and who has read them.
     #[must_use]
     pub fn unchecked_keys(&self) -> BTreeSet<&str> {
         let is_special = |step: &&Step| {
@@ -291,6 +302,7 @@ impl Scenario {
                     operation,
                     ClientOperation::Increment { .. }
                         | ClientOperation::Atomic { .. }
+                        | ClientOperation::MapEdit { .. }
                         | ClientOperation::Put { condition: Some(_), .. }
                         | ClientOperation::Delete { condition: Some(_), .. }
                 )
@@ -334,6 +346,7 @@ impl ClientOperation {
             | ClientOperation::Delete { key, .. }
             | ClientOperation::Increment { key, .. }
             | ClientOperation::Atomic { key, .. }
+            | ClientOperation::MapEdit { key, .. }
             | ClientOperation::Get { key, .. }
             | ClientOperation::Explain { key } => Some(key),
             ClientOperation::Members | ClientOperation::List { .. } | ClientOperation::Watch { .. } => None,

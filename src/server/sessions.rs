@@ -103,7 +103,9 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 (_, request) if !is_in_scope(&request, &scope) => Answer::Refused(scope.refusal()),
                 (_, request)
                     if let Some(feature) = request.feature()
-                        && let Err(problem) = driver.peers().feature_level().check(feature) =>
+                        && let Err(problem) = driver.peers().feature_level().check(feature)
+// An outdated peer that the ring already shuts out may still have an open link.
+&& feature.since() > driver.required_release() =>
                 {
                     Answer::Refused(problem)
                 }

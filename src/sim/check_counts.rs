@@ -34,6 +34,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
         Invariant::Inserts => "bulk insert entries",
         Invariant::SharedKeys => "operations on shared keys",
         Invariant::Leases => "lease terms",
+        Invariant::Maps => "reads of maps",
         _ => "runs",
     }
 }
@@ -86,6 +87,7 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     let operations = history.shared_keys.iter().map(|key| key.operations.len() as u64);
     counts.insert(Invariant::SharedKeys, operations.sum());
     counts.insert(Invariant::Leases, history.leases.len() as u64);
+    counts.insert(Invariant::Maps, history.maps.iter().map(|map| map.reads.len() as u64).sum());
     counts.insert(Invariant::DeletionsForgotten, u64::from(seen.has_awaited_gc_rounds));
     for invariant in [Invariant::ExactSiblings, Invariant::Convergence] {
         counts.insert(invariant, history.final_reads.len() as u64);

@@ -104,7 +104,7 @@ enum DiskOperation {
     Gc,
     Compact,
     DropCorrupt,
-    Put { write: ExecutedWrite, base: Option<RecordSummary>, operation: OperationId },
+    Put { write: Box<ExecutedWrite>, base: Option<RecordSummary>, operation: OperationId },
 }
 
 impl ObservedHost {
@@ -244,7 +244,7 @@ impl Observer {
                 let number = self.number(key);
                 self.writes.insert(put.dot, number);
                 let base = put.base.as_ref().map(RecordSummary::of);
-                (key, DiskOperation::Put { write: ExecutedWrite::from(put), base, operation: put.operation })
+                (key, DiskOperation::Put { write: Box::new(put.into()), base, operation: put.operation })
             }
             DiskRequest::Update { key, change: Change::Compact(_), .. } => (key, DiskOperation::Compact),
             // On a replica, a removal is tombstone GC. On any other node, it removes a hint.
@@ -457,7 +457,7 @@ impl Observer {
                     | DiskOperation::DropCorrupt => return,
                     DiskOperation::Merge(merged) => (None, vec![merged]),
                     DiskOperation::Put { write, base, .. } => {
-                        ((!is_adopted).then_some(write), base.into_iter().collect())
+                        ((!is_adopted).then_some(*write), base.into_iter().collect())
                     }
                 };
                 ObservedRecord { record, is_change: true, write, sources }

@@ -331,6 +331,7 @@ pub(super) fn show_request(request: &Request) -> String {
                 Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } =>
                     "delete",
                 Mutation::Increment { .. } => "increment",
+                Mutation::Map(_) => "map edit",
                 Mutation::Replace(ref replace) =>
                     if replace.is_fetch() {
                         "fetch"
@@ -346,6 +347,12 @@ pub(super) fn show_request(request: &Request) -> String {
                 Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } =>
                     String::new(),
                 Mutation::Increment { by } => format!(" {by}"),
+                Mutation::Map(edit) => edit
+                    .name()
+                    .into_iter()
+                    .chain(&edit.value)
+                    .map(|text| format!(" {}", show_key(text)))
+                    .collect(),
                 Mutation::Replace(replace) =>
                     replace.value.iter().map(|value| format!(" {}", show_key(value))).collect(),
             },

@@ -13,6 +13,7 @@ mod increments;
 mod inserts;
 mod leases;
 mod listings;
+mod maps;
 mod ordinary;
 mod profile;
 mod shared_keys;
@@ -130,6 +131,9 @@ impl Workload {
             self.start_anywhere(hosts, move |sim| {
                 shared_keys::run(sim, seed, uses_expiry, is_aimed, number == 0)
             });
+        }
+        for number in (0..maps::CLIENTS).filter(|_| profile.map_editors) {
+            self.start_anywhere(hosts, move |sim| maps::run(sim, uses_expiry, number == 0));
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! [`words`] splits a line into words, and [`request`] parses them.
 
+pub mod map;
 pub mod request;
 pub mod value_file;
 pub mod verbs;

@@ -13,8 +13,9 @@ pub enum Dialect {
 }
 
 pub struct Verb {
+    /// One word, or `map` and another.
     pub name: &'static str,
-    /// The number of required arguments: the key and the value.
+    /// The number of required arguments: the key, and the value or field.
     pub arguments: usize,
     /// The options in both dialects.
     shared: &'static [&'static str],
@@ -78,6 +79,32 @@ pub const VERBS: &[Verb] = &[
         usage: "expire KEY 10m|never [via=NAME] [deadline=2s]",
     },
     Verb {
+        name: "map put",
+        arguments: 2,
+        shared: &["w", "sloppy", "strict", "ttl"],
+        prompt_only: &["context"],
+        scenario_only: &["with", "times", "once"],
+        usage: "map put KEY FIELD [VALUE] [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] [ttl=10m] \
+                [via=NAME] [deadline=2s]",
+    },
+    Verb {
+        name: "map remove",
+        arguments: 2,
+        shared: &["w", "sloppy", "strict"],
+        prompt_only: &["context"],
+        scenario_only: &["with", "times", "once"],
+        usage: "map remove KEY FIELD [context=C] [w=one|majority|all|NUMBER] [sloppy|strict] [via=NAME] \
+                [deadline=2s]",
+    },
+    Verb {
+        name: "map get",
+        arguments: 1,
+        shared: &["r", "atomic"],
+        prompt_only: &[],
+        scenario_only: &[],
+        usage: "map get KEY [r=one|majority|all|NUMBER] [atomic] [via=NAME] [deadline=2s]",
+    },
+    Verb {
         name: "explain",
         arguments: 1,
         shared: &[],
@@ -102,6 +129,20 @@ impl Verb {
         VERBS.iter().find(|verb| verb.name.eq_ignore_ascii_case(word))
     }
 
+    /// Splits a line's words into the verb and the rest.
+    pub fn split<S: AsRef<str>>(words: &[S]) -> Option<(&'static Verb, &[S])> {
+        VERBS.iter().find_map(|verb| {
+            let (name, rest) = words.split_at_checked(verb.name.split(' ').count())?;
+            let mut pairs = verb.name.split(' ').zip(name);
+            pairs.all(|(part, word)| part.eq_ignore_ascii_case(word.as_ref())).then_some((verb, rest))
+        })
+    }
+
+    /// Whether this is the first word of a verb.
+    pub fn starts_with(word: &str) -> bool {
+        word.eq_ignore_ascii_case("map") || Verb::named(word).is_some()
+    }
+
     /// The names of the verb's options.
     pub fn options(&self, dialect: Dialect) -> Vec<&'static str> {
         match dialect {
@@ -113,7 +154,7 @@ impl Verb {
 
     /// Whether a value follows the key.
     pub(crate) fn takes_value(&self) -> bool {
-        self.arguments == 2
+        matches!(self.name, "set" | "put")
     }
 }
 

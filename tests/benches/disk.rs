@@ -83,6 +83,7 @@ fn put(key: Bytes, sequence: u64, value: &Bytes) -> DiskRequest {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     };
     DiskRequest::Update { slot: Slot::of_key(&key), key, change: Change::Put(put) }

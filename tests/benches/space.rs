@@ -130,6 +130,7 @@ impl Churn {
             expires: None,
             adds: None,
             at_most_once: false,
+            map: None,
             marks: Vec::new(),
         };
         let (ticket, slot) = (Ticket(self.version), Slot::of_key(&key));

@@ -67,16 +67,16 @@ async fn count_visits(client: &Client) -> Done {
 }
 
 async fn fill_a_cart(client: &Client) -> Done {
-    // Each item is a key whose counter holds the quantity. Other clients may update the cart concurrently.
-    client.increment("cart:7/apples", 2).await?;
-    client.increment("cart:7/pears", 1).await?;
-    client.delete("cart:7/pears").await?;
+    let cart = client.map("cart:7");
+    cart.put("eggs", "12").w(Level::One).await?;
+    cart.put("milk", "1").await?;
 
-    let items = client.list("cart:7/").await?.keys;
-    let amounts = client.batch(items.iter().map(|item| client.get(item))).await;
-    for (item, amount) in items.iter().zip(amounts) {
-        println!("{item:?}: {:?}", amount?.latest());
+    let shown = cart.get().await?;
+    for (item, amounts) in shown.fields() {
+        println!("{item:?}: {:?}", amounts[0].value);
     }
+    // Remove the milk that the user was shown, but not any that has been added since.
+    client.map_with(shown.context()).remove("milk").await?;
     Ok(())
 }
 
@@ -172,8 +172,7 @@ fn the_examples_of_the_manual_work() {
         assert_eq!(client.get("visits").await.unwrap().values(), ["0"]);
 
         fill_a_cart(&client).await.unwrap();
-        assert_eq!(client.list("cart:7/").await.unwrap().keys, ["cart:7/apples"]);
-        assert_eq!(client.get("cart:7/apples").await.unwrap().values(), ["2"]);
+        assert_eq!(client.get("cart:7").await.unwrap().values(), ["eggs=12"]);
 
         client.put_blind("settings", "light").await.unwrap();
         write_on_conditions(&client).await.unwrap();

@@ -358,6 +358,7 @@ pub(crate) fn found(siblings: &[Sibling]) -> Answer {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     })
 }
 

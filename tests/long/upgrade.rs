@@ -69,6 +69,10 @@ impl Cluster {
         self.place.run(&["members", "set", "--replicas", count, "--connect", &self.addresses[0]])
     }
 
+    fn put_field(&self) -> Ran {
+        self.place.run(&["map", "put", "cart", "eggs", "12", "--connect", &self.addresses[0]])
+    }
+
     /// Checks that this binary works as a client.
     fn serves_client(&self, program: &Path) {
         let mut get = self.place.command_of(program, &["get", "0-0", "--connect", &self.addresses[0]]);
@@ -129,13 +133,22 @@ fn nodes_of_two_versions_serve_together() {
         println!("{name} restarted with {}:\n{}", program.display(), members.out);
         cluster.serves_client(&old);
         if round == 1 {
-            let refused = cluster.set_replicas("2");
-            println!("changing the number of replicas next to an old node: {}", refused.err);
+            let refused = cluster.put_field();
+            println!("a map edit next to an old node: {}", refused.err);
             assert_eq!(refused.code, Some(1));
         }
     }
+    cluster.put_field().ok();
     cluster.set_replicas("2").ok();
     cluster.serves_client(&old);
+    for verb in ["get", "explain"] {
+        let ran = cluster
+            .place
+            .command_of(&old, &[verb, "cart", "--connect", &cluster.addresses[0]])
+            .output()
+            .unwrap();
+        assert!(String::from_utf8_lossy(&ran.stdout).contains("eggs=12"), "{ran:?}");
+    }
     wait_for_writes(restarts.len());
     is_over.store(true, Ordering::Relaxed);
     let written: Vec<usize> = writers.into_iter().map(block_on).collect();

@@ -238,7 +238,11 @@ fn the_architecture_lists_all_modules() {
 fn rust_examples_in_docs_are_excerpts_of_tested_files() {
     let source = read("tests/examples/read_modify_write.rs") + &read("tests/client/manual.rs");
     let source: Vec<&str> = source.lines().map(str::trim).collect();
-    for page in ["docs/applications/client.md", "docs/applications/client-coordination.md"] {
+    for page in [
+        "docs/applications/client.md",
+        "docs/applications/client-coordination.md",
+        "docs/applications/maps.md",
+    ] {
         let text = read(page);
         let programs: Vec<&str> =
             text.split("```rust\n").skip(1).map(|rest| rest.split("\n```").next().unwrap()).collect();

@@ -52,12 +52,7 @@ impl<'a> Comparison<'a> {
             && bytes < BYTES_MAX
             && let Some(pair) = self.next()?
         {
-            bytes += pair
-                .saved
-                .iter()
-                .flat_map(|saved| &saved.values)
-                .map(|(value, _)| value.len())
-                .sum::<usize>();
+            bytes += pair.saved.iter().flat_map(|saved| &saved.values).map(|item| item.size()).sum::<usize>();
             pairs.push(pair);
         }
         Ok(Some(pairs).filter(|pairs| !pairs.is_empty()))

@@ -1,8 +1,9 @@
 //! The backup file format: gzip-compressed JSON Lines.
 //!
 //! ```text
-//! {"starling_backup":1,"id":…,"base":…,"cluster":…,"prefix":…,"started_ms":…}
+//! {"starling_backup":2,"id":…,"base":…,"cluster":…,"prefix":…,"started_ms":…}
 //! {"key":…,"values":[…],"expires_at_ms":[…]}    in key order; no values means deleted since the base
+//! {"key":…,"values":[…],"fields":[…]}           a map: the field of each value (since format 2)
 //! {"end":{"keys":…,"records":…,"checksum":…}}   xxh3-128 of all preceding lines
 //! ```
 
@@ -19,14 +20,16 @@ use flate2::write::GzEncoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_client::Reading;
+use starling_core::causality::Item;
+use starling_core::time::WallTime;
 use starling_text::{Text, to_line};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::Error;
 use crate::files;
 
-/// The format version that this release reads and writes.
-pub(super) const FORMAT: u32 = 1;
+/// The format version that this release writes. It also reads earlier ones.
+pub(super) const FORMAT: u32 = 2;
 
 /// The maximum length of a line. It is enough for the largest record, even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 256 << 20;
@@ -60,17 +63,13 @@ pub struct Summary {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) key: Bytes,
-    /// The values, oldest first, each with its expiry time in milliseconds since 1970.
-    pub(super) values: Vec<(Bytes, Option<u64>)>,
+    /// The values, oldest first.
+    pub(super) values: Vec<Item>,
 }
 
 impl From<&Reading> for Record {
     fn from(reading: &Reading) -> Record {
-        let expiries = reading.expiries().map(|at| at.map(|at| at.0));
-        Record {
-            key: reading.key().clone(),
-            values: reading.values().iter().cloned().zip(expiries).collect(),
-        }
+        Record { key: reading.key().clone(), values: reading.items() }
     }
 }
 
@@ -78,12 +77,14 @@ impl From<&Reading> for Record {
 struct RecordLine {
     key: Text,
     values: Vec<Text>,
-    #[serde(default, skip_serializing_if = "none_expires")]
+    #[serde(default, skip_serializing_if = "all_none")]
     expires_at_ms: Vec<Option<u64>>,
+    #[serde(default, skip_serializing_if = "all_none")]
+    fields: Vec<Option<Text>>,
 }
 
-fn none_expires(expiries: &[Option<u64>]) -> bool {
-    expiries.iter().all(Option::is_none)
+fn all_none<T>(list: &[Option<T>]) -> bool {
+    list.iter().all(Option::is_none)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -111,9 +112,13 @@ impl Writer {
 
     pub(super) fn push(&mut self, record: &Record) -> io::Result<()> {
         self.records += 1;
-        let (values, expires_at_ms) =
-            record.values.iter().map(|(value, at)| (Text::of(value, false), *at)).unzip();
-        self.line(&RecordLine { key: Text::of(&record.key, false), values, expires_at_ms })
+        let (items, text) = (|| record.values.iter(), |bytes: &Bytes| Text::of(bytes, false));
+        self.line(&RecordLine {
+            key: text(&record.key),
+            values: items().map(|item| text(&item.value)).collect(),
+            expires_at_ms: items().map(|item| item.expires.map(|at| at.0)).collect(),
+            fields: items().map(|item| item.field.as_ref().map(text)).collect(),
+        })
     }
 
     pub(super) fn finish(mut self, keys: u64) -> io::Result<Summary> {
@@ -161,11 +166,14 @@ impl Reader {
     pub(super) fn next(&mut self) -> Result<Option<Record>, Error> {
         self.read_line()?;
         if !self.line.starts_with(b"{\"end\"") {
-            let RecordLine { key, values, expires_at_ms } = self.parse()?;
+            let RecordLine { key, values, expires_at_ms, fields } = self.parse()?;
             let bytes = |text: Text| text.into_bytes().map_err(|_| self.corrupt("invalid line"));
-            let values: Vec<Bytes> = values.into_iter().map(bytes).collect::<Result<_, _>>()?;
-            let values =
-                values.into_iter().zip(expires_at_ms.into_iter().chain(std::iter::repeat(None))).collect();
+            let (mut expiries, mut fields) = (expires_at_ms.into_iter(), fields.into_iter());
+            let item = |value| {
+                let field = fields.next().flatten().map(bytes).transpose()?;
+                Ok(Item { field, value: bytes(value)?, expires: expiries.next().flatten().map(WallTime) })
+            };
+            let values = values.into_iter().map(item).collect::<Result<_, Error>>()?;
             return Ok(Some(Record { key: bytes(key)?, values }));
         }
         let EndLine { end } = self.parse()?;
@@ -230,7 +238,11 @@ mod tests {
             prefix: String::new(),
             started_ms: 1,
         };
-        let values = vec![("".into(), None), ("\n{\"end\"".into(), Some(7)), (vec![0xff].into(), None)];
+        let values = vec![
+            Item { field: None, value: "".into(), expires: None },
+            Item { field: None, value: "\n{\"end\"".into(), expires: Some(WallTime(7)) },
+            Item { field: Some(vec![0xfd].into()), value: vec![0xff].into(), expires: None },
+        ];
         let record = Record { key: vec![0xfe].into(), values };
         let mut writer = Writer::create(&path, &header).unwrap();
         writer.push(&record).unwrap();

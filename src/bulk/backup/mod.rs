@@ -125,7 +125,7 @@ impl BackupOptions {
                     format!("no backup was made: cannot read key {}: {error}", text::shown(&pair.key, false))
                 };
                 let mut record = Record::from(&reading.map_err(unread).map_err(Error::Failed)?);
-                record.values.retain(|(value, _)| !is_marked(value));
+                record.values.retain(|item| item.field.is_some() || !is_marked(&item.value));
                 let present = Some(&record).filter(|record| !record.values.is_empty());
                 keys += u64::from(present.is_some());
                 if present != pair.saved.as_ref() {

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use futures_lite::future::block_on;
-use starling_client::{Client, Code, Problem, Put, Reading};
+use starling_client::{Client, Code, Problem, Put, Reading, WallTime};
+use starling_core::causality::Item;
 use starling_text as text;
 
 use super::comparison::{Comparison, Pair};
@@ -159,7 +160,10 @@ impl RestoreOptions {
         let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
         // A backup may contain leases: 0.2.0 saved all of them, and later releases still save the leases of
         // 0.2.0 clients, which have no lease marker.
-        if saved_values.iter().any(|(value, expiry)| is_saved_lease(value, expiry.is_some())) {
+        if saved_values
+            .iter()
+            .any(|item| item.field.is_none() && is_saved_lease(&item.value, item.expires.is_some()))
+        {
             return Ok(Verdict::Lease);
         }
         let has_saved_value = !saved_values.is_empty();
@@ -201,15 +205,17 @@ impl RestoreOptions {
         if BTreeSet::from_iter(&present.values) == BTreeSet::from_iter(&saved.values) {
             return (Verdict::Equal, Vec::new());
         }
-        let puts = saved.values.iter().map(|(value, expiry)| {
-            expiry
-                .map(moment)
-                .into_iter()
-                .fold(client.put_with(reading.context(), value.clone()), Put::expires_at)
-        });
+        let put = |item: &Item| {
+            let put = client.put_with(reading.context(), item.value.clone());
+            item.expires.map(moment).into_iter().fold(put, Put::expires_at)
+        };
+        let puts = match reading.is_map() || text::map::is_map(&saved.values) {
+            true => client.replace_with_items(reading.context(), &saved.values),
+            false => saved.values.iter().map(put).collect(),
+        };
         match (reading.is_absent(), self.overwrite) {
-            (true, _) => (Verdict::Added, puts.collect()),
-            (false, true) => (Verdict::Overwritten, puts.collect()),
+            (true, _) => (Verdict::Added, puts),
+            (false, true) => (Verdict::Overwritten, puts),
             (false, false) => (Verdict::Differing, Vec::new()),
         }
     }
@@ -224,11 +230,11 @@ fn is_about_key(problem: &Problem) -> bool {
     )
 }
 
-fn moment(millis: u64) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_millis(millis)
+fn moment(at: WallTime) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(at.0)
 }
 
 fn without_expired(mut record: Record) -> Record {
-    record.values.retain(|(_, expiry)| expiry.is_none_or(|at| moment(at) > SystemTime::now()));
+    record.values.retain(|item| item.expires.is_none_or(|at| moment(at) > SystemTime::now()));
     record
 }

@@ -77,7 +77,10 @@ impl BulkWorker {
             let (mut batch, mut bytes) = (Vec::with_capacity(records_max), 0);
             let others = std::iter::from_fn(|| ready.try_recv().ok());
             for job in std::iter::once(first).chain(others).take(records_max) {
-                if job.bytes() > RECORD_BYTES_MAX || job.pair.expires.is_some() || is_marked(&job.pair.value)
+                if job.bytes() > RECORD_BYTES_MAX
+                    || job.pair.expires.is_some()
+                    || !job.pair.fields.is_empty()
+                    || is_marked(&job.pair.value)
                 {
                     self.pass_on(job);
                     continue;

@@ -1,13 +1,15 @@
 //! Workers that load one record at a time, by reading the key and then writing it.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use async_std::channel::{Receiver, Sender};
-use starling_client::{Client, ReadError, WriteError};
-use starling_core::causality::OperationId;
+use starling_client::{Client, ReadError, Reading, WriteError};
+use starling_core::causality::{Item, OperationId};
 use starling_core::ring::slot::key_hash;
+use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Level};
 
 use super::parse::KeyValue;
@@ -49,7 +51,8 @@ impl Job {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        (self.pair.key.len() + self.pair.value.len()) as u64
+        (self.pair.key.len() + self.pair.value.len() + self.pair.fields.iter().map(Item::size).sum::<usize>())
+            as u64
     }
 
     pub(super) fn key_hash(&self) -> u64 {
@@ -235,6 +238,35 @@ impl Worker {
         }
     }
 
+    /// Makes one attempt to write a map, or to replace one.
+    async fn load_map(
+        &self,
+        record: &KeyValue,
+        doubt: &mut Option<Doubt>,
+        reading: &Reading,
+    ) -> Result<Loaded, (Code, String)> {
+        let mut items = record.fields.clone();
+        if items.is_empty() {
+            let expires = record.expires.and_then(starling_text::unix_millis).map(WallTime);
+            items.push(Item { field: None, value: record.value.clone(), expires });
+        }
+        items.retain(|item| item.expires.is_none_or(|at| at > self.client.node_time()));
+        if items.is_empty() {
+            return Ok(Loaded::Expired);
+        }
+        if doubt.is_none() && BTreeSet::from_iter(&items) == BTreeSet::from_iter(&reading.items()) {
+            return Ok(Loaded::Unchanged);
+        }
+        if reading.may_be_held_lease() {
+            return Err((Code::BadRequest, HELD.to_owned()));
+        }
+        *doubt = Some(Doubt::Put);
+        for write in self.client.replace_with_items(reading.context(), &items) {
+            write.w(self.w).await.map_err(|error| (error.problem().code, error.problem().message.clone()))?;
+        }
+        Ok(Loaded::Written)
+    }
+
     /// Makes one attempt. Returns `None` if the key must be read again.
     async fn try_load(&self, Job { pair, doubt, .. }: &mut Job) -> Result<Option<Loaded>, (Code, String)> {
         if pair.expires.is_some_and(|moment| moment <= SystemTime::now()) {
@@ -247,6 +279,9 @@ impl Worker {
             let (ReadError::Unavailable(problem) | ReadError::Refused(problem)) = error;
             (problem.code, problem.message)
         })?;
+        if reading.is_map() || !pair.fields.is_empty() {
+            return self.load_map(pair, doubt, &reading).await.map(Some);
+        }
         // If the value has a tombstone as a sibling, write it again: a client that merges the siblings might
         // choose the delete.
         let is_there = [pair.value.clone()] == reading.values()

@@ -6,6 +6,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use starling_core::causality::{Item, LOADED_ENTRIES_MAX};
+use starling_core::config::Limits;
+use starling_core::time::WallTime;
+use starling_text::map::FieldJson;
 use starling_text::{Text, parse_bytes};
 
 use super::rows::Cells;
@@ -25,13 +29,19 @@ pub(super) struct KeyValue {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     pub(super) expires: Option<SystemTime>,
+    /// The record's values if it is a map. `value` is then empty.
+    pub(super) fields: Vec<Item>,
 }
 
 impl KeyValue {
     /// Removes the padding around the key and the value.
     pub(super) fn trimmed(self) -> Result<KeyValue, ParseError> {
         let trim = |text: &Bytes| text.slice_ref(without_padding(text));
-        Ok(KeyValue { expires: self.expires, ..checked(trim(&self.key), trim(&self.value))? })
+        Ok(KeyValue {
+            expires: self.expires,
+            fields: self.fields,
+            ..checked(trim(&self.key), trim(&self.value))?
+        })
     }
 }
 
@@ -133,7 +143,7 @@ fn checked(key: Bytes, value: Bytes) -> Result<KeyValue, ParseError> {
     if key.is_empty() {
         Err(ParseError::new("the key is empty"))
     } else {
-        Ok(KeyValue { key, value, expires: None })
+        Ok(KeyValue { key, value, expires: None, fields: Vec::new() })
     }
 }
 
@@ -163,7 +173,29 @@ const FIELDS: &str = "each record must be an object like {\"key\":\"K\",\"value\
 /// Advice for values that are nested JSON.
 const STRINGS: &str = "to store JSON values as text, use jq -c '.value |= tojson' FILE";
 
-/// Parses `{"key":K,"value":V}`, and calls `ignore` with the name of each field that it does not use.
+/// Parses the fields of a map, which start at offset `start` of their record. `expires` is their default.
+fn map_fields(raw: &str, start: usize, expires: Option<SystemTime>) -> Result<Vec<Item>, ParseError> {
+    const ADVICE: &str = r#"write a map as {"key":"K","fields":[{"name":"N","value":"V"}]}, with strings"#;
+    let fields: Vec<FieldJson> =
+        serde_json::from_str(raw).map_err(|error| ParseError::of_json(&error, raw, start).advise(ADVICE))?;
+    let expires = expires.and_then(starling_text::unix_millis).map(WallTime);
+    let item =
+        |field: FieldJson| field.into_item().map(|item| Item { expires: item.expires.or(expires), ..item });
+    let invalid = |why| ParseError::new(why).at(start);
+    let items: Vec<Item> = fields.into_iter().map(item).collect::<Result<_, _>>().map_err(invalid)?;
+    // A large map takes several writes, so the nodes would refuse it only after the first had been applied.
+    let (bytes, bytes_max) =
+        (items.iter().map(Item::size).sum::<usize>(), Limits::default().record_bytes_max);
+    if !(1..=LOADED_ENTRIES_MAX).contains(&items.len()) || bytes as u64 > bytes_max {
+        return Err(invalid(format!(
+            "a map must have 1 to {LOADED_ENTRIES_MAX} values, and at most {bytes_max} bytes"
+        )));
+    }
+    Ok(items)
+}
+
+/// Parses `{"key":K,"value":V}` or `{"key":K,"fields":[...]}`, and calls `ignore` with the name of each field
+/// that it does not use.
 pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyValue, ParseError> {
     let text = std::str::from_utf8(text)
         .map_err(|error| ParseError::new("invalid UTF-8").at(error.valid_up_to()))?;
@@ -181,7 +213,7 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
         let end = text.trim_end().len().saturating_sub(1);
         ParseError::new(format!("missing field `{field}`")).at(end).advise(FIELDS)
     };
-    let (key, value) = (key.ok_or_else(|| missing("key"))?, value.ok_or_else(|| missing("value"))?);
+    let key = key.ok_or_else(|| missing("key"))?;
     let bytes = |field: &str, raw: &RawValue| {
         let raw = raw.get();
         let start = raw.as_ptr() as usize - text.as_ptr() as usize;
@@ -208,7 +240,14 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
         expiry_time(raw.get().trim_matches('"')).map_err(|error| error.at(start))
     };
     let expires = expires_at_ms.filter(|raw| raw.get() != "null").map(expires).transpose()?;
-    let record = KeyValue { expires, ..checked(bytes("key", key)?, bytes("value", value)?)? };
+    let record = match value {
+        Some(value) => KeyValue { expires, ..checked(bytes("key", key)?, bytes("value", value)?)? },
+        None => {
+            let raw = others.remove("fields").ok_or_else(|| missing("value"))?.get();
+            let fields = map_fields(raw, raw.as_ptr() as usize - text.as_ptr() as usize, expires)?;
+            KeyValue { fields, ..checked(bytes("key", key)?, Bytes::new())? }
+        }
+    };
     others.keys().for_each(|name| ignore(name));
     Ok(record)
 }
@@ -218,7 +257,7 @@ mod tests {
     use super::*;
 
     fn two(key: &'static str, value: &'static str) -> Result<KeyValue, ParseError> {
-        Ok(KeyValue { key: key.into(), value: value.into(), expires: None })
+        Ok(KeyValue { key: key.into(), value: value.into(), expires: None, fields: Vec::new() })
     }
 
     #[test]

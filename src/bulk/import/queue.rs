@@ -86,7 +86,12 @@ mod tests {
 
     fn job(line: u64, key: &'static str, bytes: usize) -> Job {
         Job {
-            pair: KeyValue { key: key.into(), value: vec![0; bytes].into(), expires: None },
+            pair: KeyValue {
+                key: key.into(),
+                value: vec![0; bytes].into(),
+                expires: None,
+                fields: Vec::new(),
+            },
             line,
             position: line,
             doubt: None,

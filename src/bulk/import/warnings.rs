@@ -35,7 +35,7 @@ pub(super) struct Warnings {
 impl Warnings {
     /// Checks a record that will be stored. With `is_base64`, the bytes are assumed to be intentional.
     pub(super) fn check(&mut self, line: u64, record: &KeyValue, layout: &Layout, is_base64: bool) {
-        let KeyValue { key, value, expires } = record;
+        let KeyValue { key, value, expires, .. } = record;
         let mut warn = |kind, applies: bool, text: &str| {
             if applies && self.given.insert(kind) {
                 self.pending.push(format!("line {line}: {text}"));

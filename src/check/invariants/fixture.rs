@@ -182,6 +182,7 @@ pub fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u64]) -> 
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     }
 }

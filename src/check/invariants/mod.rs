@@ -38,6 +38,7 @@
 //! | 31 | [`inserts`] | | committed entries of bulk inserts |
 //! | 32 | [`shared_keys`] | | reads, conditional writes, inserts and listings of keys that combine features |
 //! | 33 | [`leases`] | | the terms of leases |
+//! | 34 | [`maps`] | | every read of a map |
 //!
 //! Each checker's tests include histories that violate its invariant: a checker that cannot fail is
 //! worthless.
@@ -61,6 +62,7 @@ pub mod inserts;
 pub mod leases;
 pub mod listed_keys;
 pub mod liveness;
+pub mod maps;
 pub mod no_lost_write;
 pub mod no_resurrection;
 pub mod one_dot_one_value;
@@ -142,6 +144,8 @@ pub enum Invariant {
     SharedKeys,
     /// 33: a lease has one holder at a time, and its fencing tokens increase.
     Leases,
+    /// 34: a map has exactly the entries that were added and not removed.
+    Maps,
 }
 
 impl Invariant {
@@ -182,6 +186,7 @@ impl Invariant {
             Invariant::Inserts => 31,
             Invariant::SharedKeys => 32,
             Invariant::Leases => 33,
+            Invariant::Maps => 34,
         }
     }
 
@@ -223,6 +228,7 @@ impl Invariant {
             Invariant::Inserts => "a bulk insert writes only new keys",
             Invariant::SharedKeys => "features that share a key keep their guarantees",
             Invariant::Leases => "a lease has one holder, and its tokens increase",
+            Invariant::Maps => "a map has the fields that were added and not removed",
         }
     }
 
@@ -264,6 +270,7 @@ impl Invariant {
             Invariant::Inserts => "an insert writes new keys only",
             Invariant::SharedKeys => "features that share a key keep their guarantees",
             Invariant::Leases => "a lease has one holder, and its tokens increase",
+            Invariant::Maps => "a map has the fields that were added and not removed",
         }
     }
 }
@@ -312,7 +319,7 @@ pub type Checker = fn(&History) -> Vec<Violation>;
 
 /// The invariants that clients can observe, with their checkers. A checker normally reports only the first
 /// violation on each key.
-pub const CHECKERS: [(Invariant, Checker); 20] = [
+pub const CHECKERS: [(Invariant, Checker); 21] = [
     (Invariant::NoLostWrite, no_lost_write::check),
     (Invariant::OneDotOneValue, one_dot_one_value::check),
     (Invariant::NoResurrection, no_resurrection::check),
@@ -333,6 +340,7 @@ pub const CHECKERS: [(Invariant, Checker); 20] = [
     (Invariant::Inserts, inserts::check),
     (Invariant::SharedKeys, shared_keys::check),
     (Invariant::Leases, leases::check),
+    (Invariant::Maps, maps::check),
 ];
 
 /// Runs all checkers on a history.

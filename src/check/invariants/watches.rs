@@ -98,10 +98,11 @@ fn order_problem<'a>(
     if history.registers.iter().any(|register| register.key == report.key) {
         return register_problem(history, earlier, report);
     }
-    // Compare contexts only for plain keys and counters. Other keys may become registers, and a key's context
-    // can shrink when that happens.
+    // Compare contexts only for plain keys, counters and maps. Other keys may become registers, and a key's
+    // context can shrink when that happens.
     let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
-        || history.counters.iter().any(|counter| counter.key == report.key);
+        || history.counters.iter().any(|counter| counter.key == report.key)
+        || history.maps.iter().any(|map| map.key == report.key && !map.may_be_register());
     // Tombstone GC can shrink a context without changing the values, and those values may then expire. So a
     // report with an older context is wrong only if the values changed and none of the previous values had a
     // TTL.

@@ -16,7 +16,8 @@ use crate::requests::session::Session;
 #[command(after_help = "\
 Writes one JSON object per line, with the fields \"key\" and \"value\", in key order. `starling import` \
 reads this format. Binary data is written as {\"base64\":\"...\"}, and values that expire have \
-\"expires_at_ms\", in milliseconds since 1970. Leases are skipped.
+\"expires_at_ms\", in milliseconds since 1970. A map has \"fields\" instead of \"value\". Leases are \
+skipped.
 
 If a key has concurrent values (siblings), only the newest is written, and the summary counts such keys. \
 --siblings writes \"values\" and \"context\" instead of \"value\"; `import` cannot read that format.

@@ -15,6 +15,7 @@ pub(crate) mod increment;
 pub(crate) mod lab;
 pub(crate) mod lease;
 pub(crate) mod list;
+pub(crate) mod map;
 pub(crate) mod members;
 pub(crate) mod node;
 pub(crate) mod put;

@@ -34,6 +34,9 @@ Operations are words, quoted as in a Unix shell:
   increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
   increment KEY [NUMBER] atomic [ttl=10m]
   expire KEY 10m|never
+  map put KEY FIELD [VALUE] [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
+  map remove KEY FIELD [context=C] [w=LEVEL] [sloppy|strict]
+  map get KEY [r=LEVEL] [atomic]
   explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
 
@@ -58,7 +61,7 @@ pub(crate) struct ShellArgs {
 }
 
 const WORDS: &[&str] =
-    &["set", "put", "get", "delete", "increment", "expire", "explain", "list", "help", "exit"];
+    &["set", "put", "get", "delete", "increment", "expire", "map", "explain", "list", "help", "exit"];
 
 const PROMPT: PromptText =
     PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
@@ -74,6 +77,9 @@ Operations:
   increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
   increment KEY [NUMBER] atomic [ttl=10m]
   expire KEY 10m|never
+  map put KEY FIELD [VALUE] [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
+  map remove KEY FIELD [context=C] [w=LEVEL] [sloppy|strict]
+  map get KEY [r=LEVEL] [atomic]
   explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
 

@@ -113,6 +113,6 @@ fn read_cursor(file: &Path) -> Result<Option<Cursor>, Failure> {
 
 fn line(reading: &Reading, base64: bool) -> String {
     let key = text::shown(reading.key(), base64);
-    let values: Vec<String> = reading.values().iter().map(|value| text::shown(value, base64)).collect();
-    if values.is_empty() { format!("{key} deleted") } else { format!("{key}: {}", values.join(" | ")) }
+    let values = text::map::values_text(&reading.items(), base64);
+    if values.is_empty() { format!("{key} deleted") } else { format!("{key}: {values}") }
 }

@@ -36,12 +36,18 @@ impl Completion {
         let begin = |separators: &[char]| before.rfind(separators).map_or(0, |at| at + 1);
         let all = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
         let start = begin(&[' ']);
-        let mut earlier = before[..start].split_whitespace();
-        let Some(command) = earlier.next() else { return (start, all(self.commands)) };
-        let Some(verb) = Verb::named(command) else {
+        let earlier = Vec::from_iter(before[..start].split_whitespace());
+        match earlier[..] {
+            [] => return (start, all(self.commands)),
+            [command] if command.eq_ignore_ascii_case("map") => {
+                return (start, all(&["put", "remove", "get"]));
+            }
+            _ => {}
+        }
+        let Some((verb, arguments)) = Verb::split(&earlier) else {
             return (begin(&[' ', ',', '|', '>']), self.nodes.clone());
         };
-        if earlier.count() < verb.arguments {
+        if arguments.len() < verb.arguments {
             // The word is a key or a value, which cannot be completed.
             return (start, Vec::new());
         }

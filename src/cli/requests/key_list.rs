@@ -8,6 +8,7 @@ use starling_bulk::batches::{BYTES_MAX, Batches, sized, value_bytes};
 use starling_client::{Client, ReadError};
 use starling_core::wire::client::{Problem, ReadAnswer};
 use starling_http::json::ErrorJson;
+use starling_text::map::{FieldJson, values_text};
 use starling_text::request::Operation;
 use starling_text::{self as text, Text, to_line};
 
@@ -44,6 +45,8 @@ struct RecordJson {
     context: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Vec<FieldJson>>,
 }
 
 impl KeyList {
@@ -99,9 +102,7 @@ impl KeyList {
             None => self.keys.iter().map(|key| text::shown(key, base64)).collect(),
             Some(readings) => {
                 let line = |(key, read): (&Bytes, &ReadAnswer)| {
-                    let values = read.values.iter().filter_map(|sibling| sibling.value.as_ref());
-                    let values: Vec<String> = values.map(|value| text::shown(value, base64)).collect();
-                    format!("{}: {}", text::shown(key, base64), values.join(" | "))
+                    format!("{}: {}", text::shown(key, base64), values_text(&read.items(), base64))
                 };
                 self.keys.iter().zip(readings).map(line).collect()
             }
@@ -141,7 +142,8 @@ pub(crate) fn json(listed: &Result<KeyList, Problem>, operation: &Operation, bas
         key: text(key),
         values: read.values.iter().filter_map(|sibling| sibling.value.as_ref()).map(text).collect(),
         context: read.context.as_ref().map(text::context_text),
-        expires_at_ms: read.expires.map(|at| at.0),
+        expires_at_ms: read.expires.filter(|_| read.fields.is_empty()).map(|at| at.0),
+        fields: FieldJson::list(&read.items(), base64),
     };
     to_line(&ListJson {
         op: operation.action.name(),

@@ -1,5 +1,5 @@
 //! Runs a single operation from the command line. Shared by `set`, `put`, `get`, `delete`, `increment`,
-//! `expire` and `explain`.
+//! `expire`, `map` and `explain`.
 
 use std::io::{IsTerminal, stdout};
 use std::path::Path;
@@ -121,6 +121,11 @@ pub(crate) fn save(
             return Err(Failure::AlreadyReported);
         }
     };
+    if !read.fields.is_empty() {
+        return Err(Failure::Failed(format!(
+            "{key} is a map; use `starling map get --json`. Nothing was written"
+        )));
+    }
     let values = answer::shown_values(read, &operation);
     let [value] = values.as_slice() else {
         let why = match values.len() {
@@ -139,6 +144,15 @@ pub(crate) fn save(
 /// `starling get` works in a pipeline.
 fn print(answer: &Answer, operation: &Operation, session: &Session, base64: bool) {
     match answer {
+        Answer::Read(read) if !read.fields.is_empty() => {
+            for item in text::map::by_field(&read.items()) {
+                match item.field {
+                    Some(_) => output::line(&text::map::item_text(item, base64)),
+                    None => eprintln!("the key also has a plain value: {}", text::shown(&item.value, base64)),
+                }
+            }
+            eprintln!("{}", answer::read_note(read, 0, session.names()));
+        }
         Answer::Read(read) if read.available => {
             let values = answer::shown_values(read, operation);
             for value in &values {

@@ -10,7 +10,7 @@ use futures_lite::future::{block_on, or};
 use starling_client::{
     AskError, Client, Condition, ConnectOptions, Context, ReadError, UnknownOutcome, WriteError,
 };
-use starling_core::causality::ContextToken;
+use starling_core::causality::{ContextToken, Refusal};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Code, Outcome, Problem, Written};
@@ -219,7 +219,7 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
     let options = &operation.options;
     let atomic_key = || atomic::key_of(client, operation, wait_for_owners);
     match &operation.action {
-        Action::Get => {
+        Action::Get | Action::MapGet => {
             // Always go through a coordinator, instead of letting the client switch to reading from the
             // replicas directly. Someone who partitions the network wants to see how the nodes behave, so the
             // fiftieth get should take the same path as the first.
@@ -232,6 +232,11 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
                 get = get.deadline(deadline);
             }
             match get.await {
+                Ok(reading)
+                    if operation.action == Action::MapGet && !reading.is_map() && !reading.is_absent() =>
+                {
+                    Answer::failed(operation, Problem::new(Code::BadRequest, Refusal::NotAMap.to_string()))
+                }
                 Ok(reading) => Answer::Read(reading.into()),
                 Err(ReadError::Unavailable(problem) | ReadError::Refused(problem)) => {
                     Answer::failed(operation, problem)
@@ -246,12 +251,20 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
         Action::Put(_) | Action::Delete if options.condition.is_some() => {
             Answer::Written(write_if(client, operation, wait_for_owners).await)
         }
-        Action::Put(_) | Action::Delete | Action::Increment(_) => {
+        Action::Put(_)
+        | Action::Delete
+        | Action::Increment(_)
+        | Action::MapPut { .. }
+        | Action::MapRemove { .. } => {
             let seen = Context::from_token(&operation.key, options.context.clone());
+            let map =
+                if options.context.is_some() { client.map_with(&seen) } else { client.map(&operation.key) };
             let mut write = match (&operation.action, options.context.is_some()) {
                 (Action::Put(value), true) => client.put_with(&seen, value.clone()),
                 (Action::Put(value), false) => client.put_blind(&operation.key, value.clone()),
                 (Action::Increment(number), _) => client.increment(&operation.key, *number),
+                (Action::MapPut { field, value }, _) => map.put(field, value.clone()),
+                (Action::MapRemove { field }, _) => map.remove(field),
                 (_, true) => client.delete_with(&seen),
                 (_, false) => client.delete(&operation.key),
             };

@@ -23,6 +23,7 @@ use crate::cluster::connection::Connection;
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "the largest variant is the usual one")]
 pub(crate) enum Reply {
     /// The node responded.
     Answer(Answer),

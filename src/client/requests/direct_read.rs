@@ -28,6 +28,7 @@ pub(crate) struct DirectRequests {
     replies: ReplyReceiver,
 }
 
+#[expect(clippy::large_enum_variant, reason = "the largest variant is the usual one")]
 pub(crate) enum DirectResult {
     /// The replicas have the same record.
     Agreed(ReadAnswer),

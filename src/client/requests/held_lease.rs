@@ -11,7 +11,9 @@ impl Reading {
     /// it at once.
     #[doc(hidden)]
     pub fn may_be_held_lease(&self) -> bool {
-        self.expires().is_some() && matches!(self.values(), [value] if before_nonce(value).is_some())
+        !self.is_map()
+            && self.expires().is_some()
+            && matches!(self.values(), [value] if before_nonce(value).is_some())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Quorum writes: puts, deletes and increments. All attempts of a write carry the same operation id.
+//! Quorum writes: puts, deletes, increments and map edits. All attempts of a write carry the same operation id.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -14,6 +14,7 @@ use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Proble
 use starling_core::wire::frame::LARGE_BYTES;
 
 use super::conditional_put::Decided;
+use super::get::Get;
 use super::receipt::Receipt;
 use crate::cluster::Cluster;
 use crate::cluster::node_time::NodeTime;
@@ -30,7 +31,7 @@ const RESTART_AFTER: Duration = Duration::from_millis(50);
 /// Writes with a longer value count as [large](Operation::is_large).
 const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 
-/// A put, delete or increment. Set any options, then await it.
+/// A put, delete, increment or [map edit](crate::Map). Set any options, then await it.
 ///
 /// Created by [`Client::put_with`](crate::Client::put_with), [`Client::put_blind`](crate::Client::put_blind),
 /// [`Client::delete`](crate::Client::delete), [`Client::delete_with`](crate::Client::delete_with) and
@@ -57,6 +58,8 @@ pub struct Put {
     computed_at: Option<NodeTime>,
     /// The node whose time the client has just adopted for this write.
     synchronised_with: Option<NodeId>,
+    /// The node that read a map edit's context, and so need not catch up with it.
+    read_by: Option<NodeId>,
     options: WriteOptions,
 }
 
@@ -93,6 +96,7 @@ impl Put {
             repeats: None,
             computed_at: None,
             synchronised_with: None,
+            read_by: None,
             options,
         }
     }
@@ -264,6 +268,10 @@ impl Put {
     async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let (cluster, started) = (Arc::clone(&self.cluster), self.cluster.now());
         let (until, expiry) = (started + self.options.common.deadline, self.expiry);
+        if self.mutation.as_map_edit().is_some_and(|edit| !edit.is_exact) {
+            Box::pin(self.read_map_context()).await?;
+            self.options.common.deadline = until.since(cluster.now());
+        }
         loop {
             let failed = match self.clone().run_operation().await {
                 Err(failed @ FailedWrite { found: None, .. }) => failed,
@@ -304,6 +312,25 @@ impl Put {
         }
     }
 
+    /// Reads the context for a map edit that has none. If each coordinator read it instead, a late attempt could
+    /// remove a value that was added after the edit had committed.
+    async fn read_map_context(&mut self) -> Result<(), FailedWrite> {
+        let WriteOptions { w, sloppy, common } = self.options;
+        // The read must not need more replicas than the write.
+        let r = if sloppy == Some(true) { Level::One } else { w };
+        let get = Get::new(Arc::clone(&self.cluster), self.key.clone()).coordinated().r(r);
+        let get = get.deadline(common.deadline).attempts(common.attempts);
+        let reading = get.wait_for_owners(common.wait_for_owners).await.map_err(|error| {
+            let failure = Failure::unsent(error.problem().clone());
+            FailedWrite { failure, reported: ReportedCopies::default(), found: None }
+        })?;
+        self.read_by = Some(reading.coordinator());
+        if let Mutation::Map(edit) = &mut self.mutation {
+            edit.context = reading.context().token().cloned();
+        }
+        Ok(())
+    }
+
     /// Runs all attempts of one operation.
     async fn run_operation(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let Put {
@@ -315,6 +342,7 @@ impl Put {
             repeats,
             computed_at,
             synchronised_with,
+            read_by,
             options,
         } = self;
         let mut reported = ReportedCopies::default();
@@ -352,7 +380,7 @@ impl Put {
             found: &mut found,
             cluster: &cluster,
             time: is_checked.then(|| computed_at.unwrap_or(time)),
-            synchronised_with,
+            first_node: synchronised_with.or(read_by),
         };
         let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
         let last_start = started + OPERATION_LIFETIME;
@@ -436,7 +464,7 @@ struct WriteOperation<'a> {
     cluster: &'a Cluster,
     /// The estimate of node time that nodes must verify.
     time: Option<NodeTime>,
-    synchronised_with: Option<NodeId>,
+    first_node: Option<NodeId>,
 }
 
 impl Operation for WriteOperation<'_> {
@@ -450,7 +478,7 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn weight(&self) -> usize {
-        self.write.mutation.value().map(Bytes::len).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(1)
+        Some(self.write.mutation.value_bytes()).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(1)
     }
 
     fn request(&self, attempt: u32) -> Request {
@@ -495,7 +523,7 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn first_node(&self) -> Option<NodeId> {
-        self.synchronised_with
+        self.first_node
     }
 
     fn is_write(&self) -> bool {
@@ -507,7 +535,7 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn is_large(&self) -> bool {
-        self.write.mutation.value().is_some_and(|value| value.len() > SMALL_VALUE_BYTES_MAX)
+        self.write.mutation.value_bytes() > SMALL_VALUE_BYTES_MAX
     }
 
     fn prefers_first_replica(&self) -> bool {

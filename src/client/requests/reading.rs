@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_core::causality::{ContextToken, Sibling};
+use starling_core::causality::{ContextToken, FieldTag, Sibling};
 use starling_core::id::NodeId;
 use starling_core::time::WallTime;
 use starling_core::wire::client::{self, Problem};
@@ -28,6 +28,7 @@ pub struct Reading {
     coordinator: NodeId,
     expires: Option<WallTime>,
     others_expire: Vec<Option<WallTime>>,
+    fields: Vec<FieldTag>,
 }
 
 /// The protocol response to a read, for proxies and gateways.
@@ -67,6 +68,7 @@ impl Reading {
             coordinator,
             expires: answer.expires,
             others_expire: answer.others_expire,
+            fields: answer.fields,
         }
     }
 
@@ -107,6 +109,13 @@ impl Reading {
     #[must_use]
     pub fn siblings(&self) -> &[Sibling] {
         &self.siblings
+    }
+
+    /// Returns whether the key is a [map](crate::Map) with at least one [field](Reading::fields). Its
+    /// [values](Reading::values) then have the form `FIELD=VALUE`.
+    #[must_use]
+    pub fn is_map(&self) -> bool {
+        !self.fields.is_empty()
     }
 
     /// Returns whether the key has no value.
@@ -182,6 +191,7 @@ impl From<Reading> for client::ReadAnswer {
             expires: reading.expires,
             others_expire: reading.others_expire,
             revision: None,
+            fields: reading.fields,
         }
     }
 }
@@ -216,6 +226,7 @@ mod tests {
             expires: None,
             others_expire: Vec::new(),
             revision: None,
+            fields: Vec::new(),
         };
         Reading::new(Bytes::from("k"), answer, NodeId(1))
     }
@@ -243,6 +254,7 @@ mod tests {
             expires: Some(WallTime(61_000)),
             others_expire: Vec::new(),
             revision: None,
+            fields: Vec::new(),
         };
         let reading = Reading::new(Bytes::from("k"), answer.clone(), NodeId(1));
         assert_eq!(reading.expires(), Some(SystemTime::UNIX_EPOCH + Duration::from_secs(61)));

@@ -35,6 +35,7 @@ fn state(values: &[u64], context: &[u64]) -> ReadAnswer {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     }
 }
 

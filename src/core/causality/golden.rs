@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::{
-    Applied, Change, ClusterSecret, ContextToken, Dot, OperationId, Operations, Put, Record, RecordAge,
-    VersionVector,
+    Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Put,
+    Record, RecordAge, VersionVector,
 };
 use crate::codec;
 use crate::config::Limits;
@@ -56,12 +56,18 @@ fn put(context: &[Dot], dot: Dot, value: Option<&'static str>, number: u64) -> P
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     }
 }
 
 fn adding(dot: Dot, number: i64) -> Put {
     Put { adds: Some(number), ..put(&[], dot, None, 1) }
+}
+
+fn in_field(name: &'static str, put: Put) -> Put {
+    let (target, expired_by) = (MapTarget::Field(name.into()), WallTime(0));
+    Put { map: Some(Box::new(MapWrite { target, needs_whole_context: true, expired_by })), ..put }
 }
 
 fn apply(puts: impl IntoIterator<Item = Put>) -> Record {
@@ -109,6 +115,18 @@ fn records() {
             "Actor 1 has added 5 and then 2 to a counter, at 1 s and 1.2 s. Subtotals have 3 in place of the 1, and 16 bytes:\n\
              the timestamp of the newest addition and the sum as i64, both big-endian. Since format 4.",
             apply([adding(dot(1, 1_000), 5), adding(dot(1, 1_200), 2)]),
+        ),
+        (
+            "record-map",
+            "A map with the member milk, and eggs=12, which expires at 61 s. Entries have 5 in place of the 1, or 6\n\
+             and the expiry time, and then the length of the field's name as u32. Since format 11.",
+            apply([
+                in_field("milk", put(&[], dot(1, 1_000), Some(""), 1)),
+                in_field(
+                    "eggs",
+                    Put { expires: Some(WallTime(61_000)), ..put(&[], dot(1, 2_000), Some("12"), 2) },
+                ),
+            ]),
         ),
         ("record-retried", "One operation with two attempts, by actors 1 and 2.", retried()),
         (

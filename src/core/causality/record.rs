@@ -1,6 +1,7 @@
 //! The record that a replica stores for each key, and [`Record::apply`], through which all stored records
 //! change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ mod counter;
 mod encoding;
 mod expiry;
 mod hash;
+mod map;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod refusal;
@@ -32,6 +34,7 @@ pub use counter::number_in;
 use encoding::DecodedParts;
 use expiry::Expiry;
 pub use hash::RecordHash;
+pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
 pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
@@ -101,6 +104,8 @@ struct Parts {
     expiries: Vec<Expiry>,
     /// The dots of the siblings that are a counter's partial sums, sorted.
     partial_sums: Vec<Dot>,
+    /// The siblings that are map entries, sorted by dot.
+    fields: Vec<FieldTag>,
     /// The Paxos state, if the key is or was a register.
     register: Option<Register>,
 }
@@ -155,6 +160,8 @@ pub struct Put {
     /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
     /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
     pub at_most_once: bool,
+    /// If set, the put edits a map, and `value` is that of the field.
+    pub map: Option<Box<MapWrite>>,
 }
 
 impl Put {
@@ -229,20 +236,16 @@ impl Record {
     /// The distinct values, in dot order. Siblings with equal bytes count as one value.
     #[must_use]
     pub fn values(&self) -> Vec<Bytes> {
-        let mut values: Vec<Bytes> = Vec::new();
-        for value in self.parts.siblings.iter().filter_map(|sibling| sibling.value.as_ref()) {
-            if !values.contains(value) {
-                values.push(value.clone());
-            }
-        }
-        values
+        let (mut seen, is_alone) = (BTreeSet::new(), self.siblings().len() == 1);
+        let values = self.siblings().iter().filter_map(|sibling| sibling.value.as_ref());
+        values.filter(|value| is_alone || seen.insert(*value)).cloned().collect()
     }
 
     /// Whether the key has been written and has no values left, only deletions.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
-        let is_known = !self.parts.siblings.is_empty() || self.has_ballots();
-        is_known && self.parts.siblings.iter().all(|sibling| sibling.value.is_none())
+        // Two retried removals can supersede each other's deletions, and leave no sibling at all.
+        !self.is_empty() && self.parts.siblings.iter().all(|sibling| sibling.value.is_none())
     }
 
     /// Summarises the siblings for the key index.
@@ -280,6 +283,7 @@ impl Record {
             + bytes
             + 17 * deletions
             + expiries
+            + 4 * self.parts.fields.len() as u64
             + register
     }
 
@@ -362,16 +366,15 @@ impl Record {
         if amnesia || is_used {
             return Applied::Refused(Refusal::Amnesia);
         }
-        if put.base.is_none() && !record.context().dominates(&put.context) {
+        let must_catch_up =
+            put.base.is_none() || put.map.as_ref().is_some_and(|edit| edit.needs_whole_context);
+        planted!(MapEditsWhileBehind | MapJoinsContext if put.map.is_some() => let must_catch_up = false);
+        if must_catch_up && !record.context().dominates(&put.context) {
             return Applied::Refused(Refusal::Behind);
         }
-        let actors_before = record.context().len();
-        if let Err(refusal) = record.write(put) {
-            return Applied::Refused(refusal);
-        }
-        match Size::of(&record).refusal(actors_before, &put.limits) {
-            Some(refusal) => Applied::Refused(refusal),
-            None => Applied::Changed { record, amnesia: false },
+        match record.write(put) {
+            Ok(()) => Applied::Changed { record, amnesia: false },
+            Err(refusal) => Applied::Refused(refusal),
         }
     }
 
@@ -394,19 +397,24 @@ impl Record {
         !is_state(self) && !is_state(witness) && witness.context().get(actor) > self.context().get(actor)
     }
 
-    /// Applies an increment, put or delete.
+    /// Applies a map edit, increment, put or delete. After an error, the record must be discarded.
     fn write(&mut self, put: &Put) -> Result<(), Refusal> {
-        match put.adds {
-            Some(by) => match self.refuses_increment(put) {
-                Some(refusal) => Err(refusal),
-                None => Arc::make_mut(&mut self.parts).add(put.dot, by),
-            },
-            None if self.is_unseen_counter(put) => Err(Refusal::UnseenCounter),
-            None => {
-                self.put(put);
-                Ok(())
-            }
+        if let Some(edit) = &put.map {
+            return self.edit_map(put, edit);
         }
+        let is_map = self.is_map_at(put.operation.started);
+        planted!(MapsFlattened => let is_map = false);
+        let actors_before = self.context().len();
+        match put.adds {
+            _ if is_map && (put.value.is_some() || put.adds.is_some()) => return Err(Refusal::IsAMap),
+            Some(by) => match self.refuses_increment(put) {
+                Some(refusal) => return Err(refusal),
+                None => Arc::make_mut(&mut self.parts).add(put.dot, by)?,
+            },
+            None if self.is_unseen_counter(put) => return Err(Refusal::UnseenCounter),
+            None => self.put(put),
+        }
+        Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)
     }
 
     /// Removes the siblings that the client's context covers and adds the new one.
@@ -427,6 +435,7 @@ impl Record {
         planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));
         parts.settle_expiries(expiry.as_slice());
         parts.settle_partial_sums(&[]);
+        parts.settle_fields(&[]);
     }
 
     /// Merges `other` into this record (the semilattice join). Returns whether this record changed.
@@ -486,6 +495,7 @@ impl Record {
         mine.operations.prune();
         mine.settle_expiries(&theirs.expiries);
         mine.settle_partial_sums(&theirs.partial_sums);
+        mine.settle_fields(&theirs.fields);
         changed | (mine.operations != marks)
     }
 

@@ -164,6 +164,9 @@ pub struct VersionedRing {
     /// same as in release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replicas: Option<ReplicaChange>,
+    /// Omitted until it is set, so that until then the encoding is the same as in release 0.3.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_maps: bool,
 }
 
 /// Why a ring change was rejected. The ring is unchanged.
@@ -204,6 +207,7 @@ impl VersionedRing {
             on_hold: Vec::new(),
             called_off_at: None,
             replicas: None,
+            has_maps: false,
         }
     }
 
@@ -452,6 +456,20 @@ impl VersionedRing {
             insert(&mut released.lost, nodes.iter().copied());
         }
         Some(released)
+    }
+
+    /// Whether keys may hold maps. Releases before 0.4.0 cannot use such a version.
+    #[must_use]
+    pub fn has_maps(&self) -> bool {
+        self.has_maps
+    }
+
+    /// Enables maps for good. Returns `None` if they are enabled already, or during a change.
+    #[must_use]
+    pub fn enable_maps(&self) -> Option<VersionedRing> {
+        let next =
+            VersionedRing { has_maps: true, ..self.followed_by(self.members.clone(), RingStage::Stable) };
+        (self.stage == RingStage::Stable && !self.has_maps).then_some(next)
     }
 
     /// Whether `next` results from this version by one step.

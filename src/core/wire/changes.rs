@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::ReadAnswer;
-use crate::causality::{Record, VersionVector};
+use crate::causality::{FieldTag, Record, VersionVector};
 use crate::codec;
 use crate::id::{ClusterId, Incarnation, Lsn, NodeId, RequestId};
 use crate::ring::version::RingVersion;
@@ -55,11 +55,13 @@ pub struct ChangePage {
 pub struct KeyChange {
     pub key: Bytes,
     /// The result that a read would have returned. The encoding of `ReadAnswer` is frozen and omits expiry
-    /// times, so the next two fields carry them.
+    /// times and field tags, so the next three fields carry them.
     state: ReadAnswer,
     expires: Option<WallTime>,
     #[serde(default)]
     others_expire: Vec<Option<WallTime>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fields: Vec<FieldTag>,
     /// `None` if the node runs 0.2.0.
     #[serde(default)]
     pub lineage: Option<Lineage>,
@@ -70,13 +72,15 @@ impl KeyChange {
     #[must_use]
     pub fn new(key: Bytes, mut state: ReadAnswer, lineage: Option<Lineage>) -> KeyChange {
         let (expires, others_expire) = (state.expires.take(), std::mem::take(&mut state.others_expire));
-        KeyChange { key, state, expires, others_expire, lineage }
+        let fields = std::mem::take(&mut state.fields);
+        KeyChange { key, state, expires, others_expire, fields, lineage }
     }
 
-    /// Returns the key and its state, with the expiry times restored.
+    /// Returns the key and its state, with the expiry times and field tags restored.
     #[must_use]
     pub fn into_parts(self) -> (Bytes, ReadAnswer) {
-        (self.key, ReadAnswer { expires: self.expires, others_expire: self.others_expire, ..self.state })
+        let KeyChange { key, state, expires, others_expire, fields, .. } = self;
+        (key, ReadAnswer { expires, others_expire, fields, ..state })
     }
 }
 

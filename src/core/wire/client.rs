@@ -27,8 +27,8 @@ pub use super::local_record::{LocalRecord, ReadLocal};
 pub use super::release_info::{NodeRelease, ReleaseInfo, Releases};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
-pub use super::write::{Mutation, Replace, Write};
-use crate::causality::{ContextToken, Dot, Revision, Sibling};
+pub use super::write::{MapEdit, Mutation, Replace, Write};
+use crate::causality::{ContextToken, Dot, FieldTag, Item, Revision, Sibling};
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::replicas::Replicas;
@@ -133,7 +133,7 @@ impl Request {
         match self {
             Request::Write(Write { key, mutation, .. }) => (
                 key.len(),
-                mutation.value().map_or(0, Bytes::len),
+                mutation.value_bytes(),
                 mutation.context().map_or(0, |context| context.as_bytes().len()),
             ),
             Request::Read(Read { key, .. })
@@ -332,6 +332,23 @@ pub struct ReadAnswer {
     /// The key's revision. Set only in the response to a [`Replace`].
     #[serde(skip)]
     pub revision: Option<Revision>,
+    /// Which of the values are map entries, sorted by dot. Requires protocol version 2.
+    #[serde(skip)]
+    pub fields: Vec<FieldTag>,
+}
+
+impl ReadAnswer {
+    /// The values with their fields and expiry times, oldest first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn items(&self) -> Vec<Item> {
+        let expires = |index: usize| match index + 1 == self.values.len() {
+            true => self.expires,
+            false => self.others_expire.get(index).copied().flatten(),
+        };
+        let item = |(index, sibling)| Item::of(sibling, &self.fields, expires(index));
+        self.values.iter().enumerate().filter_map(item).collect()
+    }
 }
 
 /// A member's health according to gossip.
@@ -458,6 +475,14 @@ impl Problem {
     /// Creates a problem from a code and a message.
     pub fn new(code: Code, message: impl Into<String>) -> Problem {
         Problem { code, message: message.into() }
+    }
+
+    /// Whether the request was refused because its key is a map. The encoding of [`Code`] is frozen, so only the
+    /// start of the message can say so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_key_a_map(&self) -> bool {
+        self.code == Code::BadRequest && self.message.starts_with("the key is a map")
     }
 }
 

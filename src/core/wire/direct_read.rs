@@ -78,6 +78,7 @@ pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
         expires,
         others_expire,
         revision: None,
+        fields: Vec::new(),
     })
 }
 

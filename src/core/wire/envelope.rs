@@ -101,6 +101,11 @@ impl Kind {
     /// would adopt such a version without that field, but it skips a message of an unknown kind.
     /// Clients need no such protection, because they read the factor from each topology response.
     pub const RING_WITH_REPLICAS: Kind = Kind(20);
+    /// A version 1 write whose extension makes it a [`MapEdit`](super::write::MapEdit). If an older node merely
+    /// ignored the field's name, it would take a removal for a delete of the key.
+    pub const MAP_EDIT: Kind = Kind(21);
+    /// Like [`Kind::RING_WITH_REPLICAS`], for ring versions that enable maps, which release 0.3.0 must skip.
+    pub const RING_WITH_MAPS: Kind = Kind(22);
 }
 
 /// A frame with its envelope parsed.

@@ -11,12 +11,13 @@ use crate::ring::version::{RingVersion, VersionedRing};
 pub enum Release {
     V0_1,
     V0_2,
-    /// This release, or a later one.
     V0_3,
+    /// This release, or a later one.
+    V0_4,
 }
 
 impl Release {
-    pub const NEWEST: Release = Release::V0_3;
+    pub const NEWEST: Release = Release::V0_4;
 
     /// The release of a peer, judging by its protocol version and the version number that it has reported.
     #[must_use]
@@ -27,14 +28,17 @@ impl Release {
             ProtocolVersion::V1 => Release::V0_1,
             // Release 0.2.0 reports itself as 0.1.0.
             ProtocolVersion::V2 if reports("0.1.") || reports("0.2.") => Release::V0_2,
-            ProtocolVersion::V2 => Release::V0_3,
+            ProtocolVersion::V2 if reports("0.3.") => Release::V0_3,
+            ProtocolVersion::V2 => Release::V0_4,
         }
     }
 
     /// The oldest release that can be part of a cluster with this ring.
     #[must_use]
     pub fn required_by(ring: &VersionedRing) -> Release {
-        if ring.stated_replicas().is_some() {
+        if ring.has_maps() {
+            Feature::Maps.since()
+        } else if ring.stated_replicas().is_some() {
             Feature::ReplicaChanges.since()
         } else if ring.version() > RingVersion::FIRST {
             Feature::RingChanges.since()
@@ -48,6 +52,7 @@ impl Release {
             Release::V0_1 => "0.1.0",
             Release::V0_2 => "0.2.0",
             Release::V0_3 => "0.3.0",
+            Release::V0_4 => "0.4.0",
         }
     }
 }
@@ -64,6 +69,7 @@ pub enum Feature {
     AtomicUpdates,
     IdempotencyKeys,
     ReplicaChanges,
+    Maps,
 }
 
 impl Feature {
@@ -77,6 +83,7 @@ impl Feature {
             | Feature::BulkInserts
             | Feature::RingChanges => Release::V0_2,
             Feature::AtomicUpdates | Feature::IdempotencyKeys | Feature::ReplicaChanges => Release::V0_3,
+            Feature::Maps => Release::V0_4,
         }
     }
 
@@ -91,6 +98,7 @@ impl Feature {
             Feature::AtomicUpdates => "does not support atomic updates",
             Feature::IdempotencyKeys => "does not support idempotency keys",
             Feature::ReplicaChanges => "does not support changing the number of replicas",
+            Feature::Maps => "cannot store maps",
         }
     }
 }
@@ -132,12 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn atomic_updates_need_release_0_3() {
-        let allows = |version: &str| {
+    fn features_depend_on_the_reported_version() {
+        let allows = |feature, version: &str| {
             let release =
                 Release::of_peer(ProtocolVersion::V2, Some(&ReleaseInfo { version: version.into() }));
-            FeatureLevel::of([(release, NodeId(1))]).check(Feature::AtomicUpdates).is_ok()
+            FeatureLevel::of([(release, NodeId(1))]).check(feature).is_ok()
         };
-        assert_eq!(["0.1.0 (7d55f99)", "0.3.0", "0.10.0"].map(allows), [false, true, true]);
+        let versions = ["0.1.0 (7d55f99)", "0.3.0", "0.10.0", env!("CARGO_PKG_VERSION")];
+        assert_eq!(
+            versions.map(|version| allows(Feature::AtomicUpdates, version)),
+            [false, true, true, true]
+        );
+        assert_eq!(versions.map(|version| allows(Feature::Maps, version)), [false, false, true, true]);
     }
 }

@@ -25,7 +25,8 @@ use super::keys::{KeyRange, KeysMessage};
 use super::peer::{Hello, PeerMessage, PeerRefusal, ReceivedMessage};
 use super::ring::RingMessage;
 use crate::causality::{
-    Condition, ContextToken, Dot, Expected, OperationId, Record, RecordHash, Revision, Sibling,
+    Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Revision,
+    Sibling,
 };
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId, Place, RequestId};
 use crate::ring::edit::{self, RingEdit};
@@ -91,6 +92,7 @@ fn writes() -> Vec<(&'static str, Request)> {
         let Request::Write(write) = write(mutation) else { unreachable!() };
         Request::Write(Write { sent: Some(WallTime(8)), ..write })
     };
+    let item = Item { field: Some("field".into()), value: "value".into(), expires: Some(WallTime(9)) };
     let as_increment = |mutation| extended(Kind::ADDING, mutation, |message| (message, -7));
     let as_conditional = |mutation, ttl_ms: Option<u64>| {
         extended(Kind::CONDITIONAL, mutation, |message| (message, Some(Condition::Absent), ttl_ms))
@@ -112,6 +114,18 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("put-if-absent", write(put_if(Condition::Absent, None))),
         ("put-if-value-with-ttl", write(put_if(Condition::Value("old".into()), TTL))),
         ("delete-if-version", write(Mutation::DeleteIf { condition: Condition::Version(9) })),
+        (
+            "map-put",
+            timed(Mutation::from(MapEdit::field("field".into(), Some("value".into()))).with_ttl(TTL)),
+        ),
+        (
+            "map-remove-once",
+            write(
+                Mutation::from(MapEdit::field("field".into(), None).with_context(marked_context()))
+                    .at_most_once(),
+            ),
+        ),
+        ("map-load", write(MapEdit::whole(vec![item], context()).into())),
         ("fetch-state", write(Mutation::Replace(Replace::FETCH))),
         ("probe", write(Mutation::Replace(Replace::PROBE))),
         ("overwrite", write(Mutation::Replace(overwrite.clone()))),
@@ -141,6 +155,18 @@ fn ring_with_replicas() -> VersionedRing {
     let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
     let edits = [RingEdit::Replicas(Replicas::new(5).unwrap())];
     edit::apply(&ring, Replicas::THREE, &edits, |_| None).unwrap().unwrap()
+}
+
+/// Release 0.3.0 would overlook `has_maps`, and adopt the version.
+#[test]
+fn ring_with_maps_has_its_own_kind() {
+    let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NODE)]).unwrap());
+    let message = PeerMessage::Ring(RingMessage::Snapshot { ring: ring.enable_maps().unwrap() });
+    let frame = message.to_bytes(V2);
+    assert_eq!(frame[..2], [22, 0]);
+    assert!(
+        matches!(PeerMessage::decode(V2, &frame), Ok(ReceivedMessage::Known(decoded)) if decoded == message)
+    );
 }
 
 fn range() -> KeyRange {
@@ -195,6 +221,7 @@ fn read(expires: Option<WallTime>, others_expire: &[Option<WallTime>]) -> ReadAn
         expires,
         others_expire: others_expire.to_vec(),
         revision: None,
+        fields: Vec::new(),
     }
 }
 
@@ -212,6 +239,7 @@ fn forwarded_answers() -> Vec<(&'static str, Answer)> {
             found: found.map(Box::new),
         })
     };
+    let fields = vec![FieldTag { dot: DOT, name_len: 5 }];
     let (soon, later) = (Some(WallTime(8)), Some(WallTime(9)));
     let replica = ReplicaView { node: NODE, reachable: true, record: Ok(Some(Record::default())) };
     vec![
@@ -226,6 +254,8 @@ fn forwarded_answers() -> Vec<(&'static str, Answer)> {
             "read-expiring-with-marks",
             Answer::Read(ReadAnswer { context: marked_context(), ..read(soon, &[]) }),
         ),
+        ("read-map", Answer::Read(ReadAnswer { fields: fields.clone(), ..read(None, &[]) })),
+        ("read-expiring-map", Answer::Read(ReadAnswer { fields, ..read(soon, &[]) })),
         ("read-expiring", Answer::Read(read(soon, &[]))),
         ("read-several-expiring", Answer::Read(read(soon, &[later, None]))),
         ("read-older-expiring", Answer::Read(read(None, &[later]))),

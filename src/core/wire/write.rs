@@ -1,4 +1,4 @@
-//! Writes to a single key: puts, deletes, increments, conditional writes and atomic updates.
+//! Writes to a single key: puts, deletes, increments, conditional writes, atomic updates and map edits.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::Level;
 use super::feature::Feature;
-use crate::causality::{Condition, ContextToken, Expected, Guard, OperationId};
+use crate::causality::{Condition, ContextToken, Expected, Guard, Item, MapTarget, OperationId};
 use crate::time::WallTime;
 
 /// One attempt to change a key.
@@ -70,6 +70,63 @@ pub enum Mutation {
     /// A put, or a delete if `value` is `None`, whose operation id is an idempotency key. If the record may
     /// have forgotten an earlier attempt, nothing changes and the outcome is *unknown*.
     Once { value: Option<Bytes>, context: Option<ContextToken>, ttl: Option<Duration> },
+    /// Edits a map.
+    Map(Box<MapEdit>),
+}
+
+/// Replaces the values of a map's field that the context covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MapEdit {
+    pub target: MapTarget,
+    /// The field's new value, or `None` to remove it.
+    pub value: Option<Bytes>,
+    pub context: Option<ContextToken>,
+    /// Whether the context is the application's, so that the edit must wait for everything that it covers.
+    /// Otherwise the client library reads the context before the first attempt.
+    pub is_exact: bool,
+    pub ttl: Option<Duration>,
+    /// See [`Mutation::Once`].
+    pub at_most_once: bool,
+}
+
+impl MapEdit {
+    /// A put of a field, or its removal if `value` is `None`, without a context.
+    #[must_use]
+    pub fn field(name: Bytes, value: Option<Bytes>) -> MapEdit {
+        let target = MapTarget::Field(name);
+        MapEdit { target, value, context: None, is_exact: false, ttl: None, at_most_once: false }
+    }
+
+    /// Replaces all values that `context` covers with `items`.
+    #[must_use]
+    pub fn whole(items: Vec<Item>, context: Option<ContextToken>) -> MapEdit {
+        MapEdit { target: MapTarget::Whole(items), ..MapEdit::field(Bytes::new(), None) }
+            .with_context(context)
+    }
+
+    /// Makes the edit replace exactly the values that `context` covers.
+    #[must_use]
+    pub fn with_context(self, context: Option<ContextToken>) -> MapEdit {
+        MapEdit { context, is_exact: true, ..self }
+    }
+
+    /// The field's name, unless the edit replaces the whole map.
+    #[must_use]
+    pub fn name(&self) -> Option<&Bytes> {
+        if let MapTarget::Field(name) = &self.target { Some(name) } else { None }
+    }
+
+    /// The items, if the edit replaces the whole map.
+    #[must_use]
+    pub fn items(&self) -> &[Item] {
+        if let MapTarget::Whole(items) = &self.target { items } else { &[] }
+    }
+}
+
+impl From<MapEdit> for Mutation {
+    fn from(edit: MapEdit) -> Mutation {
+        Mutation::Map(Box::new(edit))
+    }
 }
 
 /// Replaces all of a key's values. The write's operation id must come from a
@@ -143,12 +200,14 @@ impl Mutation {
         }
     }
 
-    /// Turns a put or delete into [`Mutation::Once`]. Other mutations are never applied twice anyway.
+    /// Gives a put, delete or map edit the semantics of [`Mutation::Once`]. Other mutations are never applied
+    /// twice anyway.
     #[must_use]
     pub fn at_most_once(self) -> Mutation {
         match self {
             Mutation::Put { value, context, ttl } => Mutation::Once { value: Some(value), context, ttl },
             Mutation::Delete { context } => Mutation::Once { value: None, context, ttl: None },
+            Mutation::Map(edit) => MapEdit { at_most_once: true, ..*edit }.into(),
             other => other,
         }
     }
@@ -160,6 +219,7 @@ impl Mutation {
             Mutation::Put { ttl, .. }
             | Mutation::PutIf { ttl, .. }
             | Mutation::Once { value: Some(_), ttl, .. } => *ttl = new_ttl,
+            Mutation::Map(edit) => edit.ttl = new_ttl.filter(|_| edit.value.is_some()),
             Mutation::Once { value: None, .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
@@ -175,6 +235,7 @@ impl Mutation {
             Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => Some(value),
             Mutation::Replace(replace) => replace.value.as_ref(),
             Mutation::Once { value, .. } => value.as_ref(),
+            Mutation::Map(edit) => edit.value.as_ref(),
             Mutation::Delete { .. } | Mutation::Increment { .. } | Mutation::DeleteIf { .. } => None,
         }
     }
@@ -185,6 +246,7 @@ impl Mutation {
             Mutation::Put { context, .. } | Mutation::Delete { context } | Mutation::Once { context, .. } => {
                 context.as_ref()
             }
+            Mutation::Map(edit) => edit.context.as_ref(),
             Mutation::Increment { .. }
             | Mutation::PutIf { .. }
             | Mutation::DeleteIf { .. }
@@ -196,6 +258,7 @@ impl Mutation {
     pub fn ttl(&self) -> Option<Duration> {
         match self {
             Mutation::Put { ttl, .. } | Mutation::PutIf { ttl, .. } | Mutation::Once { ttl, .. } => *ttl,
+            Mutation::Map(edit) => edit.ttl,
             Mutation::Delete { .. }
             | Mutation::Increment { .. }
             | Mutation::DeleteIf { .. }
@@ -210,7 +273,8 @@ impl Mutation {
             Mutation::Put { .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
-            | Mutation::Once { .. } => false,
+            | Mutation::Once { .. }
+            | Mutation::Map(_) => false,
         }
     }
 
@@ -230,7 +294,8 @@ impl Mutation {
             Mutation::Put { .. }
             | Mutation::Delete { .. }
             | Mutation::Increment { .. }
-            | Mutation::Once { .. } => None,
+            | Mutation::Once { .. }
+            | Mutation::Map(_) => None,
         }
     }
 
@@ -238,6 +303,18 @@ impl Mutation {
     #[must_use]
     pub fn as_replace(&self) -> Option<&Replace> {
         if let Mutation::Replace(replace) = self { Some(replace) } else { None }
+    }
+
+    #[must_use]
+    pub fn as_map_edit(&self) -> Option<&MapEdit> {
+        if let Mutation::Map(edit) = self { Some(edit) } else { None }
+    }
+
+    /// The size of the value, or of all items of a whole map.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        let items = self.as_map_edit().map_or(0, |edit| edit.items().iter().map(Item::size).sum());
+        self.value().map_or(items, Bytes::len)
     }
 
     /// Whether this is an unconditional step of an atomic update.
@@ -269,6 +346,7 @@ impl Mutation {
             Mutation::PutIf { .. } | Mutation::DeleteIf { .. } => Some(Feature::ConditionalWrites),
             Mutation::Replace(_) => Some(Feature::AtomicUpdates),
             Mutation::Once { .. } => Some(Feature::IdempotencyKeys),
+            Mutation::Map(_) => Some(Feature::Maps),
         }
     }
 }

@@ -62,6 +62,7 @@ fn record(actor: u64, at: u64, bytes: usize) -> Record {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     };
     match Record::apply(&Change::Put(put), None) {

@@ -267,6 +267,7 @@ fn write_until(
         expires,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     };
     match Record::apply(&Change::Put(put), Some(before)) {

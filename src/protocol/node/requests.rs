@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_core::id::{NodeId, RequestId, SessionId};
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
-use starling_core::wire::client::{Answer, Code, Problem, Request};
+use starling_core::wire::client::{Answer, Code, Mutation, Problem, Request, Write};
 use starling_core::wire::digest_read::Equal;
 use starling_core::wire::gossip::Body;
 use starling_core::wire::insert::InsertMessage;
@@ -21,6 +21,7 @@ use crate::output::{Destination, Output};
 use crate::replication::coordinator::Event;
 use crate::replication::env::Origin;
 use crate::replication::{direct_read, insert, key_pages, replica, watch};
+use crate::ring_change::RingManager;
 
 impl Node {
     pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage, out: &mut Vec<Output>) {
@@ -218,6 +219,12 @@ impl Node {
                     Code::BadRequest,
                     "this node does not support administrative requests",
                 ))
+            }
+            Request::Write(Write { mutation: Mutation::Map(_), .. })
+                if self.run_state == RunState::Running
+                    && self.ring().is_some_and(|ring| !ring.has_maps()) =>
+            {
+                Answer::Refused(self.with_ring(now, out, RingManager::enable_maps))
             }
             Request::Write(_) | Request::InvalidWrite(_) => {
                 self.counts.writes += 1;

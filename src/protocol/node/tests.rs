@@ -357,6 +357,7 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     };
     let change = starling_core::causality::Change::Put(forgotten);

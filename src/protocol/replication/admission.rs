@@ -38,7 +38,7 @@ pub(super) fn work_of_write(write: &Write) -> u64 {
     if write.mutation.is_urgent() {
         return 0;
     }
-    1 + write.mutation.value().map_or(0, |value| value.len() / BYTES_PER_UNIT) as u64
+    1 + (write.mutation.value_bytes() / BYTES_PER_UNIT) as u64
 }
 
 pub(super) fn work_of_insert(insert: &Insert) -> u64 {

@@ -5,8 +5,8 @@
 //! condition holds. To avoid that side effect, the coordinator reads the key first, and refuses without a
 //! round if it can prove that the condition fails.
 //!
-//! The steps of an atomic update are conditional writes too. They accept any key,
-//! even a counter or one with concurrent values, and their writes always turn it into a register.
+//! The steps of an atomic update are conditional writes too. They accept a counter or a key with concurrent
+//! values, and their writes always turn it into a register. Only an overwrite accepts a map.
 
 use std::time::Duration;
 
@@ -258,6 +258,9 @@ impl ConditionalPut {
             let problem = Problem::new(Code::NotReady, "the key is no longer a CAS register; try again");
             return self.finish(uncommitted(Outcome::NotApplied, problem), env);
         }
+        if shown.is_map() && self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite() {
+            return self.refuse(Outcome::NotApplied, record, env);
+        }
         let only_reads =
             matches!(self.change.guard, Guard::Atomic(Expected::Nothing | Expected::AlreadyApplied));
         // An atomic update could lose to plain writes for ever. Turning the key into a register stops them.
@@ -373,6 +376,11 @@ impl ConditionalPut {
     /// Responds that the condition failed, and includes the key's current state.
     fn refuse(&mut self, outcome: Outcome, record: Record, env: &mut ReplicationEnv<'_>) -> Progress {
         let found = self.shown(&record, env);
+        // With the state, an atomic update would go on to replace all fields with one value.
+        if !found.fields.is_empty() {
+            let problem = Problem::new(Code::BadRequest, Refusal::IsAMap.to_string());
+            return self.finish(uncommitted(Outcome::NotApplied, problem), env);
+        }
         // No attempt of a fetch can be applied, so its refusal is always final.
         let outcome = if self.change.guard == FETCH { Outcome::Committed } else { outcome };
         self.leave(record);

@@ -53,8 +53,9 @@ pub fn on_read(
 ) {
     // Decline if the record is corrupt. Also decline for a register, which must be read through a
     // coordinator. Only the replica that returns the values decodes the record, so only that replica can
-    // detect a register.
-    let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(Record::is_register)) else {
+    // detect a register. The same goes for a map, because the reply has no room for its field tags.
+    let needs_coordinator = |record: &Record| record.is_register() || record.is_map();
+    let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(needs_coordinator)) else {
         return respond(pending.session, pending.id, None, env);
     };
     if let Some(SyncWaiter::DirectRead(pending, found)) =

@@ -175,7 +175,7 @@ impl Forward {
         env.reads.forwards.on_sent(replica, self.request, now);
         // Progress can be judged only if the distance is known, and the time to send the request does not matter.
         let is_large = matches!(&self.operation, KeyRequest::Write(write)
-            if write.mutation.value().is_some_and(|value| value.len() > LARGE_BYTES));
+            if write.mutation.value_bytes() > LARGE_BYTES);
         let is_judged = !round_trip.is_zero() && !is_large;
         (self.sent_at, self.check_at) =
             (now, if is_judged { now + STALLED_AFTER_MIN } else { Moment::NEVER });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Dot, OperationMark, Record, Refusal, Sibling};
+use starling_core::causality::{Applied, Dot, OperationMark, Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
@@ -475,11 +475,13 @@ pub(super) fn shown(
     let record = record.map(|record| record.shown_at(env.node.node_time()));
     let record = record.as_ref();
     let values = record.map(Record::distinct_values).unwrap_or_default();
+    let expiries = expiring.zip(record).map(|(stored, shown)| stored.expiries_of(&values, shown));
+    let mut others_expire = expiries.unwrap_or_default();
     // `values` is sorted by timestamp, so the last one is the newest.
-    let expiry_of = |sibling: &Sibling| expiring?.expiry_of(sibling.value.as_ref()?, record?);
-    let expires = values.last().and_then(expiry_of);
-    let others = || values.iter().take(values.len().saturating_sub(1)).map(expiry_of);
-    let others_expire = if others().any(|at| at.is_some()) { others().collect() } else { Vec::new() };
+    let expires = others_expire.pop().flatten();
+    if others_expire.iter().all(Option::is_none) {
+        others_expire.clear();
+    }
     ReadAnswer {
         available: true,
         values,
@@ -490,6 +492,7 @@ pub(super) fn shown(
         expires,
         others_expire,
         revision: None,
+        fields: record.map(|record| record.field_tags().to_vec()).unwrap_or_default(),
     }
 }
 
@@ -505,6 +508,7 @@ pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     }
 }
 

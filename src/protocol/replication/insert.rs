@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use starling_core::causality::{Applied, Dot, VersionVector};
-use starling_core::id::{GcEpoch, NodeId, RequestId};
+use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Problem, Write};
@@ -129,8 +129,7 @@ impl BulkInsert {
     fn apply(&mut self, env: &mut ReplicationEnv<'_>) {
         self.entries.retain_mut(|entry| {
             if !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
-                let (context, epoch) = (VersionVector::new(), GcEpoch::default());
-                entry.dot = put::issue(self.request, &entry.write, context, None, epoch, env).ok();
+                entry.dot = put::issue(self.request, &entry.write, VersionVector::new(), None, env).ok();
             }
             if entry.dot.is_some() {
                 self.outcomes[entry.place] = Insertion::Unknown;

@@ -1,4 +1,4 @@
-//! Quorum writes: puts, deletes and increments.
+//! Quorum writes: puts, deletes, increments and map edits.
 
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use crate::slots::table::SlotStatus;
 mod answer;
 mod check;
 pub(super) mod increment;
+mod map;
 
 /// A write, coordinated by one of the key's replicas.
 ///
@@ -56,6 +57,8 @@ pub(super) struct Put {
     write: Write,
     deadline: Moment,
     state: State,
+    /// The latest read before the write, if one has started.
+    last_read: Option<CatchUp>,
     fallbacks: FallbackNodes,
     is_answered: bool,
     /// Whether this is a retry of an increment that was already applied.
@@ -65,6 +68,14 @@ pub(super) struct Put {
     withdrawal: Option<Box<increment::Withdrawal>>,
     /// The CAS operation that takes over when the key is a register.
     replacement: Option<ConditionalPut>,
+}
+
+/// The replicas that a coordinator reads before a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CatchUp {
+    Quorum,
+    /// The last resort of a [map] edit with an exact context.
+    AllReplicas,
 }
 
 #[derive(Debug)]
@@ -106,10 +117,10 @@ impl Put {
             }
             let needs_read = write.attempt > 1 || write.mutation.is_blind_delete();
             if !needs_read {
-                let issued = issue(request, &write, context, None, GcEpoch::default(), env)?;
+                let issued = issue(request, &write, context, None, env)?;
                 return Ok(State::Applying { issued });
             }
-            match QuorumRead::start(request, &write.key, Level::Majority, env) {
+            match QuorumRead::start(request, &write.key, map::read_level(&write, env), env) {
                 Ok(read) => Ok(State::Reading { read: Box::new(read), context }),
                 Err(problem) => Err((Outcome::NotApplied, problem)),
             }
@@ -123,6 +134,7 @@ impl Put {
                     origin,
                     write,
                     deadline,
+                    last_read: matches!(state, State::Reading { .. }).then_some(CatchUp::Quorum),
                     state,
                     fallbacks,
                     is_answered,
@@ -166,7 +178,12 @@ impl Put {
         epoch: GcEpoch,
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
-        match issue(self.request, &self.write, context, Some(base.unwrap_or_default()), epoch, env) {
+        let base = Base {
+            record: base.unwrap_or_default(),
+            epoch,
+            is_complete: self.last_read == Some(CatchUp::AllReplicas),
+        };
+        match issue(self.request, &self.write, context, Some(base), env) {
             Ok(issued) => {
                 self.state = State::Applying { issued };
                 Progress::Pending
@@ -178,19 +195,33 @@ impl Put {
         }
     }
 
-    /// Reads from a majority, because the client's context covers writes that the local replica is missing.
-    /// If no majority is available, applies the write anyway, because the client's consistency level requires
-    /// only W replicas, not a majority.
-    fn catch_up(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+    /// Reads from other replicas, because the client's context covers writes that the local one is missing.
+    fn catch_up(&mut self, from: CatchUp, env: &mut ReplicationEnv<'_>) -> Progress {
+        self.last_read = Some(from);
+        let level = if from == CatchUp::AllReplicas { Level::All } else { map::read_level(&self.write, env) };
         let token = self.write.mutation.context();
         let context =
             token.and_then(|token| env.keyring.open(token, &self.write.key).ok()).unwrap_or_default();
-        match QuorumRead::start(self.request, &self.write.key, Level::Majority, env) {
+        match QuorumRead::start(self.request, &self.write.key, level, env) {
             Ok(read) => {
                 self.state = State::Reading { read: Box::new(read), context };
                 Progress::Pending
             }
-            Err(_) => self.apply(context, None, GcEpoch::default(), env),
+            Err(cause) => self.skip_catching_up(context, &cause, env),
+        }
+    }
+
+    /// Applies the write although too few replicas can be read, because the client's consistency level requires
+    /// only W replicas. Most map edits cannot do that.
+    fn skip_catching_up(
+        &mut self,
+        context: VersionVector,
+        cause: &Problem,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        match map::cannot_catch_up(&self.write, cause, env) {
+            Some(problem) => self.refuse(problem, env),
+            None => self.apply(context, None, GcEpoch::default(), env),
         }
     }
 
@@ -198,8 +229,16 @@ impl Put {
     /// attempt, or refused.
     fn on_applied(&mut self, applied: Applied, issued: Dot, env: &mut ReplicationEnv<'_>) -> Progress {
         match applied {
+            // Only a map edit can still be behind after a read.
+            Applied::Refused(Refusal::Behind) if self.last_read.is_some() => {
+                if map::may_be_elsewhere(&self.write.key, env) {
+                    self.refuse(map::still_behind(env), env)
+                } else {
+                    self.catch_up(CatchUp::AllReplicas, env)
+                }
+            }
             Applied::Refused(Refusal::Behind | Refusal::Collected) if !self.write.mutation.is_increment() => {
-                self.catch_up(env)
+                self.catch_up(CatchUp::Quorum, env)
             }
             Applied::Refused(Refusal::Register)
                 if let Some(guard) = guard_of(&self.write, self.origin, env) =>
@@ -207,6 +246,11 @@ impl Put {
                 let (request, origin, write) = (self.request, self.origin, (self.write.clone(), guard));
                 self.replacement = ConditionalPut::start(request, origin, write, self.deadline, true, env);
                 Progress::Replaced
+            }
+            Applied::Refused(Refusal::Register) if self.write.mutation.as_map_edit().is_some() => {
+                let message = "the key is a CAS register, so it accepts no map edits until about a minute after \
+                               it is deleted; use another key";
+                self.refuse(Problem::new(Code::BadRequest, message), env)
             }
             Applied::Refused(refusal @ Refusal::Forgotten) => {
                 self.answer(Outcome::Unknown, Some(problem_of(refusal, &env.node)), env)
@@ -329,10 +373,12 @@ impl Put {
             return Progress::Done;
         }
         match &mut self.state {
-            State::Reading { read, .. } => match read.restart(fresh, Level::Majority, env) {
-                Ok(restarted) => **read = restarted,
-                Err(problem) => return self.give_up(problem, env),
-            },
+            State::Reading { read, .. } => {
+                match read.restart(fresh, map::read_level(&self.write, env), env) {
+                    Ok(restarted) => (**read, self.last_read) = (restarted, Some(CatchUp::Quorum)),
+                    Err(problem) => return self.give_up(problem, env),
+                }
+            }
             // No other replica has been contacted yet, and the local disk will reply under the old request
             // id.
             State::Applying { .. } | State::Recalling { .. } => return Progress::Pending,
@@ -411,8 +457,8 @@ impl Put {
             QuorumStatus::Impossible
                 if self.write.attempt == 1 && self.write.mutation.context().is_some() =>
             {
-                let context = std::mem::take(context);
-                self.apply(context, None, GcEpoch::default(), env)
+                let (context, cause) = (std::mem::take(context), read.problem(env));
+                self.skip_catching_up(context, &cause, env)
             }
             QuorumStatus::Impossible => {
                 let problem = read.problem(env);
@@ -554,14 +600,22 @@ impl Operation for Put {
     }
 }
 
+/// The result of the read before a write.
+pub(super) struct Base {
+    record: Record,
+    /// The GC epoch at which the record was read.
+    epoch: GcEpoch,
+    /// Whether it has every write that has not been garbage-collected or lost.
+    is_complete: bool,
+}
+
 /// Issues a dot and submits the change to the local disk. Both happen within one input, so the disk applies a
 /// key's puts in dot order.
 pub(super) fn issue(
     request: RequestId,
     write: &Write,
     context: VersionVector,
-    base: Option<Record>,
-    epoch: GcEpoch,
+    base: Option<Base>,
     env: &mut ReplicationEnv<'_>,
 ) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;
@@ -571,19 +625,30 @@ pub(super) fn issue(
         return Err((Outcome::NotApplied, Problem::new(Code::NotReady, message)));
     };
     env.node.out.push(Output::Notice(Notice::Issued(dot)));
-    let (value, adds) = match &write.mutation {
-        Mutation::Put { value, .. } | Mutation::PutIf { value, .. } => (Some(value.clone()), None),
-        Mutation::Delete { .. } | Mutation::DeleteIf { .. } => (None, None),
-        Mutation::Increment { by } => (None, Some(*by)),
-        Mutation::Replace(replace) => (replace.value.clone(), None),
-        Mutation::Once { value, .. } => (value.clone(), None),
-    };
+    let (base, epoch, is_complete) =
+        base.map(|base| (Some(base.record), base.epoch, base.is_complete)).unwrap_or_default();
+    let (value, edit) = (write.mutation.value().cloned(), write.mutation.as_map_edit());
+    let adds = if let Mutation::Increment { by } = write.mutation { Some(by) } else { None };
+    let map = edit.map(|edit| map::write_of(edit, is_complete, env));
     let (operation, expires, limits) = (write.operation, write.expires(), *env.limits);
     let age = env.node.slots.age(&write.key, epoch);
-    let at_most_once = matches!(write.mutation, Mutation::Once { .. });
+    let at_most_once =
+        matches!(write.mutation, Mutation::Once { .. }) || edit.is_some_and(|edit| edit.at_most_once);
     let marks = write.mutation.context().map(ContextToken::marks).unwrap_or_default();
-    let put =
-        PutChange { context, marks, dot, value, operation, base, age, limits, expires, adds, at_most_once };
+    let put = PutChange {
+        context,
+        marks,
+        dot,
+        value,
+        operation,
+        base,
+        age,
+        limits,
+        expires,
+        adds,
+        at_most_once,
+        map,
+    };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)
 }

@@ -45,7 +45,15 @@ impl Description {
 
     fn with_record(self, record: &Record) -> Description {
         // At time zero nothing has expired.
-        self.with_siblings(record.shown_at(WallTime::default()).siblings())
+        let shown = record.shown_at(WallTime::default());
+        if shown.is_map() { self.with_map(shown.siblings()) } else { self.with_siblings(shown.siblings()) }
+    }
+
+    /// A map counts as one value, because its entries are not in conflict.
+    fn with_map(self, siblings: &[Sibling]) -> Description {
+        let mut entries = Vec::from_iter(siblings.iter().filter_map(|sibling| sibling.value.as_deref()));
+        entries.sort_unstable();
+        self.with_values([Some(&[b"{", &entries.join(&b", "[..])[..], b"}"].concat().into())])
     }
 }
 
@@ -57,6 +65,10 @@ pub(super) fn request(request: &Request, keys: &[Bytes]) -> Option<(Bytes, Descr
         Request::Write(write) => {
             let key = followed(&write.key)?;
             let value = write.mutation.value();
+            if let Some(name) = write.mutation.as_map_edit().and_then(|edit| edit.name()) {
+                let label = if value.is_some() { "map put" } else { "map remove" };
+                return Some((key, named(label).with_values([Some(name)])));
+            }
             let label = match &write.mutation {
                 Mutation::Increment { by } => format!("increment {by}"),
                 Mutation::Replace(replace) if replace.is_fetch() => "get for update".to_owned(),
@@ -88,6 +100,7 @@ pub(super) fn response(answer: &Answer, purpose: Purpose) -> Description {
             Outcome::Unknown => "unknown",
             Outcome::NotApplied => "not applied",
         }),
+        Answer::Read(read) if !read.fields.is_empty() => named("value").with_map(&read.values),
         Answer::Read(read) if read.available => found(&read.values),
         Answer::Read(_) => named("unavailable"),
         Answer::Direct(Some(reply)) => {

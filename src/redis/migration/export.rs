@@ -22,7 +22,7 @@ impl Export {
     /// The commands for one key. They start and end in database 0. Returns `None` if the gateway could not read
     /// the key either.
     pub fn commands(&self, reading: &Reading) -> Option<Bytes> {
-        let (database, name) = self.0.name(reading.key())?;
+        let (database, name) = self.0.name(reading.key()).filter(|_| !reading.is_map())?;
         let entry = AtomicEntry::new(reading.values().last().cloned(), None, WallTime(0));
         let (command, items) = contents(&entry)?;
         let mut output = BytesMut::new();

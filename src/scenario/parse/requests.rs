@@ -23,6 +23,14 @@ pub(super) fn verbs() -> impl Iterator<Item = &'static str> {
 
 /// Parses the rest of a step whose verb is a client request.
 pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -> Parsed<ClientRequest> {
+    if verb.text == "map" {
+        let word = words.word("put, remove or get")?.lowercase();
+        let verb = Word { text: format!("map {}", word.text), column: verb.column };
+        return match Verb::named(&verb.text) {
+            Some(_) => client_request(&verb, words, names),
+            None => Err(words.wrong(&word, "should be put, remove or get")),
+        };
+    }
     // A watch has the same arguments as a list.
     let is_watch = verb.text == "watch";
     let Some(grammar) = Verb::named(if is_watch { "list" } else { &verb.text }) else {
@@ -56,9 +64,9 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
     let reads_first = matches!(action, Action::Set(_));
     let repeat = scenario.once.clone().map(Repeat::Once).or(scenario.times.map(Repeat::Times));
     let repeat = repeat.filter(|_| !atomic);
-    if repeat.is_some()
-        && (!matches!(action, Action::Put(_) | Action::Delete) || scenario.is_bulk || condition.is_some())
-    {
+    let is_repeatable =
+        matches!(action, Action::Put(_) | Action::Delete | Action::MapPut { .. } | Action::MapRemove { .. });
+    if repeat.is_some() && (!is_repeatable || scenario.is_bulk || condition.is_some()) {
         return Err(invalid("times and once apply only to atomic updates and to plain puts and deletes"));
     }
     let updates = |change| AtomicUpdates { change, times: scenario.times.unwrap_or(1), once: scenario.once };
@@ -81,7 +89,12 @@ pub(super) fn client_request(verb: &Word, words: &mut Words, names: &[String]) -
         Action::Delete => ClientOperation::Delete { key, w, sloppy, context, condition },
         Action::Increment(number) => ClientOperation::Increment { key, number, w },
         Action::Expire(_) => return Err(invalid("expire is not available in a scenario")),
-        Action::Get => {
+        Action::MapPut { ref field, .. } | Action::MapRemove { ref field } => {
+            let value = if let Action::MapPut { value, .. } = &action { Some(text(value)) } else { None };
+            let context = Some(context).filter(|context| *context != ContextSource::Own);
+            ClientOperation::MapEdit { key, field: text(field), value, w, sloppy, context, ttl: span(ttl)? }
+        }
+        Action::Get | Action::MapGet => {
             let from: Vec<String> = scenario.from.iter().map(|name| node(name)).collect::<Parsed<_>>()?;
             if from.iter().enumerate().any(|(at, name)| from[..at].contains(name)) {
                 return Err(invalid("from names a node twice"));

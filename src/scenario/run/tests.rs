@@ -63,6 +63,7 @@ impl ScenarioTarget for Forgetful {
                 expires: None,
                 others_expire: Vec::new(),
                 revision: None,
+                fields: Vec::new(),
             }),
         };
         self.0.push_back((number, Reply { answer, at: Duration::from_millis(1), attempts: 1 }));

@@ -31,6 +31,8 @@ impl KeySnapshot {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Held {
     siblings: Vec<ShownSibling>,
+    /// Whether the siblings are a map's entries, and so are not in conflict.
+    is_map: bool,
     version_vector: Vec<ShownDot>,
     /// A register's Paxos state.
     promised: Option<ShownBallot>,
@@ -81,6 +83,7 @@ impl Held {
         };
         let mut held = Held {
             siblings: record.siblings().iter().map(sibling).collect(),
+            is_map: record.is_map(),
             version_vector: actors.vector(record.context()),
             ..Held::default()
         };

@@ -14,7 +14,8 @@ const BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The label of each [`Operation`], in declaration order.
-const LABELS: [&str; 8] = ["get", "put", "delete", "increment", "conditional", "list", "watch", "insert"];
+const LABELS: [&str; 9] =
+    ["get", "put", "delete", "increment", "conditional", "list", "watch", "insert", "map_edit"];
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -26,6 +27,7 @@ enum Operation {
     List,
     Watch,
     Insert,
+    MapEdit,
 }
 
 /// Request metrics. Each attempt by a client counts separately.
@@ -72,6 +74,7 @@ impl RequestMetrics {
             Request::Write(write) => match write.mutation {
                 Mutation::Put { .. } | Mutation::Once { value: Some(_), .. } => Operation::Put,
                 Mutation::Delete { .. } | Mutation::Once { value: None, .. } => Operation::Delete,
+                Mutation::Map(_) => Operation::MapEdit,
                 Mutation::Increment { .. } => Operation::Increment,
                 Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {
                     Operation::Conditional

@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::causality::{Dot, OperationId, Put, VersionVector};
+use starling_core::causality::{Dot, MapTarget, OperationId, Put, VersionVector};
 use starling_core::consensus::Ballot;
-use starling_core::time::Timestamp;
+use starling_core::time::{Timestamp, WallTime};
 
 /// Every write to one key that a disk executed, with the context that the client sent and the operation that
 /// it belongs to.
@@ -54,19 +54,45 @@ pub struct ExecutedWrite {
     pub sent: VersionVector,
     operation: OperationId,
     value: Option<Bytes>,
-    expires: bool,
+    expires: Option<WallTime>,
     adds: bool,
+    /// The field of a map that the write puts or removes. Its context then applies only to that field.
+    pub field: Option<Bytes>,
+    /// A field's edit also drops deletions, and the values that had expired by this time.
+    drops_expired_by: Option<WallTime>,
+    /// The entries that the load of a whole map adds.
+    pub loaded: Vec<ExecutedWrite>,
 }
 
 impl From<&Put> for ExecutedWrite {
     fn from(put: &Put) -> ExecutedWrite {
+        let (field, items) = match put.map.as_ref().map(|edit| &edit.target) {
+            Some(MapTarget::Field(name)) => (Some(name.clone()), &[][..]),
+            Some(MapTarget::Whole(items)) => (None, &items[..]),
+            None => (None, &[][..]),
+        };
+        let loaded = put.loaded_dots().zip(items).map(|(dot, item)| ExecutedWrite {
+            dot,
+            sent: VersionVector::new(),
+            // Each entry is an operation of its own.
+            operation: u128::from(dot).into(),
+            value: Some(item.value.clone()),
+            expires: item.expires,
+            adds: false,
+            field: item.field.clone(),
+            drops_expired_by: None,
+            loaded: Vec::new(),
+        });
         ExecutedWrite {
             dot: put.dot,
             sent: put.context.clone(),
             operation: put.operation,
             value: put.value.clone(),
-            expires: put.expires.is_some(),
+            expires: put.expires,
             adds: put.adds.is_some(),
+            drops_expired_by: field.as_ref().and(put.map.as_ref()).map(|edit| edit.expired_by),
+            field,
+            loaded: loaded.collect(),
         }
     }
 }
@@ -76,7 +102,17 @@ impl ExecutedWrite {
     /// and then come back from a replica that still has them. That is harmless, because clients never see
     /// them.
     fn stays(&self) -> bool {
-        self.value.is_some() && !self.expires
+        self.value.is_some() && self.expires.is_none()
+    }
+
+    /// Whether this write removes `dot`, which `other` wrote.
+    fn supersedes(&self, dot: Dot, other: Option<&ExecutedWrite>) -> bool {
+        let Some(time) = self.drops_expired_by else { return self.sent.covers(dot) };
+        other.filter(|other| other.dot != self.dot).is_some_and(|other| {
+            (self.sent.covers(dot) && other.field == self.field)
+                || (other.value.is_none() && !other.adds)
+                || other.expires.is_some_and(|at| at <= time)
+        })
     }
 }
 
@@ -146,7 +182,8 @@ impl RecordSummary {
 
 impl KeyWrites {
     /// Adds a write of the key that a disk executed.
-    pub fn add_write(&mut self, write: ExecutedWrite) {
+    pub fn add_write(&mut self, mut write: ExecutedWrite) {
+        write.loaded.drain(..).for_each(|entry| self.add_write(entry));
         self.order.push(write.dot);
         self.attempts.entry(write.operation).or_default().push(write.dot);
         self.writes.insert(write.dot, write);
@@ -334,7 +371,8 @@ impl KeyWrites {
     fn is_superseded(&self, dot: Dot, after: &RecordSummary) -> bool {
         // Search newest first: contexts grow, so a recent write is the most likely match.
         let writes = self.order.iter().rev().filter_map(|dot| self.writes.get(dot));
-        writes.into_iter().any(|write| write.sent.covers(dot) && after.context.covers(write.dot))
+        let superseded = self.writes.get(&dot);
+        writes.into_iter().any(|write| write.supersedes(dot, superseded) && after.context.covers(write.dot))
     }
 
     fn without_reason(&self, what: &str, dot: Dot) -> String {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Dot, Record};
+use starling_core::causality::{Change, Dot, Record};
+use starling_protocol::storage::op::DiskRequest;
 
 /// All dots of a run: the host that issued each, and its key and value.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +22,13 @@ impl Dots {
         let evidence =
             format!("{dot} was issued by the node on host {} and again on host {}", before + 1, host + 1);
         Some(Violation::general(Invariant::OneDotOneValue, evidence))
+    }
+
+    /// Records the dots of a map that is loaded whole. All attempts of that write use the same ones.
+    pub fn derived(&mut self, host: usize, request: &DiskRequest) {
+        if let DiskRequest::Update { change: Change::Put(put), .. } = request {
+            self.issued.extend(put.loaded_dots().map(|dot| (dot, host)));
+        }
     }
 
     /// The key of a dot, if the dot has been seen in a record.

@@ -184,6 +184,7 @@ mod tests {
             expires: None,
             others_expire: Vec::new(),
             revision: None,
+            fields: Vec::new(),
         };
         (replies, answer, merged.map(|record| record.context().clone()))
     }

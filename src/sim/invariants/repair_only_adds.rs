@@ -37,16 +37,18 @@ pub fn check(
     // The newest register state replaces plain values and older states.
     let sources: Vec<_> = sources.iter().filter(|source| source.accepted == accepted).collect();
     let is_known = |dot: Dot| sources.iter().any(|source| source.holds(dot));
-    let made_up = |dot: &&Dot| !is_known(**dot) && write.is_none_or(|write| write.dot != **dot);
+    let new_dots =
+        || write.into_iter().flat_map(|write| write.loaded.iter().chain([write])).map(|write| write.dot);
+    let made_up = |dot: &&Dot| !is_known(**dot) && new_dots().all(|new| new != **dot);
     if let Some(dot) = after.dots.iter().find(made_up) {
         return Some(format!("a record update produced the sibling {dot}, which none of its inputs held"));
     }
     let mut context = VersionVector::new();
     sources.iter().for_each(|source| context.join(&source.context));
-    if let Some(write) = write {
+    if let Some(write) = write.filter(|write| write.field.is_none()) {
         context.join(&write.sent);
-        context.note(write.dot);
     }
+    new_dots().for_each(|dot| context.note(dot));
     (context != after.context).then(|| {
         format!(
             "a record update produced the context {}, but its inputs merge to {}",

@@ -12,7 +12,7 @@ impl Observer {
     pub(in super::super) fn became_zombie(&mut self, host: usize) {
         let pending = self.hosts[host].pending.drain(..);
         let puts = pending.filter_map(|(ticket, key, requested)| match requested {
-            DiskOperation::Put { write, .. } => Some((ticket, (key, write))),
+            DiskOperation::Put { write, .. } => Some((ticket, (key, *write))),
             _ => None,
         });
         self.duplicate_puts = puts.collect();

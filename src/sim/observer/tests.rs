@@ -242,6 +242,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     };
     let origin = Origin::Client(session, id);
     scene.observer.answered(0, origin, Moment(2), &Answer::Read(answer), Some(&secret));
@@ -287,6 +288,7 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
             expires: None,
             others_expire: Vec::new(),
             revision: None,
+            fields: Vec::new(),
         })
     };
     let origin = Origin::Node(NodeId(2), RequestId(9));
@@ -324,6 +326,7 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     };
     scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &Answer::Read(answer), None);
     assert_eq!(scene.reported(), [], "the sixth request is the hedge of the read");
@@ -373,6 +376,7 @@ fn read_is_still_checked_after_its_duplicate_was_refused() {
             expires,
             others_expire,
             revision: None,
+            fields: Vec::new(),
         })
     };
     scene.happens(0, Input::Peer { from, message: message.clone() });

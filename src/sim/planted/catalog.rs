@@ -19,6 +19,7 @@ macro_rules! entries {
 }
 
 mod features;
+mod maps;
 mod ring_changes;
 mod shared_keys;
 
@@ -463,7 +464,9 @@ entries! {
 }
 
 pub(super) fn all() -> impl Iterator<Item = &'static Entry> {
-    [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES].into_iter().flatten()
+    [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES, maps::ENTRIES]
+        .into_iter()
+        .flatten()
 }
 
 pub(super) fn entry(bug: Planted) -> &'static Entry {

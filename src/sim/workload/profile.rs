@@ -68,6 +68,8 @@ pub(crate) struct Profile {
     pub(crate) direct_reader: bool,
     /// Whether the clients that use all features on shared keys run.
     pub(crate) sharers: bool,
+    /// Whether the map clients run.
+    pub(crate) map_editors: bool,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
     pub(crate) awaits_gc_rounds: bool,
     /// Whether faults are aimed at the keys in use.
@@ -79,6 +81,9 @@ const GC_AWAITED_PER_MILLE: u32 = 100;
 
 /// The fraction of seeds that run the clients of any given feature.
 const FEATURE_PER_MILLE: u32 = 150;
+
+/// The fraction of seeds that run the map clients, with or without aimed faults.
+const MAPS_PER_MILLE: u32 = 250;
 
 /// Selects an independent random stream.
 const STREAM: u64 = 0x7265_6170;
@@ -130,6 +135,7 @@ impl Profile {
             inserter: false,
             direct_reader: false,
             sharers: false,
+            map_editors: false,
             awaits_gc_rounds: false,
             is_aimed: false,
         };
@@ -167,6 +173,7 @@ impl Profile {
             inserter,
             direct_reader,
             sharers,
+            map_editors: rng.chance(MAPS_PER_MILLE),
             awaits_gc_rounds,
             ..self
         }
@@ -193,7 +200,9 @@ impl Profile {
 
     /// Whether any client writes values with a TTL.
     pub(crate) fn has_ttls(&self) -> bool {
-        self.expirer || self.lessees || self.clocks_agree && (self.swappers || self.sharers)
+        self.expirer
+            || self.lessees
+            || self.clocks_agree && (self.swappers || self.sharers || self.map_editors)
     }
 
     /// Resets the node limits to their defaults.

@@ -214,6 +214,7 @@ impl Checkers {
             _ => None,
         };
         let is_replica = removal.as_ref().is_some_and(|(_, view, id)| view.is_replica(*id));
+        self.dots.derived(index, request);
         self.observer.disk_requested(index, now, ticket, request, is_replica);
         if let Some((slot, view, _)) = removal.filter(|_| !is_replica)
             && let Some(newest) = hosts.newest_view()

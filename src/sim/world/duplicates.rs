@@ -402,6 +402,7 @@ impl DuplicateProcess {
             match output {
                 Output::Send { to, message } => self.send(cluster, backups, &to, message),
                 Output::Disk { ticket, request } => {
+                    cluster.checkers.dots.derived(self.original, &request);
                     cluster.checkers.observer.duplicate_disk_requested(ticket, &request);
                     self.disk.submit(ticket, request);
                     if !std::mem::replace(&mut self.process.disk_is_busy, true) {

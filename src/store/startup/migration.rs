@@ -29,7 +29,7 @@ use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, key_index, 
 use crate::sled;
 use crate::sled::Database;
 
-/// Later formats have the current store layout. Format 10 only adds a field to ring versions.
+/// Later formats have the current store layout. They only add fields to ring versions, and map entries.
 const LAST_MIGRATED_FORMAT: u32 = 8;
 
 /// Entries are copied in batches of about this size.

@@ -24,7 +24,11 @@ struct OperationJson {
 impl Operation {
     /// Parses a JSON object.
     pub fn parse_json(line: &str) -> Result<Operation, String> {
-        let object: OperationJson = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        let mut object: OperationJson = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        object.op = object.op.replace("map_", "map ").replace("map-", "map ");
+        let bytes =
+            |value| Text::into_bytes(serde_json::from_value(value).map_err(|error| error.to_string())?);
+        let mut field = || bytes(object.options.remove("field").ok_or("missing field `field`")?);
         let key = match object.key {
             Some(key) => key.into_bytes()?,
             None if object.op == "list" || Verb::named(&object.op).is_none() => Bytes::new(),
@@ -32,8 +36,7 @@ impl Operation {
         };
         let action = match (object.op.as_str(), object.value) {
             (op @ ("set" | "put"), Some(value)) => {
-                let value: Text = serde_json::from_value(value).map_err(|error| error.to_string())?;
-                let value = value.into_bytes()?;
+                let value = bytes(value)?;
                 if op == "set" { Action::Set(value) } else { Action::Put(value) }
             }
             (op @ ("set" | "put"), None) => return Err(format!("a {op} needs a \"value\"")),
@@ -42,7 +45,12 @@ impl Operation {
             ("increment", None) => Action::Increment(1),
             ("expire", Some(Value::String(ttl))) => Action::Expire(crate::parse_ttl_or_never(&ttl)?),
             ("expire", _) => return Err(r#"expire needs a "value" such as "10m" or "never""#.to_owned()),
-            ("get" | "delete" | "explain" | "list", Some(_)) => {
+            ("map put", value) => {
+                Action::MapPut { field: field()?, value: value.map(bytes).transpose()?.unwrap_or_default() }
+            }
+            ("map remove", None) => Action::MapRemove { field: field()? },
+            ("map get", None) => Action::MapGet,
+            ("get" | "delete" | "explain" | "list" | "map remove" | "map get", Some(_)) => {
                 return Err(format!("a {} takes no \"value\"", object.op));
             }
             ("get", None) => Action::Get,
@@ -65,8 +73,7 @@ impl Operation {
                 Value::String(_) | Value::Object(_)
                     if matches!(name.as_str(), "from" | "to" | "after" | "if-value") =>
                 {
-                    let bytes: Text = serde_json::from_value(value).map_err(|error| error.to_string())?;
-                    options.set_bytes(&name, bytes.into_bytes()?)?;
+                    options.set_bytes(&name, bytes(value)?)?;
                 }
                 Value::Bool(false) if name == "sloppy" => options.set_sloppy(false)?,
                 Value::Null | Value::Bool(false) => {}

@@ -40,6 +40,14 @@ pub enum Action {
     Increment(i64),
     /// Set the TTL of the current value, or remove it.
     Expire(Option<Duration>),
+    MapPut {
+        field: Bytes,
+        value: Bytes,
+    },
+    MapRemove {
+        field: Bytes,
+    },
+    MapGet,
     /// Show each replica's record.
     Explain,
     /// List the keys with a prefix.
@@ -131,6 +139,9 @@ impl Operation {
             | Action::Put(_)
             | Action::Get
             | Action::Delete
+            | Action::MapPut { .. }
+            | Action::MapRemove { .. }
+            | Action::MapGet
             | Action::Explain
             | Action::List => false,
         }
@@ -160,6 +171,9 @@ impl Action {
             Action::Delete => "delete",
             Action::Increment(_) => "increment",
             Action::Expire(_) => "expire",
+            Action::MapPut { .. } => "map put",
+            Action::MapRemove { .. } => "map remove",
+            Action::MapGet => "map get",
             Action::Explain => "explain",
             Action::List => "list",
         }

@@ -30,8 +30,8 @@ impl Operation {
     }
 
     fn parse_in(dialect: Dialect, words: &[String], base64: bool) -> Result<Operation, String> {
-        let Some((first, rest)) = words.split_first() else { return Err("no operation given".to_owned()) };
-        let verb = Verb::named(first).ok_or_else(|| unknown_verb(first))?;
+        let Some(first) = words.first() else { return Err("no operation given".to_owned()) };
+        let (verb, rest) = Verb::split(words).ok_or_else(|| unknown_verb(first))?;
         Parser::new(verb, dialect, base64, rest).operation()
     }
 }
@@ -43,6 +43,9 @@ pub fn parse_scenario_step(verb: &'static Verb, words: &[String]) -> Result<Oper
 }
 
 pub(super) fn unknown_verb(word: &str) -> String {
+    if word.eq_ignore_ascii_case("map") {
+        return "expected map put KEY FIELD [VALUE], map remove KEY FIELD or map get KEY".to_owned();
+    }
     let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
     let near = did_you_mean(word, names.iter().copied().chain(["help", "exit"]));
     format!("unknown operation {word:?}{near}; the operations are {}", names.join(", "))
@@ -88,6 +91,12 @@ impl<'a> Parser<'a> {
                 let ttl = self.word("a TTL, or never")?;
                 Action::Expire(crate::parse_ttl_or_never(&self.with_unit("ttl", ttl))?)
             }
+            "map put" => Action::MapPut {
+                field: self.field(is_literal)?,
+                value: self.field_value(is_prompt && is_literal)?,
+            },
+            "map remove" => Action::MapRemove { field: self.field(is_literal)? },
+            "map get" => Action::MapGet,
             "explain" => Action::Explain,
             "list" => Action::List,
             other => return Err(unknown_verb(other)),
@@ -112,6 +121,27 @@ impl<'a> Parser<'a> {
             // If the value was forgotten, do not store the condition as the value.
             [last] if !is_literal && CONDITIONS.contains(&option_name(last).as_str()) => {
                 Err(self.expected("a value"))
+            }
+            _ => parse_bytes(self.word("a value")?, self.base64),
+        }
+    }
+
+    fn field(&mut self, is_literal: bool) -> Result<Bytes, String> {
+        match self.word("a field")? {
+            // If the field was forgotten, do not take an option for it.
+            word if !is_literal && word.contains('=') && self.is_option(word) => {
+                Err(self.expected("a field"))
+            }
+            word => parse_bytes(word, self.base64),
+        }
+    }
+
+    /// The optional value of a field.
+    fn field_value(&mut self, is_literal: bool) -> Result<Bytes, String> {
+        match self.rest {
+            [] => Ok(Bytes::new()),
+            [word, ..] if !is_literal && (word.starts_with("--") || self.starts_option(word)) => {
+                Ok(Bytes::new())
             }
             _ => parse_bytes(self.word("a value")?, self.base64),
         }
@@ -280,17 +310,17 @@ pub fn with_full_path(words: &[String]) -> Option<String> {
 /// Rejects a key or value that looks like an option, because an interactive user most likely meant the
 /// option. After `--`, anything is accepted.
 pub fn refuse_options_as_arguments(words: &[String]) -> Result<(), String> {
-    let Some(verb) = words.first().and_then(|word| Verb::named(word)) else { return Ok(()) };
+    let Some((verb, arguments)) = Verb::split(words) else { return Ok(()) };
     let (Verb { name, usage, .. }, options) = (verb, verb.options(Dialect::Prompt));
     let is_option = |word: &String| {
         let name = word.strip_prefix("--").map(|word| word.split('=').next().unwrap_or(word));
         name.is_some_and(|name| name == "help" || options.contains(&name))
     };
-    let (key, value) = (words.get(1), words.get(2));
+    let (key, value) = (arguments.first(), arguments.get(1));
     let example = match (key, value) {
         _ if *name == "list" => return Ok(()),
         (Some(key), _) if key.starts_with("--") && key != "--" => format!("{name} -- {key}"),
-        (Some(key), Some(value)) if verb.takes_value() && key != "--" && is_option(value) => {
+        (Some(key), Some(value)) if verb.arguments == 2 && key != "--" && is_option(value) => {
             format!("{name} -- {key} {value}")
         }
         _ => return Ok(()),

@@ -240,3 +240,28 @@ fn scenario_never_reads_a_file() {
     assert_eq!(step("put k --file").unwrap().action, Action::Put("--file".into()));
     assert_eq!(step("put k --file Cargo.toml").unwrap_err().word, 2);
 }
+
+#[test]
+fn map_value_is_optional() {
+    let action = |line| Operation::parse_line(line, false).map(|operation| operation.action);
+    for (line, value) in [
+        ("map put cart milk", ""),
+        ("MAP Put cart milk w=one", ""),
+        ("map put cart milk via n1", ""),
+        ("map put cart milk -2 --ttl 1m", "-2"),
+        ("map put -- cart milk w=one", "w=one"),
+        (r#"{"op":"map put","key":"cart","field":"milk","value":"2"}"#, "2"),
+        (r#"{"op":"map_put","key":"cart","field":{"base64":"bWlsaw=="}}"#, ""),
+    ] {
+        assert_eq!(action(line), Ok(Action::MapPut { field: "milk".into(), value: value.into() }), "{line}");
+    }
+    for (line, error) in [
+        ("map add cart milk", "expected map put"),
+        ("map put cart w=one", "expected a field"),
+        ("map put cart milk --tll", "no option"),
+        ("map remove cart milk 2", "no option"),
+        (r#"{"op":"map remove","key":"cart"}"#, "missing field `field`"),
+    ] {
+        assert!(action(line).unwrap_err().contains(error), "{line}");
+    }
+}

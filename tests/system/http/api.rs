@@ -138,6 +138,8 @@ fn every_documented_route_checks_its_role_and_revoking_a_token_ends_its_watch() 
                 parameters if parameters.contains("leaseTtl") || parameters.contains("newTtl") => {
                     "?key=l&ttl=1h"
                 }
+                _ if path == "/v1/map" && method == "get" => "?key=m",
+                _ if path == "/v1/map" => "?key=m&field=f",
                 parameters if parameters.contains("queryKey") => "?key=k",
                 parameters if parameters.contains("confirm") => "?prefix=k&confirm",
                 _ => "",

@@ -1,9 +1,10 @@
-//! `set`, counters, TTLs, leases, listings and conditional writes on real nodes.
+//! `set`, counters, maps, TTLs, leases, listings and conditional writes on real nodes.
 
 mod atomic;
 mod counters;
 mod expiry;
 mod leases;
 mod listing;
+mod maps;
 mod registers;
 mod set;

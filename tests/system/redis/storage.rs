@@ -76,3 +76,20 @@ fn prefix_confines_listing_and_flushing() {
     shop.check("FLUSHALL", "+OK");
     assert_eq!(lab.run(&["list"]).ok().out, "blog/post\n");
 }
+
+#[test]
+fn only_a_plain_set_changes_a_map() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let mut redis = gateway.connect();
+    lab.run(&["map", "put", "cart", "7"]).ok();
+    for command in ["GET cart", "INCR cart", "SADD cart milk", "SET cart v NX", "DEL cart"] {
+        redis.check(command, "-WRONGTYPE");
+    }
+    redis.check("SET other v; FLUSHDB", "+OK");
+    redis.check("KEYS *", "*[\"cart\"]");
+    lab.run(&["map", "put", "cart", "milk"]).ok();
+    assert_eq!(lab.run(&["map", "get", "cart"]).ok().out, "7\nmilk\n");
+    redis.check("SET cart 1", "+OK");
+    redis.check("INCR cart", ":2");
+}

@@ -48,7 +48,10 @@ pub(super) fn run(
 
 fn request_text(action: &Action) -> String {
     match action {
-        Action::Put(value) | Action::Set(value) => {
+        Action::Put(value)
+        | Action::Set(value)
+        | Action::MapPut { field: value, .. }
+        | Action::MapRemove { field: value } => {
             format!("{} {}", action.name(), String::from_utf8_lossy(value))
         }
         Action::Increment(number) => format!("increment {number}"),

@@ -69,6 +69,7 @@ pub(super) const WORDS: &[&str] = &[
     "delete",
     "increment",
     "expire",
+    "map",
     "explain",
     "list",
     "load",
@@ -93,6 +94,9 @@ const OTHERS: &[(&str, &str)] = &[
     ("delete KEY ..", "delete a key"),
     ("increment KEY [NUMBER] [atomic] [ttl=10m] ..", "add NUMBER (default 1) to a counter"),
     ("expire KEY 10m|never", "change or remove a key's TTL"),
+    ("map put KEY FIELD [VALUE]", "add a field to a map, which merges after a partition"),
+    ("map remove KEY FIELD", "remove a field"),
+    ("map get KEY", "read all fields"),
     ("explain KEY", "show each replica's copy of a key"),
     ("list [PREFIX] [values] [count] [after=KEY] ..", "list keys in order, 1,000 at a time"),
     ("members [n1|matrix]", "show the members as n1 sees them, or as every node does"),
@@ -259,7 +263,7 @@ impl Interpreter {
             return Err("no command given; `help` lists the commands".to_owned());
         };
         let verb = first.to_lowercase();
-        if Verb::named(&verb).is_some() {
+        if Verb::starts_with(&verb) {
             if origin == Origin::Person {
                 request::refuse_options_as_arguments(&words)?;
             }
@@ -606,7 +610,8 @@ mod tests {
         }
         for word in WORDS {
             assert!(all.lines().any(|line| line.starts_with(word)), "{word}");
-            assert_eq!(help(Some(word)).lines().count(), 2, "{word}");
+            let forms = if *word == "map" { 3 } else { 1 };
+            assert_eq!(help(Some(word)).lines().count(), 1 + forms, "{word}");
         }
     }
 

@@ -10,6 +10,7 @@ use starling_core::causality::Record;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
 use starling_http::json::ErrorJson;
+use starling_text::map::{FieldJson, values_text};
 use starling_text::request::{Action, Operation};
 use starling_text::to_line;
 use starling_text::{self as text, Text};
@@ -23,7 +24,7 @@ use crate::output::node_names::NodeNames;
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The result of a set, put, delete or increment.
+    /// The result of a set, put, delete, increment or map edit.
     Written(Written),
     Updated(Update),
     Read(ReadAnswer),
@@ -65,6 +66,8 @@ struct ReadJson {
     /// The version of the newest value. It is a string because some JSON parsers round large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Vec<FieldJson>>,
 }
 
 #[derive(Serialize)]
@@ -93,6 +96,9 @@ struct SiblingJson {
     dot: String,
     value: Option<Text>,
     deleted: bool,
+    /// The name of the field, for a map entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<Text>,
 }
 
 #[derive(Serialize)]
@@ -116,19 +122,23 @@ impl Answer {
             _ if operation.is_atomic_update() => {
                 Answer::Updated(Update::Failed(WriteError::NotApplied { problem }))
             }
-            Action::Set(_) | Action::Put(_) | Action::Delete | Action::Increment(_) | Action::Expire(_) => {
-                Answer::Written(Written {
-                    outcome: Outcome::NotApplied,
-                    context: operation.options.context.clone(),
-                    dot: None,
-                    siblings: 0,
-                    acks: Vec::new(),
-                    hinted: Vec::new(),
-                    problem: Some(problem),
-                    found: None,
-                })
-            }
-            Action::Get => Answer::Read(ReadAnswer {
+            Action::Set(_)
+            | Action::Put(_)
+            | Action::Delete
+            | Action::Increment(_)
+            | Action::Expire(_)
+            | Action::MapPut { .. }
+            | Action::MapRemove { .. } => Answer::Written(Written {
+                outcome: Outcome::NotApplied,
+                context: operation.options.context.clone(),
+                dot: None,
+                siblings: 0,
+                acks: Vec::new(),
+                hinted: Vec::new(),
+                problem: Some(problem),
+                found: None,
+            }),
+            Action::Get | Action::MapGet => Answer::Read(ReadAnswer {
                 available: false,
                 values: Vec::new(),
                 deleted: false,
@@ -138,6 +148,7 @@ impl Answer {
                 expires: None,
                 others_expire: Vec::new(),
                 revision: None,
+                fields: Vec::new(),
             }),
             Action::Explain => Answer::Explained(Err(problem)),
             Action::List => Answer::Listed(Err(problem)),
@@ -189,8 +200,10 @@ impl Answer {
                 context: read.context.as_ref().map(text::context_text),
                 replies: names.all(&read.replies),
                 error: read.problem.as_ref().map(ErrorJson::from),
-                expires_at_ms: read.expires.map(|at| at.0),
+                expires_at_ms: read.expires.filter(|_| read.fields.is_empty()).map(|at| at.0),
                 version: newest_version(read),
+                fields: FieldJson::list(&read.items(), base64)
+                    .or((operation.action == Action::MapGet).then(Vec::new)),
             }),
             Answer::Explained(explained) => to_line(&explained_json(explained, op, key, names, base64)),
             Answer::Listed(listed) => key_list::json(listed, operation, base64),
@@ -209,7 +222,14 @@ impl Answer {
             Answer::Read(read) => {
                 let values = shown_values(read, operation);
                 let what = match (values.as_slice(), read.available) {
+                    (_, false)
+                        if let Some(problem @ Problem { code: Code::BadRequest, .. }) = &read.problem =>
+                    {
+                        return format!("{key}: {problem}");
+                    }
                     (_, false) => return format!("{key}: unavailable: {}", reason(read.problem.as_ref())),
+                    _ if !read.fields.is_empty() => values_text(&read.items(), base64),
+                    ([], _) if operation.action == Action::MapGet => "{}".to_owned(),
                     ([], _) if read.deleted => "deleted".to_owned(),
                     ([], _) => "absent".to_owned(),
                     (values, _) => {
@@ -244,10 +264,10 @@ impl Answer {
 /// The note printed after the values of a get: which nodes replied, the expiry and the context.
 pub(crate) fn read_note(read: &ReadAnswer, values: usize, names: &NodeNames) -> String {
     let mut note = format!("  ({} replied", node_list(names, &read.replies));
-    if values > 1 {
+    if values > 1 && read.fields.is_empty() {
         note += &format!("; {values} concurrent values: to resolve them, put a value with this context");
     }
-    if let Some(expires) = read.expires {
+    if let Some(expires) = read.expires.filter(|_| read.fields.is_empty()) {
         let left = expires.0.saturating_sub(now_ms());
         note += &format!("; expires in {}", duration_text(left));
     }
@@ -278,7 +298,7 @@ pub(crate) fn record_text(record: &Result<Option<Record>, Problem>, base64: bool
                     None => format!("a deletion by {}", sibling.dot),
                 })
                 .collect();
-            siblings.join(" | ")
+            if record.is_map() { format!("{{{}}}", siblings.join(", ")) } else { siblings.join(" | ") }
         }
     }
 }
@@ -300,7 +320,7 @@ fn abridged(value: &[u8]) -> Vec<u8> {
 /// Starling otherwise avoids; the user opted in with `latest`. If that sibling is a tombstone, there is no
 /// value.
 pub(crate) fn shown_values<'a>(read: &'a ReadAnswer, operation: &Operation) -> Vec<&'a [u8]> {
-    if operation.options.latest {
+    if operation.options.latest && read.fields.is_empty() {
         let newest = read.values.iter().max_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
         newest.and_then(|sibling| sibling.value.as_deref()).into_iter().collect()
     } else {
@@ -365,9 +385,16 @@ fn written_line(written: &Written, key: &str, operation: &Operation, names: &Nod
             let done = match operation.action {
                 Action::Delete => "deleted".to_owned(),
                 Action::Increment(number) => format!("{number:+} committed"),
+                Action::MapRemove { .. } => "removed".to_owned(),
                 _ => "committed".to_owned(),
             };
             let beside = match (written.siblings, is_delete) {
+                (1.., _) if matches!(operation.action, Action::MapRemove { .. }) => {
+                    "; the field remains, because it was put again concurrently".to_owned()
+                }
+                (all @ 2.., _) if matches!(operation.action, Action::MapPut { .. }) => {
+                    format!("; the field now has {all} concurrent values")
+                }
                 (0 | 1, _) => String::new(),
                 (2, true) => "; a concurrently written value remains".to_owned(),
                 (all, true) => format!("; {} concurrently written values remain", all - 1),
@@ -405,6 +432,7 @@ fn explained_json(
                 dot: sibling.dot.to_string(),
                 value: sibling.value.as_deref().map(|value| Text::of(value, base64)),
                 deleted: sibling.value.is_none(),
+                field: record.and_then(|record| record.field_of(sibling)).map(|name| Text::of(name, base64)),
             });
         let context = record.map(|record| record.context().iter().map(|dot| dot.to_string()).collect());
         ReplicaJson {

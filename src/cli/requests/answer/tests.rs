@@ -46,6 +46,7 @@ fn read(values: Vec<Sibling>) -> ReadAnswer {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     }
 }
 

@@ -257,6 +257,7 @@ impl Explorer {
             expires: None,
             adds: None,
             at_most_once: false,
+            map: None,
             marks: Vec::new(),
         };
         if self.rule == Rule::ForgetOperations {

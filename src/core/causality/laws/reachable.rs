@@ -210,6 +210,7 @@ impl Run {
             expires: None,
             adds: Some(number),
             at_most_once: false,
+            map: None,
             marks: Vec::new(),
         };
         match Record::apply(&Change::Put(put), Some(&at.record)) {
@@ -243,6 +244,7 @@ impl Run {
             expires: None,
             adds: None,
             at_most_once: false,
+            map: None,
             marks: Vec::new(),
         };
         let naive_before = at.naive.clone();

@@ -14,7 +14,7 @@
 
 use bytes::Bytes;
 
-use super::{Expiry, Parts, Put, Record, Refusal, Sibling};
+use super::{Expiry, FieldTag, Parts, Put, Record, Refusal, Sibling};
 use crate::causality::Dot;
 use crate::id::Actor;
 use crate::time::Timestamp;
@@ -51,6 +51,11 @@ pub fn number_in(value: &Bytes) -> Option<i64> {
     std::str::from_utf8(value).ok()?.trim_ascii().parse().ok()
 }
 
+/// The number that a client has put, if this sibling is one. A map entry never is.
+fn number_put(sibling: &Sibling, fields: &[FieldTag]) -> Option<i64> {
+    number_in(sibling.value.as_ref()?).filter(|_| FieldTag::find(fields, sibling.dot).is_none())
+}
+
 impl Record {
     /// Whether the key is a counter, meaning that it has been incremented.
     #[must_use]
@@ -65,10 +70,12 @@ impl Record {
         Some(self.parts.subtotal(dot).total)
     }
 
-    /// The number of concurrent values and deletions. All partial sums of a counter count as one.
+    /// The number of concurrent values and deletions. All partial sums of a counter count as one, and so do all
+    /// entries of a map.
     #[must_use]
     pub fn alternatives(&self) -> usize {
-        self.parts.siblings.len() - self.parts.partial_sums.len() + usize::from(self.is_counter())
+        let Parts { siblings, partial_sums, fields, .. } = &*self.parts;
+        siblings.len() - partial_sums.len().saturating_sub(1) - fields.len().saturating_sub(1)
     }
 
     /// Returns the reason why the key cannot be incremented, if any.
@@ -154,7 +161,7 @@ impl Parts {
     fn largest_sum(&self) -> i128 {
         let is_plain = |sibling: &&Sibling| self.partial_sums.binary_search(&sibling.dot).is_err();
         let put =
-            self.siblings.iter().filter(is_plain).filter_map(|sibling| number_in(sibling.value.as_ref()?));
+            self.siblings.iter().filter(is_plain).filter_map(|sibling| number_put(sibling, &self.fields));
         let sums = put.chain([0]).map(|number| i128::from(number) + self.sum());
         sums.max_by_key(|sum| sum.unsigned_abs()).unwrap_or_default()
     }
@@ -226,10 +233,10 @@ impl Parts {
         let sum = self.sum();
         let partial_sums = std::mem::take(&mut self.partial_sums);
         let mut numbers = Vec::new();
-        let Parts { siblings, expiries, .. } = self;
+        let Parts { siblings, expiries, fields, .. } = self;
         siblings.retain(|sibling| !partial_sums.contains(&sibling.dot));
         siblings.retain(|sibling| {
-            let number = sibling.value.as_ref().and_then(number_in);
+            let number = number_put(sibling, fields);
             let expiry = expiries.iter().find(|expiry| expiry.dot == sibling.dot);
             numbers.extend(number.map(|number| (number, expiry.map(|expiry| expiry.at))));
             number.is_none()
@@ -257,7 +264,7 @@ impl Parts {
         self.siblings.retain(|sibling| partial_sums.binary_search(&sibling.dot).is_err());
         let mut is_shown = false;
         for sibling in self.siblings.iter_mut() {
-            if let Some(number) = sibling.value.as_ref().and_then(number_in) {
+            if let Some(number) = number_put(sibling, &self.fields) {
                 sibling.value = Some((i128::from(number) + sum).to_string().into());
                 is_shown = true;
             }

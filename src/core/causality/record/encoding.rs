@@ -1,8 +1,8 @@
 //! The canonical encoding of records.
 //!
 //! A sibling is encoded as its dot, a tag byte and its value. A register's ballots are encoded as a
-//! pseudo-sibling at the start of the list. A record that uses no expiry, counter or register has exactly the
-//! encoding of format 1.
+//! pseudo-sibling at the start of the list. A record that uses no expiry, counter, register or map has exactly
+//! the encoding of format 1.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::counter::PARTIAL_SUM_BYTES;
 use super::expiry::Expiry;
 use super::register::{Register, ballot_of, dot_of};
-use super::{Parts, Record, Sibling};
+use super::{FieldTag, Parts, Record, Sibling};
 use crate::causality::short_list::ShortList;
 use crate::causality::{Dot, Operations, VersionVector};
 use crate::id::GcEpoch;
@@ -26,6 +26,7 @@ impl Record {
     #[must_use]
     pub fn format(&self) -> u32 {
         match () {
+            () if self.is_map() => 11,
             () if self.has_ballots() => 5,
             () if self.is_counter() => 4,
             () if self.has_expiry() => 3,
@@ -43,40 +44,39 @@ const PARTIAL_SUM: u8 = 3;
 /// The tag of a register. It follows the promised ballot, and precedes the accepted and closed ballots.
 const REGISTER: u8 = 4;
 
-/// Serialises the siblings of a record that has expiring values, partial sums or ballots.
+/// The tag of a map entry. The length of the field's name precedes the bytes.
+const ENTRY: u8 = 5;
+
+/// The tag of an expiring map entry. The expiry time precedes the length of the name.
+const EXPIRING_ENTRY: u8 = 6;
+
+/// Serialises the siblings of a record that has expiring values, partial sums, ballots or map entries.
 struct EncodedSiblings<'a>(&'a Parts);
 
 impl Serialize for EncodedSiblings<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Parts { siblings, expiries, register, .. } = self.0;
+        let Parts { siblings, fields, register, .. } = self.0;
         let elements = siblings.len() + usize::from(register.is_some());
         let mut list = serializer.serialize_seq(Some(elements))?;
         if let Some(Register { promised, accepted, closed }) = register {
             list.serialize_element(&(dot_of(*promised), REGISTER, accepted.map(dot_of), closed.map(dot_of)))?;
         }
+        let empty = Bytes::new();
         for sibling in siblings.iter() {
-            match expiries.binary_search_by_key(&sibling.dot, |expiry| expiry.dot) {
-                Ok(place) => {
-                    list.serialize_element(&(
-                        sibling.dot,
-                        EXPIRING,
-                        expiries[place].at,
-                        &sibling.value_bytes(),
-                    ))?;
+            let (dot, bytes) = (sibling.dot, sibling.value.as_ref().unwrap_or(&empty));
+            match (self.0.expiry_of(dot), FieldTag::find(fields, dot)) {
+                (Some(at), Some(tag)) => {
+                    list.serialize_element(&(dot, EXPIRING_ENTRY, at, tag.name_len, bytes))
                 }
-                Err(_) if self.0.partial_sums.binary_search(&sibling.dot).is_ok() => {
-                    list.serialize_element(&(sibling.dot, PARTIAL_SUM, &sibling.value_bytes()))?;
+                (None, Some(tag)) => list.serialize_element(&(dot, ENTRY, tag.name_len, bytes)),
+                (Some(at), None) => list.serialize_element(&(dot, EXPIRING, at, bytes)),
+                (None, None) if self.0.partial_sums.binary_search(&dot).is_ok() => {
+                    list.serialize_element(&(dot, PARTIAL_SUM, bytes))
                 }
-                Err(_) => list.serialize_element(sibling)?,
-            }
+                (None, None) => list.serialize_element(sibling),
+            }?;
         }
         list.end()
-    }
-}
-
-impl Sibling {
-    fn value_bytes(&self) -> Bytes {
-        self.value.clone().unwrap_or_default()
     }
 }
 
@@ -85,7 +85,11 @@ impl Serialize for Parts {
         let mut record = serializer.serialize_struct("Record", 4)?;
         record.serialize_field("epoch", &self.epoch)?;
         record.serialize_field("context", &self.context)?;
-        if self.expiries.is_empty() && self.partial_sums.is_empty() && self.register.is_none() {
+        if self.expiries.is_empty()
+            && self.partial_sums.is_empty()
+            && self.fields.is_empty()
+            && self.register.is_none()
+        {
             record.serialize_field("siblings", &self.siblings)?;
         } else {
             record.serialize_field("siblings", &EncodedSiblings(self))?;
@@ -114,6 +118,7 @@ struct DecodedSibling {
     sibling: Sibling,
     expires: Option<WallTime>,
     is_partial_sum: bool,
+    name_len: Option<u32>,
 }
 
 impl From<DecodedParts> for Parts {
@@ -123,7 +128,8 @@ impl From<DecodedParts> for Parts {
         for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
-                Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum }) => {
+                Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum, name_len }) => {
+                    parts.fields.extend(name_len.map(|name_len| FieldTag { dot: sibling.dot, name_len }));
                     parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at }));
                     parts.partial_sums.extend(is_partial_sum.then_some(sibling.dot));
                     parts.siblings.push(sibling);
@@ -156,7 +162,7 @@ impl TryFrom<DecodedParts> for Record {
 
 impl<'de> Deserialize<'de> for Element {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Element, D::Error> {
-        deserializer.deserialize_tuple(4, ElementVisitor)
+        deserializer.deserialize_tuple(5, ElementVisitor)
     }
 }
 
@@ -180,16 +186,23 @@ impl<'de> Visitor<'de> for ElementVisitor {
             let closed = closed.map(ballot_of);
             return Ok(Element::Register(Register { promised, accepted, closed }));
         }
-        let expires = if kind == EXPIRING { fields.next_element()? } else { None };
+        let expires = if matches!(kind, EXPIRING | EXPIRING_ENTRY) { fields.next_element()? } else { None };
+        let name_len = if matches!(kind, ENTRY | EXPIRING_ENTRY) { fields.next_element()? } else { None };
         let value: Option<Bytes> = match kind {
             0 => None,
-            1 | EXPIRING | PARTIAL_SUM => Some(fields.next_element()?.ok_or_else(cut_off)?),
+            1 | EXPIRING | PARTIAL_SUM | ENTRY | EXPIRING_ENTRY => {
+                Some(fields.next_element()?.ok_or_else(cut_off)?)
+            }
             _ => return Err(A::Error::custom("a sibling has an unknown kind")),
         };
         let is_partial_sum = kind == PARTIAL_SUM;
         if is_partial_sum && value.as_ref().map(Bytes::len) != Some(PARTIAL_SUM_BYTES) {
             return Err(A::Error::custom("a partial sum has the wrong length"));
         }
-        Ok(Element::Sibling(DecodedSibling { sibling: Sibling { dot, value }, expires, is_partial_sum }))
+        if name_len.map(|len: u32| len as usize) > value.as_ref().map(Bytes::len) {
+            return Err(A::Error::custom("a field's name is longer than its entry"));
+        }
+        let sibling = Sibling { dot, value };
+        Ok(Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum, name_len }))
     }
 }

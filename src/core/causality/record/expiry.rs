@@ -5,9 +5,11 @@
 //!
 //! The expiry time is the start of the operation plus the TTL, so it is the same for all attempts of a write.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
-use super::{Parts, Record};
+use super::{Parts, Record, Sibling};
 use crate::causality::Dot;
 use crate::time::WallTime;
 
@@ -35,7 +37,7 @@ impl Record {
         let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
         planted!(CollectedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
-        ((!siblings.is_empty() || self.has_ballots()) && values == expiries.len()).then_some(last)
+        (!self.is_empty() && values == expiries.len()).then_some(last)
     }
 
     /// When `value` expires, in node time. Returns `None` if any sibling with this value never expires.
@@ -44,14 +46,29 @@ impl Record {
     /// differ from the stored value, because it includes a counter's increments.
     #[must_use]
     pub fn expiry_of(&self, value: &Bytes, shown: &Record) -> Option<WallTime> {
-        let of_dot =
-            |dot| self.parts.expiries.iter().find(|expiry| expiry.dot == dot).map(|expiry| expiry.at);
-        let writes = shown.siblings().iter().filter(|sibling| sibling.value.as_ref() == Some(value));
-        writes.map(|sibling| of_dot(sibling.dot)).collect::<Option<Vec<_>>>()?.into_iter().max()
+        let sibling = shown.siblings().iter().find(|sibling| sibling.value.as_ref() == Some(value))?;
+        self.expiries_of(std::slice::from_ref(sibling), shown).pop()?
+    }
+
+    /// Like [`expiry_of`](Record::expiry_of), for each of these siblings of `shown`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expiries_of(&self, values: &[Sibling], shown: &Record) -> Vec<Option<WallTime>> {
+        let mut latest = BTreeMap::new();
+        for sibling in shown.siblings() {
+            let at = self.parts.expiry_of(sibling.dot);
+            let known = latest.entry(shown.content_of(sibling)).or_insert(at);
+            *known = known.zip(at).map(|(known, at)| known.max(at));
+        }
+        values.iter().map(|sibling| *latest.get(&shown.content_of(sibling))?).collect()
     }
 }
 
 impl Parts {
+    pub(super) fn expiry_of(&self, dot: Dot) -> Option<WallTime> {
+        self.expiries.binary_search_by_key(&dot, |expiry| expiry.dot).ok().map(|at| self.expiries[at].at)
+    }
+
     /// Updates the list of expiry times: adds those in `more`, and drops those whose values are gone.
     pub(super) fn settle_expiries(&mut self, more: &[Expiry]) {
         let Parts { siblings, expiries, .. } = self;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Dot, Expiry, Parts, Record};
+use super::{Dot, Expiry, OperationMark, Parts, Put, Record};
 use crate::planted::{self, Planted};
 
 /// The wrong merge of whichever bug is active.
@@ -34,4 +34,11 @@ pub(super) fn inherit_expiry(parts: &Parts, dot: Dot) -> Option<Expiry> {
 
 pub(super) fn has_negative_sum(record: &Record) -> bool {
     record.parts.partial_sums.iter().any(|dot| record.subtotal(*dot) < Some(0))
+}
+
+/// Records the entries of a loaded map as attempts of one operation.
+pub(super) fn mark_loaded_dots(parts: &mut Parts, put: &Put) {
+    put.loaded_dots()
+        .for_each(|dot| parts.operations.insert(OperationMark { operation: put.operation, dot }));
+    parts.operations.prune();
 }

@@ -84,4 +84,19 @@ pub enum Refusal {
          attempt is on an unreachable replica; read the key to find out"
     )]
     Forgotten,
+    /// A write that would flatten a map. Gateways match the message up to its colon.
+    #[error("the key is a map: edit its fields, or delete the key first")]
+    IsAMap,
+    /// An edit of a key that has only plain values or a counter.
+    #[error("the key has a value that is not a map: use another key, or delete this one first")]
+    NotAMap,
+    /// A new field would exceed this limit.
+    #[error("a map can have at most {0} fields; remove some, or split the map across several keys")]
+    TooManyFields(u32),
+    /// A field has too many concurrent values.
+    #[error("the field already has {0} concurrent values; put it without a context to replace them")]
+    TooManyFieldValues(u32),
+    /// The map would exceed this size.
+    #[error("the map would exceed {0} bytes; remove some fields, or store large values in their own keys")]
+    MapTooLarge(u64),
 }

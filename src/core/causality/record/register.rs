@@ -313,10 +313,12 @@ impl Parts {
             let new = Dot { actor: Actor(ballot.actor.0.wrapping_sub(offset)), ..ballot };
             let siblings = self.siblings.iter_mut().map(|sibling| &mut sibling.dot);
             let expiries = self.expiries.iter_mut().map(|expiry| &mut expiry.dot);
-            siblings.chain(expiries).filter(|dot| **dot == old).for_each(|dot| *dot = new);
+            let fields = self.fields.iter_mut().map(|tag| &mut tag.dot);
+            siblings.chain(expiries).chain(fields).filter(|dot| **dot == old).for_each(|dot| *dot = new);
         }
         self.siblings.sort_by_key(|sibling| sibling.dot);
         self.expiries.sort_by_key(|expiry| expiry.dot);
+        self.fields.sort();
     }
 
     /// Applies the write if its precondition holds for `shown`. If an earlier attempt was already decided,
@@ -341,10 +343,13 @@ impl Parts {
             return Decision::Forgotten;
         }
         let dot = dot_of(ballot);
-        let is_done = write.guard.holds(shown);
+        // A map can become a register in a race. Only an overwrite may then replace it with a value.
+        let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
+        let is_done = write.guard.holds(shown) && !flattens_map;
         if is_done {
             self.siblings = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
             self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
+            self.fields.clear();
         }
         // A refused update with an idempotency key leaves no mark, because it runs again under the same id.
         // Whichever attempt is applied first leaves the mark that stops all the others.

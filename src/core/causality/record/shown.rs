@@ -1,5 +1,6 @@
 //! The client's view of a record.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -10,8 +11,8 @@ use crate::time::WallTime;
 
 impl Record {
     /// Returns the record as clients see it at node time `now`: expired values become deletions, and a
-    /// counter becomes a single number. Clients built against 0.1.0 can decode the result. It is for display
-    /// only, and must not be merged or stored.
+    /// counter becomes a single number. Clients built against 0.1.0 can decode the result, unless it is a
+    /// map. It is for display only, and must not be merged or stored.
     #[must_use]
     pub fn shown_at(&self, now: WallTime) -> Record {
         if self.format() == 1 {
@@ -28,6 +29,7 @@ impl Record {
                 parts.siblings[place].value = None;
             }
         }
+        parts.settle_fields(&[]);
         parts.show_sum();
         shown
     }
@@ -38,12 +40,16 @@ impl Record {
         let mut siblings: SmallVec<[&Sibling; 4]> =
             self.siblings().iter().filter(|s| s.value.is_some()).collect();
         siblings.sort_by_key(|sibling| (sibling.dot.at, sibling.dot.actor));
-        let mut distinct: Vec<Sibling> = Vec::with_capacity(siblings.len());
-        for sibling in siblings {
-            if !distinct.iter().any(|earlier| earlier.value == sibling.value) {
-                distinct.push(sibling.clone());
-            }
-        }
-        distinct
+        let (mut seen, is_alone) = (BTreeSet::new(), siblings.len() == 1);
+        siblings
+            .into_iter()
+            .filter(|sibling| is_alone || seen.insert(self.content_of(sibling)))
+            .cloned()
+            .collect()
+    }
+
+    /// Siblings with equal content count as one value.
+    pub(super) fn content_of<'a>(&self, sibling: &'a Sibling) -> (Option<&'a [u8]>, Option<&'a [u8]>) {
+        (self.field_of(sibling), sibling.value.as_deref())
     }
 }

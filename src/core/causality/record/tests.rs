@@ -4,6 +4,7 @@ use super::*;
 use crate::codec;
 
 mod counters;
+mod maps;
 mod registers;
 use crate::causality::{OPERATION_LIFETIME, OPERATIONS_MAX};
 use crate::time::{Timestamp, WallTime};
@@ -42,6 +43,7 @@ fn put(context: &[Dot], dot: Dot, value: &str) -> Put {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     }
 }

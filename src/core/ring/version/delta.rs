@@ -42,6 +42,7 @@ pub(super) enum Step {
         nodes: Vec<NodeId>,
         are_lost: bool,
     },
+    EnableMaps,
 }
 
 impl RingDelta {
@@ -91,7 +92,14 @@ impl Step {
         let is_new = |member: &&RingMember| ring.members.get(member.node) != Some(member);
         let candidates = match &next.stage {
             RingStage::Stable => {
-                vec![Step::Finish, Step::Cancel, Step::CallOff, release(false), release(true)]
+                vec![
+                    Step::Finish,
+                    Step::Cancel,
+                    Step::CallOff,
+                    release(false),
+                    release(true),
+                    Step::EnableMaps,
+                ]
             }
             RingStage::Preparing { next: members } => vec![Step::Prepare {
                 added_or_changed: members.as_slice().iter().filter(is_new).cloned().collect(),
@@ -116,6 +124,7 @@ impl Step {
                 ring.prepare_with_replicas(RingMembers::new(members).ok()?, lost, given_up, *replicas).ok()
             }
             Step::EnterJoint => ring.enter_joint(),
+            Step::EnableMaps => ring.enable_maps(),
             Step::Finish => ring.finish(),
             Step::Cancel => ring.cancel(),
             Step::CallOff => ring.call_off(),

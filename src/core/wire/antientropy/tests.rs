@@ -21,6 +21,7 @@ fn item() -> Item {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     };
     match Record::apply(&Change::Put(put), None) {

@@ -1,15 +1,16 @@
 //! The encoding of client requests and their responses.
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::extension::Extension;
+use super::extension::{Annotations, Extension};
 use super::write::{WriteV1, extension_of};
 use super::{Encoder, unknown_tag};
 use crate::causality::ContextToken;
 use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
-use crate::wire::client::{Answer, AnswerFrame, ClientFrame, ReadAnswer, Request, Written};
+use crate::wire::client::{Answer, AnswerFrame, ClientFrame, Explanation, ReadAnswer, Request, Written};
 use crate::wire::client_frame::ReceivedRequest;
 use crate::wire::envelope::{Frame, Kind, ProtocolVersion};
 
@@ -65,13 +66,18 @@ impl<H: Serialize> Encoder<'_, H> {
                 self.extended(0, written, written.found.clone().map(Extension::Found))
             }
             Answer::Read(read) => match read.context.as_ref().map(ContextToken::split) {
-                Some((context, marks)) if !marks.is_empty() => {
+                Some((context, marks)) if !marks.is_empty() || !read.fields.is_empty() => {
                     let fields = ReadAnswer { context: Some(context), ..read.clone() };
-                    self.extended(1, &fields, Extension::with_marks(expiries_of(read), marks));
+                    let annotations = Annotations { marks, fields: read.fields.clone() };
+                    self.extended(1, &fields, Extension::annotated(expiries_of(read), annotations));
                 }
                 _ => self.extended(1, read, expiries_of(read)),
             },
-            Answer::Explained(explanation) => self.v1(2, explanation),
+            Answer::Explained(explanation) => {
+                let annotations = Annotations { marks: Bytes::new(), fields: explanation.field_tags() };
+                let untagged = explanation.clone().with_field_tags(&[]);
+                self.extended(2, &untagged, Extension::annotated(None, annotations));
+            }
             Answer::Topology(topology) => self.v1(3, topology),
             Answer::Status(status) => self.v1(4, status),
             Answer::Admin(answer) => self.v1(5, answer),
@@ -231,7 +237,10 @@ pub(super) fn answer_v1(bytes: &[u8], extension: Option<Extension>) -> Result<An
         }
         (0, _) => Answer::Written(codec::decode(fields)?),
         (1, extension) => Answer::Read(extended_read(codec::decode(fields)?, extension)),
-        (2, _) => Answer::Explained(codec::decode(fields)?),
+        (2, extension) => {
+            let tags = Extension::without_annotations(extension).1.fields;
+            Answer::Explained(codec::decode::<Explanation>(fields)?.with_field_tags(&tags))
+        }
         (3, _) => Answer::Topology(codec::decode(fields)?),
         (4, _) => Answer::Status(codec::decode(fields)?),
         (5, _) => Answer::Admin(codec::decode(fields)?),
@@ -241,7 +250,8 @@ pub(super) fn answer_v1(bytes: &[u8], extension: Option<Extension>) -> Result<An
 }
 
 fn extended_read(mut read: ReadAnswer, extension: Option<Extension>) -> ReadAnswer {
-    let (extension, marks) = Extension::without_marks(extension);
+    let (extension, Annotations { marks, fields }) = Extension::without_annotations(extension);
+    read.fields = fields;
     read.context = read.context.map(|context| context.join(&marks));
     match extension {
         Some(Extension::Expiry(ms)) => ReadAnswer { expires: Some(WallTime(ms)), ..read },

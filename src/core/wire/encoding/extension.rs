@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::causality::{Condition, Expected, Revision};
+use crate::causality::{Condition, Expected, FieldTag, MapTarget, Revision};
 use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
 use crate::wire::client::ReadAnswer;
@@ -27,11 +27,49 @@ pub(super) enum Extension {
     Replace { expected: Expected, expires: Option<WallTime>, reserve_ms: u64 },
     /// On a put or delete with an idempotency key, the TTL in milliseconds.
     Once(Option<u64>),
+    /// On a put or delete, the fields that make it a map edit.
+    Map(MapFields),
     /// On a write, [`Write::sent`](crate::wire::client::Write::sent) and another extension.
     Sent(WallTime, Box<Extension>),
-    /// On a write or the response to a read, the part of the context that holds its marks, and any other
-    /// extension.
-    Marks(Bytes, Option<Box<Extension>>),
+    /// Annotations, and any other extension.
+    Annotated(Annotations, Option<Box<Extension>>),
+}
+
+/// The parts of a message that older releases can safely ignore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Annotations {
+    /// On a write or the response to a read, the part of the context that holds its marks.
+    pub(super) marks: Bytes,
+    /// On the response to a read or an `explain`, which values are map entries.
+    pub(super) fields: Vec<FieldTag>,
+}
+
+impl Annotations {
+    pub(super) fn of_marks(marks: Bytes) -> Annotations {
+        Annotations { marks, fields: Vec::new() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.marks.is_empty() && self.fields.is_empty()
+    }
+}
+
+/// The fields of a [`MapEdit`](crate::wire::client::MapEdit), apart from its value and context.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct MapFields {
+    pub(super) target: MapTarget,
+    pub(super) is_exact: bool,
+    pub(super) ttl_ms: Option<u64>,
+    pub(super) at_most_once: bool,
+}
+
+/// The body of [`Kind::MAP_EDIT`].
+#[derive(Serialize, Deserialize)]
+struct MapEditing {
+    message: Bytes,
+    edit: MapFields,
+    sent: Option<WallTime>,
+    marks: Bytes,
 }
 
 /// The body of [`Kind::EXPIRING`].
@@ -47,6 +85,8 @@ struct Expiring {
     sent: Option<WallTime>,
     #[serde(default, skip_serializing_if = "Bytes::is_empty")]
     marks: Bytes,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fields: Vec<FieldTag>,
 }
 
 /// The body of [`Kind::ADDING`].
@@ -75,10 +115,12 @@ struct Conditional {
     found_revision: Option<Revision>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sent: Option<WallTime>,
-    /// For a message whose only extension is its marks. `found` is then a placeholder, because every release
-    /// ignores that extension on a write and on the response to a read.
+    /// For a message that has only annotations. `found` is then a placeholder, because every release
+    /// ignores that extension except on the response to a write.
     #[serde(default, skip_serializing_if = "Bytes::is_empty")]
     marks: Bytes,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fields: Vec<FieldTag>,
 }
 
 /// The body of [`Kind::REPLACING`].
@@ -111,41 +153,62 @@ impl Extension {
         }
     }
 
-    pub(super) fn with_marks(extension: Option<Extension>, marks: Bytes) -> Option<Extension> {
-        if marks.is_empty() { extension } else { Some(Extension::Marks(marks, extension.map(Box::new))) }
+    pub(super) fn annotated(extension: Option<Extension>, annotations: Annotations) -> Option<Extension> {
+        match annotations.is_empty() {
+            true => extension,
+            false => Some(Extension::Annotated(annotations, extension.map(Box::new))),
+        }
     }
 
-    /// The inverse of [`with_marks`](Extension::with_marks).
-    pub(super) fn without_marks(extension: Option<Extension>) -> (Option<Extension>, Bytes) {
+    /// The inverse of [`annotated`](Extension::annotated).
+    pub(super) fn without_annotations(extension: Option<Extension>) -> (Option<Extension>, Annotations) {
         match extension {
-            Some(Extension::Marks(marks, extension)) => (extension.map(|extension| *extension), marks),
-            extension => (extension, Bytes::new()),
+            Some(Extension::Annotated(annotations, inner)) => (inner.map(|inner| *inner), annotations),
+            extension => (extension, Annotations::default()),
         }
     }
 
     /// Appends a frame that holds the version 1 `message` and this extension.
     pub(super) fn wrap(self, message: Bytes, number: u64, out: &mut Vec<u8>) {
-        self.wrap_with(message, number, None, Bytes::new(), out);
+        self.wrap_with(message, number, None, Annotations::default(), out);
     }
 
-    fn wrap_with(self, message: Bytes, number: u64, sent: Option<WallTime>, marks: Bytes, out: &mut Vec<u8>) {
+    fn wrap_with(
+        self,
+        message: Bytes,
+        number: u64,
+        sent: Option<WallTime>,
+        Annotations { marks, fields }: Annotations,
+        out: &mut Vec<u8>,
+    ) {
         match self {
-            Extension::Sent(sent, extension) => extension.wrap_with(message, number, Some(sent), marks, out),
-            Extension::Marks(marks, Some(extension)) => {
-                extension.wrap_with(message, number, sent, marks, out)
+            Extension::Sent(sent, extension) => {
+                extension.wrap_with(message, number, Some(sent), Annotations { marks, fields }, out)
             }
-            Extension::Marks(marks, None) => {
+            Extension::Annotated(annotations, Some(extension)) => {
+                extension.wrap_with(message, number, sent, annotations, out)
+            }
+            Extension::Annotated(Annotations { marks, fields }, None) => {
                 let found = Some(codec::encode(&ReadAnswer::default()).into());
-                let body = Conditional { message, found, marks, ..Conditional::default() };
+                let body = Conditional { message, found, marks, fields, ..Conditional::default() };
                 envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
             }
             Extension::Expiry(ms) => {
-                let body = Expiring { message, ms, others: Vec::new(), sent, marks };
+                let body = Expiring { message, ms, others: Vec::new(), sent, marks, fields };
                 envelope::encode_added(Kind::EXPIRING, number, &body, out);
             }
             Extension::Expiries(newest, others) => {
-                let body = Expiring { message, ms: newest.map_or(u64::MAX, |at| at.0), others, sent, marks };
+                let ms = newest.map_or(u64::MAX, |at| at.0);
+                let body = Expiring { message, ms, others, sent, marks, fields };
                 envelope::encode_added(Kind::EXPIRING, number, &body, out);
+            }
+            Extension::Map(edit) => {
+                envelope::encode_added(
+                    Kind::MAP_EDIT,
+                    number,
+                    &MapEditing { message, edit, sent, marks },
+                    out,
+                );
             }
             Extension::Increment(by) => {
                 envelope::encode_added(Kind::ADDING, number, &Adding { message, number: by }, out);
@@ -181,18 +244,18 @@ impl Extension {
     /// Splits a body into the version 1 message and its extension. Returns `None` if `kind` is not an
     /// extension kind.
     pub(super) fn split(kind: Kind, body: &[u8]) -> Result<Option<(Bytes, Extension)>, DecodeError> {
-        let marked = |extension, marks: Bytes| match marks.is_empty() {
+        let annotated = |extension, annotations: Annotations| match annotations.is_empty() {
             true => extension,
-            false => Extension::Marks(marks, Some(Box::new(extension))),
+            false => Extension::Annotated(annotations, Some(Box::new(extension))),
         };
         Ok(Some(match kind {
             Kind::EXPIRING => {
-                let Expiring { message, ms, others, sent, marks } = codec::decode_named(body)?;
+                let Expiring { message, ms, others, sent, marks, fields } = codec::decode_named(body)?;
                 let extension = match others.is_empty() {
                     true => Extension::Expiry(ms).sent_at(sent),
                     false => Extension::Expiries((ms < u64::MAX).then_some(WallTime(ms)), others),
                 };
-                (message, marked(extension, marks))
+                (message, annotated(extension, Annotations { marks, fields }))
             }
             Kind::ADDING => {
                 let Adding { message, number } = codec::decode_named(body)?;
@@ -202,8 +265,8 @@ impl Extension {
                 Conditional { message, condition: Some(condition), ms, sent, .. } => {
                     (message, Extension::Condition(condition, ms).sent_at(sent))
                 }
-                Conditional { message, marks, .. } if !marks.is_empty() => {
-                    (message, Extension::Marks(marks, None))
+                Conditional { message, marks, fields, .. } if !marks.is_empty() || !fields.is_empty() => {
+                    (message, Extension::Annotated(Annotations { marks, fields }, None))
                 }
                 Conditional {
                     message,
@@ -225,7 +288,11 @@ impl Extension {
             }
             Kind::ONCE => {
                 let Once { message, ms, sent, marks } = codec::decode_named(body)?;
-                (message, marked(Extension::Once(ms).sent_at(sent), marks))
+                (message, annotated(Extension::Once(ms).sent_at(sent), Annotations::of_marks(marks)))
+            }
+            Kind::MAP_EDIT => {
+                let MapEditing { message, edit, sent, marks } = codec::decode_named(body)?;
+                (message, annotated(Extension::Map(edit).sent_at(sent), Annotations::of_marks(marks)))
             }
             _ => return Ok(None),
         }))

@@ -41,6 +41,9 @@ impl Encoder<'_, ()> {
             PeerMessage::Hinted { request, progress } => self.v1(12, &(request, progress)),
             PeerMessage::AskHints { request, slots } => self.v1(13, &(request, slots)),
             PeerMessage::NoHints { request, slots } => self.v1(14, &(request, slots)),
+            PeerMessage::Ring(message) if message.rings().iter().any(|ring| ring.has_maps()) => {
+                self.named(Kind::RING_WITH_MAPS, message);
+            }
             PeerMessage::Ring(message)
                 if message.rings().iter().any(|ring| ring.stated_replicas().is_some()) =>
             {
@@ -123,7 +126,7 @@ impl ReleaseInfo {
     }
 }
 
-/// Whether the record has a TTL, a counter or a register, which version 1 nodes cannot decode.
+/// Whether the record has a TTL, a counter, a register or a map, which version 1 nodes cannot decode.
 fn needs_v2(record: &Record) -> bool {
     record.format() > 1
 }
@@ -132,7 +135,9 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
     Ok(ReceivedMessage::Known(match kind {
         Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
         Kind::RELEASE_INFO => return codec::decode_named(body).map(ReceivedMessage::ReleaseInfo),
-        Kind::RING | Kind::RING_WITH_REPLICAS => PeerMessage::Ring(codec::decode_named(body)?),
+        Kind::RING | Kind::RING_WITH_REPLICAS | Kind::RING_WITH_MAPS => {
+            PeerMessage::Ring(codec::decode_named(body)?)
+        }
         Kind::KEYS => PeerMessage::Keys(codec::decode_named(body)?),
         Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
         Kind::FETCH_UNLESS_EQUAL => {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::extension::Extension;
+use super::extension::{Annotations, Extension, MapFields};
 use crate::causality::{ContextToken, OperationId};
-use crate::wire::client::{Code, Level, Mutation, Problem, Replace, Request, Write};
+use crate::wire::client::{Code, Level, MapEdit, Mutation, Problem, Replace, Request, Write};
 
 /// The fields of a version 1 write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,13 +64,13 @@ impl WriteV1 {
             w,
             sloppy,
         };
-        (fields, Extension::with_marks(extension, marks.unwrap_or_default()))
+        (fields, Extension::annotated(extension, Annotations::of_marks(marks.unwrap_or_default())))
     }
 
     /// Combines the fields with their extension. A TTL on a delete is ignored, and so is an extension that is
     /// meant for responses.
     pub(super) fn into_request(mut self, extension: Option<Extension>) -> Request {
-        let (extension, marks) = Extension::without_marks(extension);
+        let (extension, Annotations { marks, .. }) = Extension::without_annotations(extension);
         self.context = self.context.map(|context| context.join(&marks));
         let (sent, extension) = match extension {
             Some(Extension::Sent(sent, extension)) => (Some(sent), Some(*extension)),
@@ -82,10 +82,11 @@ impl WriteV1 {
             Some(
                 Extension::Expiry(_)
                 | Extension::Once(_)
+                | Extension::Map(_)
                 | Extension::Expiries(..)
                 | Extension::Found(_)
                 | Extension::Sent(..)
-                | Extension::Marks(..),
+                | Extension::Annotated(..),
             )
             | None => true,
         };
@@ -104,12 +105,19 @@ impl WriteV1 {
             Some(Extension::Once(ms)) => {
                 Mutation::plain(value, context).with_ttl(ms.map(Duration::from_millis)).at_most_once()
             }
+            Some(Extension::Map(MapFields { target, is_exact, ttl_ms, at_most_once })) => {
+                let edit = MapEdit { target, value, context, is_exact, ttl: None, at_most_once };
+                Mutation::from(edit).with_ttl(ttl_ms.map(Duration::from_millis))
+            }
             Some(Extension::Increment(by)) => Mutation::Increment { by },
             Some(Extension::Condition(condition, ms)) => {
                 Mutation::conditional(value, condition).with_ttl(ms.map(Duration::from_millis))
             }
             Some(
-                Extension::Expiries(..) | Extension::Found(_) | Extension::Sent(..) | Extension::Marks(..),
+                Extension::Expiries(..)
+                | Extension::Found(_)
+                | Extension::Sent(..)
+                | Extension::Annotated(..),
             )
             | None => Mutation::plain(value, context),
         };
@@ -124,6 +132,11 @@ pub(super) fn extension_of(mutation: &Mutation) -> Option<Extension> {
         Mutation::Put { ttl, .. } => ttl.map(millis).map(Extension::Expiry),
         Mutation::Delete { .. } => None,
         Mutation::Once { ttl, .. } => Some(Extension::Once(ttl.map(millis))),
+        Mutation::Map(edit) => {
+            let MapEdit { ref target, is_exact, ttl, at_most_once, .. } = **edit;
+            let (target, ttl_ms) = (target.clone(), ttl.map(millis));
+            Some(Extension::Map(MapFields { target, is_exact, ttl_ms, at_most_once }))
+        }
         Mutation::Increment { by } => Some(Extension::Increment(*by)),
         Mutation::PutIf { condition, ttl, .. } => {
             Some(Extension::Condition(condition.clone(), ttl.map(millis)))

@@ -9,7 +9,13 @@ import { ahead, covers } from "./vectors.js";
 export const valueText = (value) => (value === null ? "tombstone" : value || "(empty)");
 
 /** @param {Held} held */
-export const valuesText = (held) => held.siblings.map(({ value }) => valueText(value)).join(" | ");
+export const entriesOf = (held) => held.siblings.flatMap(({ value }) => value ?? []);
+
+/** @param {Held} held */
+export const valuesText = (held) =>
+  held.is_map
+    ? `{${entriesOf(held).sort().join(", ")}}`
+    : held.siblings.map(({ value }) => valueText(value)).join(" | ");
 
 /** Lists the current replicas, then the new ones, then other nodes that hold a record as a hint or for handover. */
 export function copies(snapshot = state.snapshot) {
@@ -68,6 +74,7 @@ export function changes(before, after) {
     if (!is.siblings.length)
       return roles.get(node) === "replica" ? "dropped the record" : "handed it over to the replicas";
     if (roles.get(node) === "hint") return `stored ${valuesText(is)} as a hint`;
+    if (is.is_map) return `updated the map to ${valuesText(is)}`;
     if (is.siblings.length > 1) return `kept concurrent writes as siblings: ${valuesText(is)}`;
     if (!was.siblings.length) return `stored ${valuesText(is)}`;
     return `replaced ${valuesText(was)} with ${valuesText(is)}, which is newer`;

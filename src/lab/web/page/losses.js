@@ -4,7 +4,7 @@ import { followedKey, state } from "./store.js";
 import { covers, hasReplaced, isSameDot } from "./vectors.js";
 
 /** @type {Held} */
-const NOTHING = { siblings: [], version_vector: [], promised: null, accepted: null, problem: null };
+const NOTHING = { siblings: [], is_map: false, version_vector: [], promised: null, accepted: null, problem: null };
 
 /** The copies that a frame shows. A node that has left has taken its disk with it. @param {Frame} frame */
 function copiesIn({ snapshot }) {
@@ -45,7 +45,7 @@ function vanished(frames) {
 /** Whether an operation writes this value. A long value is shown only in part. @param {Operation} operation @param {string | null} value */
 function writes({ request }, value) {
   if (value === null) return request === "delete";
-  const [written, [start, rest]] = [request.replace(/^(put|set) /, ""), value.split(/… \((?=\d+ bytes\)$)/)];
+  const [written, [start, rest]] = [request.replace(/^(put|set|map put) /, ""), value.split(/… \((?=\d+ bytes\)$)/)];
   return written !== request && (rest ? written.startsWith(start) : written === value);
 }
 

@@ -34,6 +34,7 @@ type RangeHash = { first_slot: number; last_slot: number; hash: number };
 
 interface Held {
   siblings: Sibling[];
+  is_map: boolean;
   version_vector: Dot[];
   promised: string | null;
   accepted: string | null;

@@ -22,6 +22,7 @@ fn shown(harness: &Harness, record: &Record, replies: &[NodeId]) -> Answer {
         expires: None,
         others_expire: Vec::new(),
         revision: None,
+        fields: Vec::new(),
     })
 }
 

@@ -219,6 +219,7 @@ fn write_on(before: Option<&Record>, at: u64, value: Option<&'static str>) -> Re
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     });
     match Record::apply(&change, before) {

@@ -9,6 +9,8 @@ use starling_core::wire::peer::PeerRefusal;
 use super::super::harness::{
     B, C, Harness, OTHER, OWN, STRANGER, TIMEOUT, key, operation, put, written, written_answer,
 };
+use starling_core::id::GcEpoch;
+
 use super::*;
 use crate::output::{Destination, Output};
 

@@ -3,8 +3,10 @@
 //! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
 //! outcome says that, and other attempts of the same write may have a different outcome.
 
-use starling_core::causality::{Dot, Record, Refusal};
-use starling_core::wire::client::{Answer, Code, Outcome, Problem, Written};
+use std::collections::BTreeSet;
+
+use starling_core::causality::{ContextToken, Dot, Record, Refusal};
+use starling_core::wire::client::{Answer, Code, MapEdit, Outcome, Problem, Written};
 
 use super::{Put, State};
 use crate::local_node::LocalNode;
@@ -22,31 +24,50 @@ impl Put {
         let mut written = without_copies(outcome, problem);
         if let State::Replicating { record, dot, quorum, .. } = &self.state {
             let record = record.shown_at(env.node.node_time());
-            let others = count_other_values(&record, *dot);
             written.dot = Some(*dot);
-            // Count equal values once, as a get does. The client must not be told of a conflict when a get
-            // would return a single value.
-            written.siblings =
-                others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
             written.acks = quorum.accepted().to_vec();
             written.hinted = self.fallbacks.holding();
-            // Return the record's context only if there is no other value. If there are other values, the
-            // context covers them although this client has not read them, and the client's next write would
-            // erase them. The response to an increment never includes the record's context, because the
-            // client has not seen the sum.
-            let is_only_value = others == Some(0) && !self.write.mutation.is_increment();
-            planted!(ContextOfSiblings => let is_only_value = true);
-            written.context = if is_only_value {
-                Some(env.keyring.sign(record.context(), &self.write.key))
-            } else {
-                // The record has the context's marks now.
-                self.write.mutation.context().map(|token| token.split().0)
+            (written.siblings, written.context) = match self.write.mutation.as_map_edit() {
+                Some(edit) => state_of_field(edit, &record),
+                None => self.state_of_key(&record, *dot, env),
             };
         }
         env.answer(self.origin, Answer::Written(written));
         self.is_answered = true;
         self.progress()
     }
+
+    /// The number of values after the write `dot`, and the context for the client's next write.
+    fn state_of_key(
+        &self,
+        record: &Record,
+        dot: Dot,
+        env: &ReplicationEnv<'_>,
+    ) -> (u32, Option<ContextToken>) {
+        // Count equal values once, as a get does. The client must not be told of a conflict when a get would
+        // return a single value.
+        let others = count_other_values(record, dot);
+        let siblings = others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
+        // Return the record's context only if there is no other value. If there are other values, the context
+        // covers them although this client has not read them, and the client's next write would erase them. The
+        // response to an increment never includes the record's context, because the client has not seen the sum.
+        let is_only_value = others == Some(0) && !self.write.mutation.is_increment();
+        planted!(ContextOfSiblings => let is_only_value = true);
+        if is_only_value {
+            (siblings, Some(env.keyring.sign(record.context(), &self.write.key)))
+        } else {
+            // The record has the context's marks now.
+            (siblings, self.write.mutation.context().map(|token| token.split().0))
+        }
+    }
+}
+
+/// The number of values of the edited field. The only context that an edit returns is the application's own.
+fn state_of_field(edit: &MapEdit, record: &Record) -> (u32, Option<ContextToken>) {
+    let name = edit.name().map(|name| &name[..]);
+    let entries = record.siblings().iter().filter(|sibling| record.field_of(sibling) == name);
+    let values = BTreeSet::from_iter(entries.flat_map(|sibling| &sibling.value));
+    (values.len() as u32, edit.context.as_ref().filter(|_| edit.is_exact).map(|token| token.split().0))
 }
 
 /// The response to a write that was not committed.
@@ -63,8 +84,10 @@ fn without_copies(outcome: Outcome, problem: Option<Problem>) -> Written {
 /// Converts the local disk's refusal into a client error.
 pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
     let code = match refusal {
-        Refusal::TooManySiblings(_) => Code::TooManySiblings,
-        Refusal::RecordTooLarge(_) => Code::RecordTooLarge,
+        Refusal::TooManySiblings(_) | Refusal::TooManyFieldValues(_) => Code::TooManySiblings,
+        Refusal::RecordTooLarge(_) | Refusal::TooManyFields(_) | Refusal::MapTooLarge(_) => {
+            Code::RecordTooLarge
+        }
         Refusal::ContextTooLong(_) => Code::ContextTooLong,
         Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => {
             let message = format!("{} is refusing writes: {refusal}", node.peers.name(node.id));
@@ -75,6 +98,8 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
         Refusal::Lost => Code::RecordLost,
         Refusal::Forgotten => Code::OperationExpired,
         Refusal::Register
+        | Refusal::IsAMap
+        | Refusal::NotAMap
         | Refusal::NotANumber
         | Refusal::ExpiringNumber
         | Refusal::CounterOverflow

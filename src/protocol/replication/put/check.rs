@@ -41,7 +41,12 @@ pub(in crate::replication) fn check(
 /// Refuses a key or value that exceeds the size limits.
 pub(in crate::replication) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     check_key(&write.key, env.limits.key_bytes_max)?;
-    if let Some(value) = write.mutation.value().filter(|value| value.len() > env.limits.value_bytes_max) {
+    let edit = write.mutation.as_map_edit();
+    edit.map_or(Ok(()), |edit| super::map::check_names(edit, env.limits.key_bytes_max))?;
+    let loaded = edit.into_iter().flat_map(|edit| edit.items()).map(|item| &item.value);
+    if let Some(value) =
+        loaded.chain(write.mutation.value()).find(|value| value.len() > env.limits.value_bytes_max)
+    {
         let message = format!(
             "the value has {} bytes; at most {} are allowed",
             value.len(),
@@ -119,6 +124,6 @@ pub(super) fn guard_of(write: &Write, origin: Origin, env: &ReplicationEnv<'_>) 
             Some(Guard::Nothing)
         }
         Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => write.mutation.guard(),
-        Mutation::Increment { .. } => None,
+        Mutation::Increment { .. } | Mutation::Map(_) => None,
     }
 }

@@ -1,7 +1,7 @@
 //! The parts of a write that are specific to counter increments.
 
 use starling_core::causality::{Applied, Dot, Record, Refusal, VersionVector};
-use starling_core::id::{GcEpoch, NodeId, RequestId};
+use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
 
@@ -55,7 +55,7 @@ pub(super) fn start(
             Err(forgotten())
         }
         Memory::Nothing | Memory::Forgotten => {
-            let dot = issue(request, write, VersionVector::new(), None, GcEpoch::default(), env)?;
+            let dot = issue(request, write, VersionVector::new(), None, env)?;
             let execution = Execution { dot, digest, is_made: false };
             env.writes.increments.add(write.operation, Memory::Executed(execution), now);
             Ok(State::Applying { issued: dot })

@@ -28,6 +28,7 @@ fn put(old: &Record, at: u64) -> Record {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     };
     let Applied::Changed { record, .. } = Record::apply(&Change::Put(put), Some(old)) else { panic!() };

@@ -23,6 +23,7 @@ pub fn put(number: u64, value: Option<&[u8]>) -> Change {
         expires: None,
         adds: None,
         at_most_once: false,
+        map: None,
         marks: Vec::new(),
     })
 }

@@ -274,3 +274,15 @@ pub(in super::super) const DIRECT_READS_IN_RING_CHANGES: Profile = Profile {
     clients: DIRECT_READS_OF_LOST_DISKS.clients,
     ..RING_SCHEDULES
 };
+
+/// Coordinators that have missed edits which their clients have seen.
+pub(in super::super) const MAPS: Profile = Profile {
+    description: "3 nodes; maps; 20% message loss",
+    keys: Some(1),
+    client_count: Some(1),
+    clients: |clients| {
+        calm(clients);
+        clients.map_editors = true;
+    },
+    ..INSERTS
+};

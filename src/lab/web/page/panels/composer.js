@@ -73,6 +73,9 @@ const valueList = (texts) =>
 function drawPreview() {
   const { who, isWaiting, seen, unseen, uncovered, isPlain, warning } = preview();
   if (isWaiting) return setText("preview", `${who} is waiting for the response.`, "muted");
+  if (copies().some(({ held }) => held?.is_map)) {
+    return setText("preview", "This key is a map, so it refuses a plain put. Use the command map put.", "muted");
+  }
   const outcome = `so the put will add a sibling${isPlain ? "" : ", or be refused if this is a counter or a compare-and-set key"}`;
   update("preview", preview(), () => [
     seen.length

@@ -34,8 +34,9 @@ function comparison() {
   }
   const [one, other] = [differing.one, differing.other].map(({ version_vector }) => vectorText(version_vector));
   const [lead, lag] = [differing.lead, differing.lag].map((dots) => listed(dots.map(({ actor }) => actor)));
+  const merge = differing.one.is_map || differing.other.is_map ? "combine their edits" : "keep the values of both";
   return lag
-    ? `${one} and ${other} are concurrent: the first is ahead in ${lead}, the second in ${lag}. Repair will keep the values of both.`
+    ? `${one} and ${other} are concurrent: the first is ahead in ${lead}, the second in ${lag}. Repair will ${merge}.`
     : `${one} dominates ${other}: it is ahead in ${lead}, and behind in no entry. Repair will bring the older copy up to date.`;
 }
 

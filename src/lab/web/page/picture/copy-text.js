@@ -1,6 +1,6 @@
 // The text and size of the card that shows a node's copy of the followed key.
 
-import { copies, valuesText, valueText } from "../copies.js";
+import { copies, entriesOf, valuesText, valueText } from "../copies.js";
 import { abridged } from "../dom.js";
 import { shows } from "../parts.js";
 import { followedKey, state } from "../store.js";
@@ -28,6 +28,7 @@ function summary(held) {
   const count = held.siblings.length;
   if (!count) return held.problem ? "unreadable" : "empty";
   if (valuesText(held).length <= VALUE_CHARS_MAX) return valuesText(held);
+  if (held.is_map) return `a map of ${entriesOf(held).length}`;
   if (count > 3) return `${count} siblings`;
   return held.siblings
     .map(({ value }) => abridged(valueText(value), Math.floor(VALUE_CHARS_MAX / count) - 1))

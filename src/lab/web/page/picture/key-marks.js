@@ -25,7 +25,7 @@ function drawCopy({ node, role, held, lines, width, height, box }) {
       "g",
       {
         transform: `translate(${box.x} ${box.y}) scale(${box.width / width})`,
-        class: `copy ${role} ${held && held.siblings.length > 1 ? "siblings" : ""}`,
+        class: `copy ${role} ${held && !held.is_map && held.siblings.length > 1 ? "siblings" : ""}`,
         "data-node": node,
       },
       svg("rect", { x: -width / 2, y: -height / 2, width, height, rx: 6 }),

@@ -77,8 +77,8 @@ function summary() {
   ];
   if (differing) return [`${differing[0]} ${absent}`.trim(), differing[1]];
   if (absent) return [absent, "warn"];
-  const { nodes = [], siblings = [] } = versions().at(0) ?? {};
-  if (siblings.length > 1)
+  const { nodes = [], siblings = [], is_map = false } = versions().at(0) ?? {};
+  if (siblings.length > 1 && !is_map)
     return [`The replicas agree on ${siblings.length} siblings, one from each concurrent write.`, "good"];
   return siblings.length
     ? ["The replicas agree.", "good"]

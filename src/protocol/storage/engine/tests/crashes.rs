@@ -147,6 +147,7 @@ impl World {
             expires: None,
             adds: None,
             at_most_once: false,
+            map: None,
             marks: Vec::new(),
         };
         if self.rng.chance(700) {
