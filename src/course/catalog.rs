@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn every_lesson_has_a_short_title_a_prediction_and_a_takeaway() {
         let lessons = catalog().lessons;
-        assert!(lessons.len() >= 16 && lessons.len() == LESSONS.len());
+        assert!(lessons.len() >= 17 && lessons.len() == LESSONS.len());
         for Entry { name, tour, .. } in lessons {
             assert!(tour.title.len() <= 30 && tour.takeaway.is_some(), "{name}");
             assert!(

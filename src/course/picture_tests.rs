@@ -58,8 +58,9 @@ fn shown<'a>(snapshot: &'a Snapshot, key: &str, node: Option<&str>) -> BTreeSet<
 /// Returns the number of statements that were checked, and describes those that the picture contradicts.
 fn check(Run { tour, replay, .. }: &Run) -> (usize, Vec<String>) {
     let steps = &tour.as_ref().unwrap().steps;
-    let written =
-        |operation: Option<usize>| replay.operations[operation?].operation.request.strip_prefix("put ");
+    let written = |operation: Option<usize>| {
+        replay.operations[operation?].operation.request.trim_start_matches("map ").strip_prefix("put ")
+    };
     let values = BTreeSet::from_iter(replay.steps.iter().filter_map(|span| written(span.operation)));
     let (mut checked, mut contradicted) = (0, Vec::new());
     // The page follows the key of the latest step that has one.
