@@ -30,7 +30,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     history.maps.iter().filter_map(first_wrong_read).chain(history.owes_maps.then(unserved)).collect()
 }
 
-/// What one read may and must return.
+/// The entries that one read may and must return.
 struct Model<'a> {
     history: &'a History,
     map: &'a MapHistory,
