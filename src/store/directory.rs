@@ -127,6 +127,12 @@ pub enum OpenError {
     /// The node was asked to stop during a migration or a salvage.
     #[error("interrupted while building a new store; the next start will finish it")]
     Interrupted,
+    /// See `sled::durability`.
+    #[error(
+        "cannot open a data directory from a shared library: Starling's replacement for sync_file_range has no \
+         effect there, so a power cut could destroy stored data. Link the node into an executable"
+    )]
+    NotDurable,
     /// There is no free space left.
     #[error(
         "there is no space left on the disk of {}, or it is out of inodes (see `df` and `df -i`). The data \

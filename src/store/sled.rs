@@ -15,7 +15,7 @@
 pub(crate) mod blocks;
 mod cleaning;
 mod compression;
-mod durability;
+pub(crate) mod durability;
 pub(crate) mod files;
 mod tree;
 

@@ -49,6 +49,10 @@ impl Disk {
         wake: impl Fn() + Send + Sync + 'static,
         is_interrupted: impl Fn() -> bool,
     ) -> Result<Disk, OpenError> {
+        #[cfg(target_os = "linux")]
+        if !crate::sled::durability::is_override_in_effect() {
+            return Err(OpenError::NotDurable);
+        }
         let mut directory = Directory::open(path)?;
         let (found, scan) = FoundLog::read(&directory.log_folder(), directory.log, options.history_bytes)?;
         tracing::info!(

@@ -1,8 +1,10 @@
 //! A real node on a disk that is full, fails a sync, or corrupts data.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
-use crate::program::{Node, Place, Ran, eventually, free_address, signal};
+use crate::program::{Node, Place, Ran, eventually, free_address, is_available, is_installed, signal};
 
 /// A single node running under `tests/support/faulty_disk.c`. It flushes each record to its store
 /// immediately.
@@ -243,4 +245,24 @@ fn unreadable_value_stops_the_node_until_the_disk_recovers() {
     target.bad_offset = None;
     target.start(&[]);
     assert_eq!(target.run(&["get", "key"]).ok().out.trim(), "value");
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has sync_file_range")]
+fn data_directory_refuses_to_open_in_a_shared_library() {
+    let library = Path::new(env!("CARGO_BIN_EXE_starling")).with_file_name("examples/libshared_library.so");
+    if is_available(library.exists(), "a shared library", "cargo test, without selecting a test binary")
+        && is_installed(&["python3", "-c", "import ctypes"], "apt install python3")
+    {
+        let place = Place::new();
+        let script = "import ctypes, sys; ctypes.CDLL(sys.argv[1]).open_data_directory()";
+        let ran = Command::new("python3")
+            .args(["-c", script])
+            .arg(library)
+            .current_dir(place.path(""))
+            .output()
+            .unwrap();
+        assert!(String::from_utf8_lossy(&ran.stdout).contains("from a shared library"), "{ran:?}");
+        assert!(!place.path("data").exists());
+    }
 }

@@ -6,7 +6,8 @@
 //! the moved pages have not, which destroys data that was checkpointed long ago.
 //!
 //! sled has no option for this, so this module defines its own `sync_file_range` that does a real sync. The
-//! linker prefers it to the C library's.
+//! linker prefers it to the C library's, but only in an executable. In a shared library the C library's comes
+//! first, so the data directory refuses to open there.
 //!
 //! The sync uses its own file descriptor, opened before sled's, so that it sees every error. Linux reports a
 //! write-back error once to each descriptor that was open when it happened. If we shared sled's descriptor,
@@ -30,6 +31,10 @@ use nix::libc::{dev_t, ino_t};
 use nix::sys::stat::fstat;
 
 use crate::directory::files::{files_in, if_exists, sync_folder};
+
+/// Flags that the kernel rejects, and for which our `sync_file_range` succeeds without doing anything.
+#[cfg(target_os = "linux")]
+const PROBE_FLAGS: c_uint = c_uint::MAX;
 
 /// The databases that this process has open.
 static OPEN_DATABASES: Mutex<Vec<Weak<DatabaseSync>>> = Mutex::new(Vec::new());
@@ -105,6 +110,14 @@ fn file_id(file: BorrowedFd<'_>) -> Result<(dev_t, ino_t), Errno> {
     fstat(file).map(|stat| (stat.st_dev, stat.st_ino))
 }
 
+/// Whether the symbol `sync_file_range`, which sled calls, resolves to the function below.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_override_in_effect() -> bool {
+    // The dynamic linker supplies the address. Without `black_box`, the compiler would inline our function.
+    let resolved: for<'a> extern "C" fn(BorrowedFd<'a>, i64, i64, c_uint) -> c_int = sync_file_range;
+    std::hint::black_box(resolved)(io::stdin().as_fd(), 0, 0, PROBE_FLAGS) == 0
+}
+
 /// Replaces the C library's function in the whole executable. For a file that is not one of our databases it
 /// calls `fdatasync`, which guarantees everything that the original does.
 // SAFETY: the signature is that of the C function (`BorrowedFd` has the layout of an `int`), and no memory is
@@ -112,7 +125,10 @@ fn file_id(file: BorrowedFd<'_>) -> Result<(dev_t, ino_t), Errno> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "exports a symbol; there is no unsafe block")]
 #[unsafe(no_mangle)]
-extern "C" fn sync_file_range(file: BorrowedFd<'_>, _offset: i64, _length: i64, _flags: c_uint) -> c_int {
+extern "C" fn sync_file_range(file: BorrowedFd<'_>, _offset: i64, _length: i64, flags: c_uint) -> c_int {
+    if flags == PROBE_FLAGS {
+        return 0;
+    }
     let synced = file_id(file).and_then(|id| {
         let open = OPEN_DATABASES.lock().unwrap_or_else(PoisonError::into_inner);
         let database = open.iter().rev().filter_map(Weak::upgrade).find(|database| database.file_id == id);
