@@ -120,11 +120,14 @@ pub struct MembershipConfig {
     pub suspicion: Duration,
     /// The maximum number of departed or failed members kept in the member table. Default 4,096.
     pub book_max: usize,
+    /// How often an otherwise silent connection to another node carries a keep-alive. Default 60 s.
+    pub keep_alive: Duration,
 }
 
 impl Default for MembershipConfig {
     fn default() -> Self {
         MembershipConfig {
+            keep_alive: crate::wire::peer::KEEP_ALIVE_INTERVAL,
             period: Duration::from_secs(1),
             observers: 5,
             silence_max: Duration::from_secs(2),

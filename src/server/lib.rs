@@ -26,7 +26,6 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Name};
 use starling_core::rng::Rng;
 use starling_core::wire::boot::{BootClaim, BootRecord};
-use starling_core::wire::peer::KEEP_ALIVE_INTERVAL;
 use starling_protocol::membership::Recovered;
 use starling_protocol::node::{self, Node, StartError};
 use starling_protocol::storage::op::MetaKey;
@@ -311,7 +310,7 @@ pub async fn run(
     let options =
         EndpointOptions { faults: faults.clone(), reset_secret, http3, ..EndpointOptions::default() };
     let endpoint =
-        Endpoint::bind_with_peer_keep_alive(listen, &credentials, options, Some(KEEP_ALIVE_INTERVAL))?;
+        Endpoint::bind_with_peer_keep_alive(listen, &credentials, options, Some(node.membership.keep_alive))?;
     let address = endpoint.local_address();
     for advertised in node.addresses.iter_mut().filter(|advertised| advertised.port() == 0) {
         advertised.set_port(address.port());

@@ -16,6 +16,7 @@
 
 mod acceptor;
 mod greeting;
+mod link_limit;
 mod quiet;
 
 use std::fmt;
@@ -31,6 +32,7 @@ use starling_core::wire::envelope::ProtocolVersion;
 
 use self::acceptor::Acceptor;
 use self::greeting::{GreetingError, close, dialler_greeting};
+use self::link_limit::LinkLimit;
 use super::admission::Admission;
 use super::certificate::Credentials;
 use super::closed_connections::{RandomConnectionIds, ResetKey, ResetSecret};
@@ -103,7 +105,8 @@ pub struct EndpointOptions {
     /// A link is closed when nothing has been received for this long. The smaller of the two sides' values
     /// applies.
     pub idle_timeout: Duration,
-    /// The maximum number of open incoming links. Further diallers are refused immediately.
+    /// The maximum number of open incoming links from clients. Other nodes have a separate limit of the same
+    /// size. Further diallers are refused after the handshake, which reveals who they are.
     pub links_max: usize,
     /// The maximum number of incoming handshakes in progress. At the limit, the endpoint makes room for a new
     /// handshake: it finds the source address with the most handshakes, and aborts the oldest of them.
@@ -294,7 +297,8 @@ impl Endpoint {
                 refusal: Arc::clone(&refusal),
                 options: options.clone(),
                 quiet_config: Arc::clone(&quiet_config),
-                links: Arc::default(),
+                peers: LinkLimit::new("peer", options.links_max),
+                clients: LinkLimit::new("client", options.links_max),
                 handshakes: Admission::default(),
                 backlog,
             };

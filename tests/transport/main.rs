@@ -391,6 +391,19 @@ fn links_above_the_limit_are_refused_until_one_closes() {
 }
 
 #[test]
+fn clients_at_their_limit_do_not_lock_out_peers() {
+    run(async {
+        let server = node_with("n1", EndpointOptions { links_max: 1, ..EndpointOptions::default() });
+        let (client, peer) = (client(), node_with("n2", EndpointOptions::default()));
+        let _open = connect_pair(&client, &server, Protocol::Client).await;
+        let refused = client.connect(server.local_address(), Protocol::Client).await;
+        assert!(matches!(refused, Err(ConnectError::Busy { .. })));
+        let (link, _accepted) = connect_pair(&peer, &server, Protocol::Peer).await;
+        assert_eq!(link.sender.close_reason(), None);
+    });
+}
+
+#[test]
 fn connect_fails_after_the_timeout_when_no_node_answers() {
     run(async {
         let idle = UdpSocket::bind(ANY_PORT).unwrap();
@@ -545,11 +558,14 @@ fn link_between_nodes_outlasts_the_idle_timeout_if_both_ask_for_rare_keep_alives
         let rarely = Some(Duration::from_secs(600));
         let (n1, n2, old) = (with("n1", rarely), with("n2", rarely), with("n3", None));
         let (quiet, _accepted) = connect_pair(&n1, &n2, Protocol::Peer).await;
+        // The dialler's keep-alives would come too late for this acceptor, which therefore sends its own.
+        let impatient = with("n4", Some(Duration::from_millis(100)));
+        let (mixed, _accepted) = connect_pair(&n1, &impatient, Protocol::Peer).await;
         for (acceptor, protocol) in [(&old, Protocol::Peer), (&n2, Protocol::Client)] {
             let (link, _accepted) = connect_pair(&n1, acceptor, protocol).await;
             assert_eq!(link.sender.closed().await, LinkError::TimedOut);
         }
-        assert_eq!(quiet.sender.close_reason(), None);
+        assert_eq!((quiet.sender.close_reason(), mixed.sender.close_reason()), (None, None));
     });
 }
 

@@ -77,6 +77,8 @@ tuning_table! {
         suspicion_ms: u64 => suspicion (AtStart),
         /// Maximum number of departed or failed members to remember.
         book_max: usize => book_max (AtStart),
+        /// Interval between keep-alives on an idle connection to another node.
+        keep_alive_ms: u64 => keep_alive (AtStart),
     }
 }
 tuning_table! {
@@ -217,6 +219,10 @@ impl MembershipSettings {
         if self.period_ms == Some(0) || self.observers == Some(0) {
             let reason = "period_ms and observers must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "membership", reason });
+        }
+        if self.keep_alive_ms.is_some_and(|millis| !(1_000..=3_600_000).contains(&millis)) {
+            let reason = "must be between 1000 (a second) and 3600000 (an hour)".to_owned();
+            return Err(ConfigError::Setting { setting: "membership.keep_alive_ms", reason });
         }
         let config @ MembershipConfig { period, silence_max, .. } = self.with_defaults();
         if silence_max < period {

@@ -1,6 +1,5 @@
 //! The accepting side of an endpoint: connection limits, handshakes and protocol authorisation.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
@@ -9,6 +8,7 @@ use async_std::channel::{Sender, TrySendError};
 use quinn::Incoming;
 
 use super::greeting::{GreetingError, acceptor_greeting, close};
+use super::link_limit::LinkLimit;
 use super::{EndpointOptions, NO_PROTOCOL_REASON, QuietConfig, Refusal, quiet};
 use crate::admission::Admission;
 use crate::http3::{self, Http3Connection};
@@ -24,29 +24,13 @@ pub(super) struct Acceptor {
     pub(super) refusal: Refusal,
     pub(super) options: EndpointOptions,
     pub(super) quiet_config: QuietConfig,
-    /// Number of open links, plus handshakes that may become links.
-    pub(super) links: Arc<AtomicUsize>,
+    /// Peers and clients are counted separately, so that clients cannot lock out the other nodes.
+    pub(super) peers: LinkLimit,
+    pub(super) clients: LinkLimit,
     /// The handshakes in progress.
     pub(super) handshakes: Admission,
     /// Established links that [`Endpoint::accept`](super::Endpoint::accept) has not returned yet.
     pub(super) backlog: Sender<Link>,
-}
-
-/// Counts one link against its limit until it is dropped.
-struct Permit(Arc<AtomicUsize>);
-
-impl Permit {
-    fn take(count: &Arc<AtomicUsize>, max: usize) -> Option<Permit> {
-        // The count is incremented even over the limit; dropping `permit` then undoes that.
-        let permit = Permit(Arc::clone(count));
-        (count.fetch_add(1, Ordering::Relaxed) < max).then_some(permit)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 impl Acceptor {
@@ -63,23 +47,22 @@ impl Acceptor {
                 }
                 continue;
             }
-            let link = Permit::take(&self.links, self.options.links_max);
-            let admit = || self.handshakes.admit(address.ip(), self.options.handshakes_max, usize::MAX);
-            let Some((link, handshake)) = link.and_then(|link| Some((link, admit()?))) else {
-                tracing::debug!(%address, "refused a connection: too many connections or handshakes");
+            let Some(handshake) =
+                self.handshakes.admit(address.ip(), self.options.handshakes_max, usize::MAX)
+            else {
+                tracing::debug!(%address, "refused a connection: too many handshakes");
                 incoming.refuse();
                 continue;
             };
             let acceptor = Arc::clone(&self);
             async_std::task::spawn(async move {
-                futures_lite::future::or(acceptor.accept_link(incoming, link), handshake.evicted()).await;
+                futures_lite::future::or(acceptor.accept_link(incoming), handshake.evicted()).await;
             });
         }
     }
 
-    /// Completes one handshake, or closes the connection at the deadline. `permit` counts the link against
-    /// `links_max`.
-    async fn accept_link(&self, incoming: Incoming, permit: Permit) {
+    /// Completes one handshake, or closes the connection at the deadline.
+    async fn accept_link(&self, incoming: Incoming) {
         let deadline = Instant::now() + self.options.handshake_timeout;
         let address = incoming.remote_address();
         let quiet_config = self.quiet_config.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -101,8 +84,7 @@ impl Acceptor {
         if let Some(http3) = &self.options.http3
             && tls::alpn(&connection).as_deref() == Some(http3::ALPN)
         {
-            // Returning drops `permit`, so HTTP clients, which need no certificate, cannot exhaust
-            // `links_max`.
+            // HTTP clients need no certificate, so they have a limit of their own.
             return http3
                 .try_send(Http3Connection(connection))
                 .unwrap_or_else(|full| full.into_inner().refuse());
@@ -130,6 +112,13 @@ impl Acceptor {
         if self.backlog.is_full() {
             return refuse(CloseCode::BUSY, TOO_BUSY_REASON);
         }
+        let limit = match protocol {
+            Protocol::Peer => &self.peers,
+            Protocol::Client => &self.clients,
+        };
+        let Some(permit) = limit.admit(address) else {
+            return close(&connection, CloseCode::BUSY, TOO_BUSY_REASON);
+        };
         let Some(greeted) = until(deadline, acceptor_greeting(&connection)).await else {
             return refuse(CloseCode::TOO_SLOW, "timed out waiting for the greeting");
         };

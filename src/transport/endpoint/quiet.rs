@@ -28,9 +28,15 @@ pub(super) fn is_requested(incoming: &Incoming) -> bool {
 }
 
 pub(super) fn transport(options: &EndpointOptions, side: LinkSide, keep_alive: Duration) -> TransportConfig {
+    // The acceptor's keep-alives are due only if the dialler has a longer interval. They then prevent the
+    // acceptor's shorter idle timeout from closing the link.
+    let interval = match side {
+        LinkSide::Dialler => keep_alive,
+        LinkSide::Acceptor => keep_alive + options.idle_timeout / 2,
+    };
     let mut transport = options.transport(side);
     transport
         .max_idle_timeout(Some(IdleTimeout::from(quic_millis(keep_alive + options.idle_timeout))))
-        .keep_alive_interval((side == LinkSide::Dialler).then_some(keep_alive));
+        .keep_alive_interval(Some(interval));
     transport
 }
