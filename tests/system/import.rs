@@ -117,7 +117,7 @@ fn errors_are_reported_once_with_their_position_and_the_rest_is_loaded() {
         latin.into_iter().map(|byte| if byte == b'%' { umlauts.next().unwrap() } else { byte }).collect();
     let ran = test.import("latin.tsv", &[&latin[..], b"ok\t1\n"].concat(), &[]);
     let ran = ran.failed(1, "line 1, column 5: ").failed(1, "--encoding windows-1252");
-    assert_eq!((ran.err.lines().count(), &ran.json()["malformed"]), (1, &json!(50)), "{ran:#?}");
+    assert_eq!((ran.err.matches("\nline ").count(), &ran.json()["malformed"]), (1, &json!(50)), "{ran:#?}");
     assert_eq!(test.get("ok"), json!(["1"]));
 
     for (name, content, why) in [
@@ -345,4 +345,46 @@ fn expiry_columns_are_used_and_other_columns_and_padding_are_reported() {
     assert_eq!(test.import("c.csv", b"key , value\n padded , a b \n", &["--trim"]).ok().err, "");
     assert_eq!(test.get("padded"), json!(["a b"]));
     test.import("c.csv", b"key,value\n ,v\n", &["--trim"]).failed(1, "the key is empty");
+}
+
+#[test]
+fn tab_separated_files_from_other_programs_and_json_values_are_read() {
+    let test = ImportTest::new();
+    let warned = test.import("header.tsv", b"Login\tName\na\tAda\n", &[]).ok().err;
+    assert!(warned.contains("If that row is a header, import it with --columns 'Login,Name'"), "{warned}");
+    test.import("quoted.tsv", b"\"key\"\t\"value\"\n\"b\"\t\"Ada\"\n", &[]).ok();
+    test.import("trailing.tsv", b"key\tvalue\t\nc\tAda\t\n", &[]).ok();
+    test.import("prefixed.csv", b"key,value\nd,Ada\n", &["--prefix", "users/"]).ok();
+    for key in ["a", "b", "c", "users/d"] {
+        assert_eq!(test.get(key), json!(["Ada"]), "{key}");
+    }
+    test.import("objects.jsonl", br#"{"key":"e","value":{"name":"Ada"}}"#, &[]).ok();
+    assert_eq!(test.get("e"), json!([r#"{"name":"Ada"}"#]));
+}
+
+#[test]
+fn dry_run_shows_the_first_records_and_every_warning_without_a_cluster() {
+    let place = Place::new();
+    let records = String::from_iter((0..20).map(|number| format!("k{number},v,\n")));
+    let file = place.write(
+        "users.csv",
+        format!("key,value,expires_at_ms\nold,v,1000000000000\n{records}last, v,\nbroken\n").as_bytes(),
+    );
+    let ran = place
+        .run(&["import", &file, "--dry-run", "--prefix", "users/"])
+        .failed(1, "line 23: white space around values");
+    assert!(ran.err.contains("line 24: only 1 of 3 columns"), "{}", ran.err);
+    assert!(
+        ran.out.contains("users/k9") && !ran.out.contains("k10") && !ran.out.contains("old"),
+        "{}",
+        ran.out
+    );
+    assert!(
+        ran.out.ends_with("21 records would be imported; 1 skipped as expired; 1 malformed lines\n"),
+        "{}",
+        ran.out
+    );
+    let lines = place.run(&["import", &file, "--dry-run", "--json"]).json_lines();
+    assert_eq!(lines[0], json!({"line": 3, "key": "k0", "value": "v", "expires_at_ms": null}));
+    assert_eq!((&lines[10]["records"], &lines[10]["written"]), (&json!(22), &json!(0)));
 }

@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 
 use super::parse;
 use super::source::Encoding;
-use super::table::{Columns, Table, find_columns, guess_delimiter};
+use super::table::{Columns, Table, find_columns, guess_delimiter, has_quoted_rows};
 use super::window::{RECORD_BYTES_MAX, Window};
 use crate::Error;
 
@@ -124,10 +124,10 @@ pub(super) fn detect(
         None if memchr(b'\t', sample).is_some() => b'\t',
         None => guess_delimiter(sample, false, None, name)?.unwrap_or(b'\t'),
     };
-    // In tab-separated files quotes are part of the text, unless the user specifies CSV.
+    // In tab-separated files, quotes are part of the text unless every row has them.
     let quoted = match options.format {
         Some(format) => format == Format::Csv,
-        None => delimiter != b'\t',
+        None => delimiter != b'\t' || has_quoted_rows(sample, delimiter),
     };
     let (layout, heading) = find_columns(sample, delimiter, quoted, columns, name, say)?;
     window.consume(heading);
@@ -264,5 +264,18 @@ mod tests {
         assert!(start == 18 && said[0].contains("\"My list\""), "{start} {said:?}");
         let (_, start, said) = found("a.csv", "name,price\nk,v\n");
         assert!(start == 0 && said[0].contains("no header"), "{start} {said:?}");
+        let (_, start, said) = found("a.tsv", "Login\tName\nk\tv\n");
+        assert!(start == 0 && said[0].contains("--columns 'Login,Name'"), "{start} {said:?}");
+    }
+
+    #[test]
+    fn tab_separated_text_is_unquoted_only_if_every_row_is_quoted() {
+        let is_quoted = |text| matches!(found("a.tsv", text).0, Layout::Table(table) if table.quoted);
+        assert!(is_quoted("\"key\"\t\"value\"\r\n\"k\"\t\"two\nlines\"\r\n"));
+        assert!(is_quoted("key\tvalue\n\"k\"\t\"v\"\n") && !is_quoted("key\tvalue\n"));
+        assert!(is_quoted("\"a\"\t1\n\n\"b\"\t2"));
+        for text in ["k\t\"v\"\n", "\"a\"\t1\nb\t2\n", "\"a\"\t1\n\"b\" c\t2\n", "\"a\"\t\"b\" c\n"] {
+            assert!(!is_quoted(text), "{text:?}");
+        }
     }
 }

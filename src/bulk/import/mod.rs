@@ -8,7 +8,7 @@
 //!
 //! The pipeline: `source` opens, decompresses and decodes the file, `window` buffers the text, `layout`
 //! detects its format, `records` splits it into records, `parse` parses them, and `queue` hands them to
-//! the workers. `bulk` inserts new keys, and `load` writes the rest.
+//! the workers. `bulk` inserts new keys, and `load` writes the rest. `dry_run` stops after the parser.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ use futures_lite::future::block_on;
 use starling_client::{Client, Level};
 
 mod bulk;
+mod dry_run;
 mod layout;
 mod load;
 mod low_water_mark;
@@ -38,6 +39,7 @@ mod window;
 mod zstd_frames;
 
 use bulk::BulkWorker;
+pub use dry_run::SampleRecord;
 pub use layout::{Format, LayoutOptions};
 use load::{Event, Finished, Job, SharedOutage, StallDetector, Worker};
 use low_water_mark::LowWaterMark;
@@ -70,6 +72,8 @@ pub struct Importer {
     pub layout: LayoutOptions,
     /// Whether keys and values in tables are base64.
     pub base64: bool,
+    /// Prepended to every key.
+    pub prefix: String,
     /// The maximum number of records in flight, if not the default.
     pub in_flight: Option<u16>,
     pub w: Level,
@@ -92,8 +96,12 @@ impl Importer {
         }
         let source = Source::open(path, self.layout.encoding, &self.interrupted)?;
         let mut window = Window::new(source.text);
-        let layout = layout::detect(&mut window, &self.layout, &path.display().to_string(), say)?;
-        let records = Records::new(window, layout, source.encoding, self.base64, self.layout.trim);
+        let name =
+            if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
+        let layout = layout::detect(&mut window, &self.layout, &name, say)?;
+        let mut records = Records::new(window, layout, source.encoding, self.base64, self.layout.trim);
+        records.prefix.clone_from(&self.prefix);
+        records.keeps_trailing_tabs = self.layout.format == Some(Format::Tsv);
         Ok(Input { records, length: source.length, read: source.read })
     }
 

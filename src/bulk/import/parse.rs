@@ -170,8 +170,15 @@ const FIELDS: &str = "each record must be an object like {\"key\":\"K\",\"value\
                       large object into records, use jq -c 'to_entries[]' FILE; to rename fields, use jq -c \
                       '{key: .id, value: .price}' FILE";
 
-/// Advice for values that are nested JSON.
-const STRINGS: &str = "to store JSON values as text, use jq -c '.value |= tojson' FILE";
+/// Advice for values that are null.
+const NULLS: &str = "to leave out such records, use jq -c 'select(.value != null)' FILE";
+
+/// Binary data in a record. Any other object is stored as JSON text.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Binary {
+    base64: String,
+}
 
 /// Parses the fields of a map, which start at offset `start` of their record. `expires` is their default.
 fn map_fields(raw: &str, start: usize, expires: Option<SystemTime>) -> Result<Vec<Item>, ParseError> {
@@ -217,21 +224,21 @@ pub(super) fn object(text: &[u8], mut ignore: impl FnMut(&str)) -> Result<KeyVal
     let bytes = |field: &str, raw: &RawValue| {
         let raw = raw.get();
         let start = raw.as_ptr() as usize - text.as_ptr() as usize;
-        let wrong = |what: &str| {
-            ParseError::new(format!("the {field} is {what}, but must be a string")).at(start).advise(STRINGS)
-        };
+        let wrong =
+            |what: &str| ParseError::new(format!("the {field} is {what}, but must be a string")).at(start);
         match raw.as_bytes() {
             [b'"', ..] => match serde_json::from_str::<String>(raw) {
                 Ok(string) => Ok(Bytes::from(string)),
                 Err(error) => Err(ParseError::of_json(&error, raw, start)),
             },
-            [b'{', ..] => match serde_json::from_str::<Text>(raw) {
-                Ok(text) => text.into_bytes().map_err(|why| ParseError::new(why).at(start)),
-                Err(_) => Err(wrong("an object")),
-            },
-            [b'[', ..] => Err(wrong("an array")),
-            b"null" => Err(wrong("null")),
-            // Numbers and booleans are stored exactly as written: 12.50 stays 12.50.
+            [b'{', ..] if let Ok(Binary { base64 }) = serde_json::from_str(raw) => {
+                Text::Encoded { base64 }.into_bytes().map_err(|why| ParseError::new(why).at(start))
+            }
+            [b'{', ..] if field == "key" => Err(wrong("an object")),
+            [b'[', ..] if field == "key" => Err(wrong("an array")),
+            b"null" if field == "key" => Err(wrong("null")),
+            b"null" => Err(ParseError::new("the value is null").at(start).advise(NULLS)),
+            // Anything else is stored exactly as written: 12.50 stays 12.50.
             literal => Ok(Bytes::copy_from_slice(literal)),
         }
     };
@@ -293,6 +300,12 @@ mod tests {
         assert_eq!(json(r#"{"key":{"base64":"aw=="},"value":"a\nb"}"#), two("k", "a\nb"));
         assert_eq!(json(r#"{"Key":7,"Value":12.50}"#), two("7", "12.50"));
         assert_eq!(json(r#"{"key":"k","value":true}"#), two("k", "true"));
+        assert_eq!(json(r#"{"key":"k","value":{"a": [1.50]}}"#), two("k", r#"{"a": [1.50]}"#));
+        assert_eq!(json(r#"{"key":"k","value":["aw=="]}"#), two("k", r#"["aw=="]"#));
+        assert_eq!(
+            json(r#"{"key":"k","value":{"base64":"aw==","n":1}}"#),
+            two("k", r#"{"base64":"aw==","n":1}"#)
+        );
         let expires = |text| json(text).unwrap().expires;
         let minute = SystemTime::UNIX_EPOCH + Duration::from_secs(60);
         assert_eq!(expires(r#"{"key":"k","value":"v","expires_at_ms":60000}"#), Some(minute));
@@ -301,7 +314,7 @@ mod tests {
             (r#"{"key":"b","value":"2",}"#, 23, "trailing comma"),
             (r#"{"key":"k"}"#, 10, "missing field `value`"),
             (r#"{"key":"k","value":null}"#, 19, "the value is null"),
-            (r#"{"key":"k","value":{"a":1}}"#, 19, "the value is an object, but must be a string"),
+            (r#"{"key":{"a":1},"value":"v"}"#, 7, "the key is an object, but must be a string"),
             (r#"{"key":"k","value":"\ud800"}"#, 26, "hex escape"),
             ("{\"key\":\"k\",\n \"value\":x}", 21, "expected value"),
             (r#"{"key":"k","#, 10, "unexpected end of record while parsing a value"),

@@ -36,6 +36,10 @@ pub(super) struct Records {
     encoding: Encoding,
     base64: bool,
     trim: bool,
+    /// Prepended to every key.
+    pub(super) prefix: String,
+    /// Whether tabs at the end of a line belong to the value, instead of being empty columns.
+    pub(super) keeps_trailing_tabs: bool,
     cells: Cells,
     /// Whether the next objects are elements of an array.
     in_array: bool,
@@ -76,6 +80,8 @@ impl Records {
             encoding,
             base64,
             trim,
+            prefix: String::new(),
+            keeps_trailing_tabs: false,
             cells,
             in_array: false,
             resyncing: false,
@@ -91,7 +97,9 @@ impl Records {
         // Options that are not in use are left out, so that progress files of earlier releases still match.
         let layout = format!("{:?}", self.layout).replace(", expiry: None", "");
         let trim = if self.trim { " trimmed" } else { "" };
-        format!("{layout} {} base64: {}{trim}", self.encoding.name(), self.base64)
+        let prefix =
+            if self.prefix.is_empty() { String::new() } else { format!(" prefix: {:?}", self.prefix) };
+        format!("{layout} {} base64: {}{trim}{prefix}", self.encoding.name(), self.base64)
     }
 
     /// The position where the next record begins.
@@ -135,8 +143,11 @@ impl Records {
                         self.window.consume(length + gap);
                         continue;
                     }
-                    Ok(Some(pair)) => {
+                    Ok(Some(mut pair)) => {
                         self.warnings.check(line, &pair, &self.layout, self.base64);
+                        if !self.prefix.is_empty() {
+                            pair.key = [self.prefix.as_bytes(), &pair.key].concat().into();
+                        }
                         (Ok(pair), length + gap)
                     }
                     Err(fault) => (Err(self.malformed(fault)), length + gap),
@@ -173,7 +184,15 @@ impl Records {
             return Err(undecodable(self.encoding).at(mark + error.valid_up_to()));
         }
         let result = match &self.layout {
-            Layout::Pairs => parse::pair(text, self.base64),
+            Layout::Pairs => parse::pair(text, self.base64).map(|mut record| {
+                if !self.keeps_trailing_tabs && !self.base64 && record.value.ends_with(b"\t") {
+                    self.warnings.drop_trailing_tabs(line);
+                    record.value.truncate(
+                        record.value.iter().rposition(|byte| *byte != b'\t').map_or(0, |at| at + 1),
+                    );
+                }
+                record
+            }),
             Layout::ObjectLines | Layout::Objects => {
                 parse::object(text, |name| self.warnings.ignore_field(line, name))
             }
@@ -402,6 +421,15 @@ mod tests {
             while records.next().unwrap().is_some() {}
             let warned = Vec::from_iter(records.warnings.pending.iter().map(|warning| &warning[..14]));
             assert_eq!(warned, Vec::from_iter(line.map(|line| format!("line {line}: quotes"))), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn trailing_tabs_are_dropped_unless_they_are_wanted() {
+        for (keeps, expected) in [(false, ["\tv", ""]), (true, ["\tv\t\t", "\t"])] {
+            let mut records = records("a\t\tv\t\t\nb\t\t\n", Layout::Pairs);
+            records.keeps_trailing_tabs = keeps;
+            assert_eq!([(); 2].map(|()| records.next().unwrap().unwrap().result.unwrap().value), expected);
         }
     }
 

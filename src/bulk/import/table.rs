@@ -94,6 +94,22 @@ fn for_each_row(sample: &[u8], delimiter: u8, quoted: bool, mut visit: impl FnMu
     }
 }
 
+/// Whether every row of the sample, except for a header, starts with a quoted cell and is well-formed CSV.
+pub(super) fn has_quoted_rows(sample: &[u8], delimiter: u8) -> bool {
+    let (mut start, mut has_record, mut is_quoted) = (0, false, true);
+    for_each_row(sample, delimiter, true, |cells, end| {
+        let starts_with_quote = sample[start] == b'"';
+        let is_heading = start == 0 && matches!(heading(&cells.names(), None), Ok(Some(_)));
+        is_quoted = starts_with_quote || cells.used() == 0 || is_heading;
+        (start, has_record) = (end, has_record || starts_with_quote && cells.len() > 1);
+        is_quoted
+    });
+    // The sample may end inside a quoted cell, but must not continue with a malformed row.
+    let rest = &sample[start..];
+    let is_malformed = matches!(RowScan::new(delimiter).scan(rest), RowEnd::Stray(_));
+    has_record && is_quoted && !is_malformed && (rest.starts_with(b"\"") || rest.trim_ascii().is_empty())
+}
+
 /// Picks the delimiter that splits the largest share of rows into the same number of cells. Fails if two
 /// delimiters tie. Unless `is_table` is set, a delimiter is considered only if it yields a header row or
 /// splits all rows into the same number of cells.
@@ -195,7 +211,16 @@ fn heading_advice(names: &[String], key: usize, value: usize) -> String {
     let columns = format!("{},{}", name(key), name(value));
     let is_understood = matches!(Columns::parse(&columns), Ok(parsed @ Columns::Names(..))
         if heading(names, Some(&parsed)) == Ok(Some((key, value))));
-    if is_understood { format!("import it with --columns '{columns}'") } else { "remove it".to_owned() }
+    // The first row is usually data, which may be long or contain anything.
+    let is_plain = !name(key).is_empty()
+        && !name(value).is_empty()
+        && columns.len() <= 100
+        && !columns.contains(|c: char| matches!(c, '\'' | char::REPLACEMENT_CHARACTER) || c.is_control());
+    if is_understood && is_plain {
+        format!("import it with --columns '{columns}'")
+    } else {
+        "remove it".to_owned()
+    }
 }
 
 /// Finds the columns of a table. Also returns the length of the header, including everything above it.
@@ -253,12 +278,9 @@ pub(super) fn find_columns(
         table.report_ignored_columns(&names, name, say);
         return Ok((if pairs { Layout::Pairs } else { Layout::Table(table) }, end));
     }
-    if plain {
-        return Ok((Layout::Pairs, 0));
-    }
     let (key, value) = match columns {
         Some(Columns::Positions(key, value)) => (*key, *value),
-        _ if names.len() > 2 => {
+        _ if names.len() > 2 && !plain => {
             return Err(Error::Failed(format!(
                 "{name} has {} columns, but no header that names a key and a value column; choose two with \
                  --columns, by name or by position (--columns 1,2). Its first row is: {}",
@@ -274,6 +296,9 @@ pub(super) fn find_columns(
         char::from(delimiter),
         heading_advice(&names, key, value)
     ));
+    if plain {
+        return Ok((Layout::Pairs, 0));
+    }
     let table = Table { delimiter, quoted, key, value, width, expiry: None };
     table.report_ignored_columns(&[], name, say);
     Ok((Layout::Table(table), 0))

@@ -18,6 +18,7 @@ const PLAUSIBLE_EXPIRY_MIN: Duration = Duration::from_secs(100_000_000);
 enum Kind {
     Quotes,
     Tabs,
+    TrailingTabs,
     KeyPadding,
     ValuePadding,
     Heading,
@@ -82,6 +83,13 @@ impl Warnings {
             !is_json && key.eq_ignore_ascii_case(b"key") && value.eq_ignore_ascii_case(b"value"),
             "this looks like a repeated header, but is stored as a record",
         );
+    }
+
+    pub(super) fn drop_trailing_tabs(&mut self, line: u64) {
+        if self.given.insert(Kind::TrailingTabs) {
+            self.pending
+                .push(format!("line {line}: tabs at the end of a line are dropped; --format tsv keeps them"));
+        }
     }
 
     /// Checks a CSV cell before it is trimmed.

@@ -1,5 +1,6 @@
 //! `starling import`.
 
+mod dry_run;
 mod redis;
 
 use std::io::{IsTerminal, stdin};
@@ -25,7 +26,7 @@ use crate::requests::session::Session;
 #[command(after_help = "\
 Reads tab-separated text (KEY, a tab and VALUE on each line), CSV, or JSON objects with the fields \"key\" \
 and \"value\", either one per line or in an array. If a table has a header row, the columns named key and \
-value are used, in any order. The file may be compressed with gzip or zstd, and encoded in UTF-8 or \
+value are used, in any order. In JSON, a value that is an object or an array is stored as its text. The file may be compressed with gzip or zstd, and encoded in UTF-8 or \
 UTF-16.
 
 Malformed lines are reported by line number and skipped, and the exit code is then 1. If a key occurs more \
@@ -41,6 +42,7 @@ types and TTLs, into the form that `starling gateway` reads. The password can al
 that cannot be copied, such as streams, are reported, and the exit code is then 1.
 
 Examples:
+  starling import users.csv --prefix users/ --dry-run
   starling import packages.jsonl --lab ./lab
   starling import words.tsv --w all --connect 10.0.0.1:7400
   starling import prices.csv.gz --columns sku,price --lab ./lab
@@ -51,6 +53,13 @@ pub(crate) struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     layout: LayoutArgs,
+    /// Store every key under this prefix. For a Redis server, use the gateway's --prefix [default: none]
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Read the whole file, print every warning and the first records as they would be stored, and write
+    /// nothing. Needs no cluster
+    #[arg(long, conflicts_with = "resume")]
+    dry_run: bool,
     /// Maximum number of records in flight; lower it to leave more capacity for other clients [default: 2048
     /// in bulk inserts of new keys, and 512 in single writes]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4096))]
@@ -122,19 +131,27 @@ impl ImportArgs {
         if let Some(url) = self.file.to_str().filter(|text| Url::is_url(text)) {
             let has_file_options = self.layout != LayoutArgs::default()
                 || self.base64
+                || self.dry_run
                 || self.resume.is_some()
                 || self.in_flight.is_some()
                 || self.w != Level::Majority;
             if has_file_options {
                 return Err(Failure::Usage(
-                    "the options for files, --in-flight and --w do not apply to a Redis server".to_owned(),
+                    "the options for files, --dry-run, --in-flight and --w do not apply to a Redis server"
+                        .to_owned(),
                 ));
             }
-            return self.redis.import(url, &self.connection, self.patience, self.json);
+            return self.redis.import(
+                url,
+                self.prefix.unwrap_or_default(),
+                &self.connection,
+                self.patience,
+                self.json,
+            );
         }
         if self.redis != RedisArgs::default() {
             return Err(Failure::Usage(
-                "--prefix and the --source options apply only to a redis:// or rediss:// URL".to_owned(),
+                "the --source options apply only to a redis:// or rediss:// URL".to_owned(),
             ));
         }
         let interrupt = Interrupt::catch()?;
@@ -154,6 +171,7 @@ impl ImportArgs {
             file: self.file,
             layout: LayoutOptions { format, columns, delimiter, encoding, trim },
             base64: self.base64,
+            prefix: self.prefix.unwrap_or_default(),
             in_flight: self.in_flight,
             w: self.w,
             patience: self.patience,
@@ -164,10 +182,18 @@ impl ImportArgs {
             eprintln!("reading records from the terminal; press Ctrl-D to finish");
         }
         let input = importer.open(&mut |line| eprintln!("{line}"))?;
-        let session = Session::connect(&self.connection)?;
-        let bar = output::bytes_bar(input.length);
-        let summary = importer.run(input, session.client(), &JobProgress::new(bar))?;
-        output::line(&if self.json { to_line(&summary) } else { summary_text(&summary) });
+        let length = input.length;
+        let progress = || JobProgress::new(output::bytes_bar(length));
+        let summary = if self.dry_run {
+            let (sample, summary) = importer.dry_run(input, &progress())?;
+            dry_run::print(&sample, &summary, self.json);
+            summary
+        } else {
+            let session = Session::connect(&self.connection)?;
+            let summary = importer.run(input, session.client(), &progress())?;
+            output::line(&if self.json { to_line(&summary) } else { summary_text(&summary) });
+            summary
+        };
         if summary.is_complete() { Ok(()) } else { Err(Failure::AlreadyReported) }
     }
 }
@@ -206,7 +232,7 @@ impl Interrupt {
 }
 
 fn summary_text(summary: &Summary) -> String {
-    let mut summary_text = format!(
+    let counts = format!(
         "{} records, {} written, {} unchanged, {} bytes in {:.1} s ({:.0} records/s)",
         summary.records,
         summary.written,
@@ -215,6 +241,12 @@ fn summary_text(summary: &Summary) -> String {
         summary.seconds,
         summary.records_per_second
     );
+    counts + &exceptions_text(summary)
+}
+
+/// Lists the records that were not stored, each kind after a semicolon.
+fn exceptions_text(summary: &Summary) -> String {
+    let mut summary_text = String::new();
     if summary.expired > 0 {
         summary_text += &format!("; {} skipped as expired", summary.expired);
     }

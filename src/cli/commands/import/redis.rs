@@ -17,9 +17,6 @@ use crate::requests::session::Session;
 #[derive(Debug, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "From a Redis server")]
 pub(super) struct RedisArgs {
-    /// Store every key under this prefix, as the gateway's --prefix does [default: none]
-    #[arg(long)]
-    prefix: Option<String>,
     /// CA certificate (PEM) of a rediss:// server [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
@@ -35,6 +32,7 @@ impl RedisArgs {
     pub(super) fn import(
         self,
         url: &str,
+        prefix: String,
         connection: &ConnectionArgs,
         patience: Duration,
         as_json: bool,
@@ -48,7 +46,7 @@ impl RedisArgs {
         let (progress, started) = (JobProgress::spinner_or_log(), Instant::now());
         let import = Import {
             client: session.client(),
-            prefix: self.prefix.unwrap_or_default().into(),
+            prefix: prefix.into(),
             patience,
             note: &|line| progress.note(line),
             status: &|text| progress.status(text),

@@ -1,0 +1,92 @@
+//! Reads a file as an import would, without a cluster.
+
+use std::sync::atomic::Ordering;
+use std::time::{Instant, SystemTime};
+
+use bytes::Bytes;
+use starling_core::causality::Item;
+use starling_core::config::Limits;
+
+use super::load::{Job, Loaded};
+use super::parse::KeyValue;
+use super::report::Report;
+use super::{Importer, Input, Summary, TICK_INTERVAL, unreadable};
+use crate::leases::is_saved_lease;
+use crate::{Error, Progress};
+
+/// How many records a dry run shows.
+const SAMPLE_RECORDS: usize = 10;
+
+/// A record as it would be stored.
+pub struct SampleRecord {
+    pub line: u64,
+    pub key: Bytes,
+    pub value: Bytes,
+    /// The record's values if it is a map. `value` is then empty.
+    pub fields: Vec<Item>,
+    pub expires: Option<SystemTime>,
+}
+
+impl Importer {
+    /// Parses the whole input and reports every problem. Returns the first records that would be stored, and a
+    /// summary in which nothing counts as written.
+    pub fn dry_run(
+        &self,
+        mut input: Input,
+        progress: &dyn Progress,
+    ) -> Result<(Vec<SampleRecord>, Summary), Error> {
+        let (records, mut ticked) = (&mut input.records, Instant::now());
+        let (mut report, mut sample) = (Report::new(progress, ticked), Vec::new());
+        let mut has_large_record = false;
+        while let Some(item) = records.next().map_err(|error| unreadable(&self.file, &error))? {
+            records.warnings.pending.drain(..).for_each(|warning| report.print(&warning));
+            let (line, now) = (item.line, Instant::now());
+            match item.result {
+                Err(malformed) => report.report_malformed(&malformed),
+                Ok(pair) => {
+                    if !has_large_record && is_too_large(&pair) {
+                        has_large_record = true;
+                        report.print(&format!(
+                            "line {line}: a cluster with the default size limits refuses this record"
+                        ));
+                    }
+                    let loaded = outcome(&pair);
+                    if matches!(loaded, Loaded::Written) && sample.len() < SAMPLE_RECORDS {
+                        let KeyValue { key, value, expires, fields } = pair.clone();
+                        sample.push(SampleRecord { line, key, value, fields, expires });
+                    }
+                    report.record_result(&Job { pair, line, position: 0, doubt: None }.finished(
+                        now,
+                        now,
+                        Ok(loaded),
+                    ));
+                }
+            }
+            if now.duration_since(ticked) >= TICK_INTERVAL {
+                ticked = now;
+                report.tick(input.read.get(), now);
+            }
+            if self.interrupted.load(Ordering::Relaxed) {
+                break;
+            }
+        }
+        let has_stopped = records.is_unparsable || self.interrupted.load(Ordering::Relaxed);
+        let stopped_at_line = has_stopped.then(|| records.line());
+        Ok((sample, Summary { written: 0, stopped_at_line, ..report.finish(Instant::now()) }))
+    }
+}
+
+fn outcome(pair: &KeyValue) -> Loaded {
+    if pair.expires.is_some_and(|at| at <= SystemTime::now()) {
+        Loaded::Expired
+    } else if is_saved_lease(&pair.value, pair.expires.is_some()) {
+        Loaded::Lease
+    } else {
+        Loaded::Written
+    }
+}
+
+fn is_too_large(pair: &KeyValue) -> bool {
+    let limits = Limits::default();
+    pair.key.len() > limits.key_bytes_max || pair.value.len() > limits.value_bytes_max
+}
