@@ -2,7 +2,9 @@
 
 use std::time::SystemTime;
 
+use super::foreign_clients::output;
 use crate::deployment::Cluster;
+use crate::program::is_installed;
 
 /// A version 7 UUID from a clock that is off by some seconds.
 fn uuid(number: usize, offset: i64) -> String {
@@ -100,4 +102,20 @@ fn increment_that_counted_stays_committed_when_it_could_not_be_applied_again() {
 
     set("1");
     increment(&refused).is(200, r#""value":2"#);
+}
+
+#[test]
+fn python_function_in_the_manual_makes_valid_keys() {
+    if is_installed(&["python3", "--version"], "apt install python3") {
+        let manual = include_str!("../../../docs/applications/http-errors.md");
+        let function = manual.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
+        let node = Cluster::start(1, "");
+        let keys = output("python3", &["-c", &format!("{function}\nprint(uuid7(), uuid7())")]);
+        for key in keys.split_whitespace().flat_map(|key| [key, key]) {
+            node.http(0)
+                .send("POST /v1/counter?key=n&deadline=40s", &[("Idempotency-Key", key)], "")
+                .is(200, "");
+        }
+        assert_eq!(node.http(0).get("/v1/keys/n").body, "2");
+    }
 }
