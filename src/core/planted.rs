@@ -99,6 +99,8 @@ bugs! {
     EarlierGainsForgotten,
     JointBeforeCopied,
     LastReplicaNotRebuilt,
+    CopiesUntilFull,
+    JoinsWithoutSpace,
     CorruptReplicaVotes,
     CopiedFromOneReplica,
     DigestConfirmedBeforeDurable,

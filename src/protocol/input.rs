@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use starling_core::config::NodeConfig;
 use starling_core::id::{NodeId, SessionId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::Request;
 use starling_core::wire::peer::PeerMessage;
@@ -32,6 +33,8 @@ pub enum Input {
     },
     /// A reply from the disk.
     Disk(DiskReply),
+    /// The free space or the size of the data has changed.
+    DiskSpace(DiskSpace),
     /// The node's timer has fired. Firing early is harmless.
     Deadline,
     /// The configured host names of this node and its seeds now resolve to these addresses.

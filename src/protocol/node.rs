@@ -34,6 +34,7 @@ use starling_core::causality::Keyring;
 use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::Entry;
 use starling_core::ring::view::RingView;
 use starling_core::rng::Rng;
@@ -88,6 +89,7 @@ pub struct Node {
     ring: RingManager,
     /// This node's share of the work in a ring change.
     synchronisation: Synchronisation,
+    disk_space: DiskSpace,
     /// The replicas of every slot; `None` until the node has learned that its cluster is bootstrapped.
     view: Option<RingView>,
     /// The client operations in flight that this node coordinates.
@@ -165,6 +167,10 @@ impl Node {
                 self.on_client(now, session, id, time_left, request, out);
             }
             Input::Disk(reply) => self.on_disk(now, reply, out),
+            Input::DiskSpace(space) => {
+                self.disk_space = space;
+                self.pause_or_resume_copying(now, out);
+            }
             Input::Deadline => self.on_deadline(now, out),
             Input::Addresses { own, seeds } => {
                 self.with_membership(now, out, |membership, effects| {

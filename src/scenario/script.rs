@@ -98,7 +98,9 @@ pub enum DiskState {
     Lagging,
     /// Syncs do not return.
     Hung,
-    /// Normal speed, and the store has caught up with the log.
+    /// The disk holds this many bytes of records, and refuses writes when less than a quarter of that is free.
+    Size(u64),
+    /// Normal speed, unlimited space, and the store has caught up with the log.
     Well,
     /// A bit flips in the log while the node is down. The bit is never at the very end of the log, because
     /// corruption there could be mistaken for a torn write.

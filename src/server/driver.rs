@@ -10,6 +10,7 @@ use event_listener::Event;
 use futures_lite::future;
 use prometheus::proto::MetricFamily;
 use starling_core::id::{Incarnation, NodeId, SessionId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{
@@ -61,6 +62,8 @@ struct DriverState {
     node: Node,
     /// `None` after the node has stopped.
     disk: Option<Disk>,
+    /// The disk space that the node was last told about.
+    disk_space: DiskSpace,
     /// Client connections.
     sessions: BTreeMap<SessionId, LinkSender>,
     /// The requests in flight whose replies the lab wants lost or delayed.
@@ -93,6 +96,7 @@ impl Driver {
         let state = DriverState {
             node,
             disk: Some(disk),
+            disk_space: DiskSpace::UNKNOWN,
             sessions: BTreeMap::new(),
             faulty_replies: BTreeMap::new(),
             last_session: 0,
@@ -301,8 +305,14 @@ impl Driver {
         let Some(disk) = state.disk.as_mut() else { return };
         match disk.poll(&mut state.replies) {
             Ok(()) => {
-                let now = self.clock.now();
+                let (now, space) = (self.clock.now(), disk.space());
                 handle_disk_replies(state, now);
+                // The size of the data changes with every write, so it is passed on only in steps of 1 MiB.
+                let coarse = |space: DiskSpace| DiskSpace { data_bytes: space.data_bytes >> 20, ..space };
+                if coarse(space) != coarse(state.disk_space) {
+                    state.disk_space = space;
+                    state.node.handle_in_batch(now, Input::DiskSpace(space), &mut state.outputs);
+                }
                 self.process_outputs(state, now);
             }
             Err(poisoned) => self.poison(poisoned),

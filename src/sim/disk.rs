@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_core::causality::{Record, Refusal};
 use starling_core::id::{Lsn, NodeId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 use starling_core::wire::history::HistoryQuery;
@@ -59,6 +60,8 @@ pub(super) struct Disk {
     pub(super) flush_per_mille: u32,
     /// Whether the disk refuses writes because it is full.
     pub(super) is_full: bool,
+    /// If set, the disk measures its records, and is also full once they take three quarters of this size.
+    pub(super) size: Option<u64>,
     /// If set, caps the number of keys that a listing returns.
     pub(super) page_keys: Option<usize>,
 }
@@ -120,6 +123,7 @@ impl Disk {
             sums: planted_faults::Sums::default(),
             flush_per_mille,
             is_full: false,
+            size: None,
             page_keys: None,
         }
     }
@@ -200,10 +204,11 @@ impl Disk {
 
     /// Executes the queued requests. The replies mean *applied*, not *durable*.
     pub(super) fn execute(&mut self) -> Result<Vec<DiskReply>, String> {
+        let DiskSpace { free_bytes, floor_bytes, .. } = self.space();
         let Content::Open(engine) = &mut self.content else { return Ok(Vec::new()) };
         let mut replies = Vec::with_capacity(self.queue.len());
         engine.refuse_except_deletes(
-            self.is_full.then_some(Refusal::DiskFull { free_bytes: 0, floor_bytes: 1 }),
+            (free_bytes < floor_bytes).then_some(Refusal::DiskFull { free_bytes, floor_bytes }),
         );
         for (ticket, request) in self.queue.drain(..) {
             self.suspect_slots.verify(&request, engine).map_err(|error| error.to_string())?;
@@ -467,6 +472,7 @@ impl Disk {
             sums: planted_faults::Sums::default(),
             flush_per_mille: self.flush_per_mille,
             is_full: false,
+            size: None,
             page_keys: self.page_keys,
         };
         if matches!(self.content, Content::Open(_)) {

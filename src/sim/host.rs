@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_core::causality::ClusterSecret;
 use starling_core::config::NodeConfig;
 use starling_core::id::NodeId;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::Name;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::Topology;
@@ -107,11 +108,20 @@ pub(super) struct Process {
     pub(super) disk_is_busy: bool,
     /// Whether it is shutting down cleanly.
     pub(super) is_stopping: bool,
+    /// The disk space that the node was last told about.
+    pub(super) disk_space: DiskSpace,
 }
 
 impl Process {
     pub(super) fn new(node: Node) -> Process {
-        Process { node, has_started: false, wakes_at: Moment::NEVER, disk_is_busy: false, is_stopping: false }
+        Process {
+            node,
+            has_started: false,
+            wakes_at: Moment::NEVER,
+            disk_is_busy: false,
+            is_stopping: false,
+            disk_space: DiskSpace::UNKNOWN,
+        }
     }
 }
 

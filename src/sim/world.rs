@@ -423,6 +423,7 @@ impl World {
             self.cluster.report_malfunction(index, "keeps requesting immediate wake-ups");
         } else if process.node.next_deadline() <= host.clock.now(now).monotonic {
             self.cluster.hash_event(b'w', index, 0);
+            self.report_disk_space(index);
             self.input(index, Input::Deadline);
         } else {
             self.cluster.schedule_wake(index);
@@ -449,12 +450,25 @@ impl World {
         self.schedule.fire(&mut self.cluster, trigger);
     }
 
+    fn report_disk_space(&mut self, index: usize) {
+        let host = &mut self.cluster.hosts[index];
+        let space = host.disk.space();
+        if host
+            .process
+            .as_mut()
+            .is_some_and(|process| std::mem::replace(&mut process.disk_space, space) != space)
+        {
+            self.input(index, Input::DiskSpace(space));
+        }
+    }
+
     fn execute_disk_requests(&mut self, index: usize) {
         let host = &mut self.cluster.hosts[index];
         host.process.iter_mut().for_each(|process| process.disk_is_busy = false);
         match host.disk.execute() {
             Ok(replies) => {
                 let has_applied = replies.iter().any(|reply| matches!(reply, DiskReply::Applied { .. }));
+                self.report_disk_space(index);
                 self.deliver_disk_replies(index, replies);
                 self.write_log(index);
                 if has_applied {

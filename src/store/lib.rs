@@ -47,6 +47,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use starling_core::causality::{Change, RecordHash, Refusal};
 use starling_core::id::Lsn;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::log::Group;
@@ -367,6 +368,16 @@ impl Disk {
         let wait = charge(self.scrub.take_uncharged_bytes());
         if !wait.is_zero() {
             self.scrub.postpone(Instant::now(), wait);
+        }
+    }
+
+    /// The free space at the last check, and the size of the data.
+    #[must_use]
+    pub fn space(&self) -> DiskSpace {
+        DiskSpace {
+            free_bytes: self.space.free_bytes(),
+            floor_bytes: self.options.free_space_floor,
+            data_bytes: self.store_size.live + self.engine.unflushed_bytes(),
         }
     }
 

@@ -30,6 +30,7 @@
 //! about the replicas of a slot. Tests therefore pin the results bit for bit, and any change requires a new
 //! placement version, chosen at bootstrap.
 
+pub mod disk_space;
 pub mod edit;
 pub mod entry;
 pub mod hash_range;

@@ -11,6 +11,7 @@
 //! leader   ◀─Progress───────────── member
 //! newcomer ──Join────────────────▶ member     once a second until admitted
 //! newcomer ◀─Wait───────────────── leader     why it has not been admitted yet
+//! newcomer ◀─NeedsSpace─────────── leader     its disk is too small
 //!
 //! former replica ──Offer─────────▶ replica    do you have these records?
 //! former replica ◀─Compared─────── replica    for each: yes (durably), no, or ask later
@@ -23,6 +24,7 @@ use super::boot::LogProgress;
 use crate::causality::RecordHash;
 use crate::consensus::{Ballot, Proposal, Request, Response};
 use crate::id::{NodeId, RequestId};
+use crate::ring::disk_space::DiskSpace;
 use crate::ring::version::{RingDelta, RingVersion, VersionedRing};
 use crate::ring::view::SlotDigest;
 
@@ -79,6 +81,9 @@ pub enum RingMessage {
     Join {
         /// The sender's current version.
         version: RingVersion,
+        /// The sender's disk. Since release 0.4.0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk: Option<DiskSpace>,
     },
     /// Reply to `Join`.
     Wait {
@@ -102,6 +107,9 @@ pub enum RingMessage {
     Deltas { deltas: Vec<RingDelta> },
     /// Asks for the `Versions` after this one, because a delta did not fit the sender's ring.
     AskVersions { after: RingVersion },
+    /// Reply to a `Join` from a node that needs this much free disk space to be admitted. Since release 0.4.0.
+    /// It is not a [`RingWait`], because clients of earlier releases could not decode a new one.
+    NeedsSpace { free_bytes: u64 },
 }
 
 impl RingMessage {
@@ -179,7 +187,8 @@ pub enum RingWait {
         /// Time until the next change starts.
         seconds: u64,
     },
-    /// This node is reachable but does not reply to ring messages.
+    /// This node is reachable, but has not confirmed the current ring version. That is normal for a moment
+    /// after every change, and permanent if the node runs 0.1.0.
     Silent(NodeId),
     /// This node is unreachable.
     Unreachable(NodeId),
@@ -216,10 +225,7 @@ impl RingWait {
             RingWait::Pause { seconds } => {
                 format!("the last ring change was rolled back; the next one starts in {seconds} s")
             }
-            RingWait::Silent(node) => format!(
-                "{} does not reply to ring messages; if it runs an older version of Starling, upgrade it",
-                name(*node)
-            ),
+            RingWait::Silent(node) => format!("{} has not confirmed the current ring yet", name(*node)),
             RingWait::Unreachable(node) => format!("{} cannot be reached", name(*node)),
             RingWait::Copying(node) => format!("{} is copying records for its new slots", name(*node)),
             RingWait::MissingReplica { node, slots } => {

@@ -149,6 +149,17 @@ impl AntiEntropy {
         self.rebuild.synchronise(now, slots);
     }
 
+    /// Stops copying these slots, until the next call.
+    pub fn pause(&mut self, now: Moment, slots: SlotSet) {
+        self.rebuild.pause(now, slots);
+    }
+
+    /// Whether the copying of any slots is [paused](AntiEntropy::pause).
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        !self.rebuild.paused().is_empty()
+    }
+
     /// The slots that are still to be synchronised.
     #[must_use]
     pub fn unsynchronised(&self) -> &SlotSet {
@@ -462,7 +473,7 @@ impl AntiEntropy {
     }
 
     /// Merges records from another replica, whether or not they were requested. Records outside the shared
-    /// slots are ignored.
+    /// slots, or in paused ones, are ignored.
     fn on_records(
         &mut self,
         now: Moment,
@@ -478,7 +489,11 @@ impl AntiEntropy {
             responder.note_message(now);
         }
         for Item { key, epoch, record } in items {
-            if !shared.has(Slot::of_key(&key)) || self.merges_in_flight >= MERGES_MAX {
+            let slot = Slot::of_key(&key);
+            if !shared.has(slot)
+                || self.rebuild.paused().contains(slot)
+                || self.merges_in_flight >= MERGES_MAX
+            {
                 continue;
             }
             self.counts.keys_received += 1;

@@ -78,7 +78,9 @@ pub(super) struct Rebuild {
     rebuildable: SlotSet,
     /// The slots to synchronise for a ring change.
     unsynchronised: SlotSet,
-    /// All slots to copy: the union of `rebuildable` and `unsynchronised`.
+    /// The subset of `unsynchronised` that has to wait for disk space.
+    paused: SlotSet,
+    /// All slots to copy: those that are `rebuildable`, or `unsynchronised` and not `paused`.
     wanted: SlotSet,
     sources: BTreeMap<NodeId, Box<RebuildSource>>,
     index: SourceIndex,
@@ -118,10 +120,11 @@ impl Rebuild {
         &self.unsynchronised
     }
 
-    /// Until when anti-entropy sessions must wait, because they would fetch the records that are being pulled.
+    /// Until when anti-entropy sessions must wait, because they would fetch the records that are being pulled,
+    /// or those for which there is no space.
     pub(super) fn blocks_sessions_until(&self) -> Moment {
         match self.last_records_at {
-            _ if !self.index.pulling.is_empty() => Moment::NEVER,
+            _ if !self.index.pulling.is_empty() || !self.paused.is_empty() => Moment::NEVER,
             Some(at) if !self.wanted.is_empty() => at + PULL_GAP_MAX,
             _ => Moment::default(),
         }
@@ -141,11 +144,23 @@ impl Rebuild {
         self.update_wanted(now);
     }
 
+    /// Sets the slots that are not synchronised for now.
+    pub(super) fn pause(&mut self, now: Moment, slots: SlotSet) {
+        if slots != self.paused {
+            self.paused = slots;
+            self.update_wanted(now);
+        }
+    }
+
+    pub(super) fn paused(&self) -> &SlotSet {
+        &self.paused
+    }
+
     fn update_wanted(&mut self, now: Moment) {
         let mut unsynchronised = self.unsynchronised.clone();
         unsynchronised.retain(|slot| !self.is_synchronised(slot));
         self.unsynchronised = unsynchronised;
-        let wanted = self.rebuildable.clone() | &self.unsynchronised;
+        let wanted = (self.unsynchronised.clone() - &self.paused) | &self.rebuildable;
         if wanted == self.wanted {
             return;
         }

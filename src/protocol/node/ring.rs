@@ -70,6 +70,7 @@ impl Node {
             self.disk_tracker.ask(DiskPurpose::RemoveHintHolders, DiskRequest::Meta { entries }, out);
         }
         self.antientropy.synchronise(now.monotonic, to_synchronise);
+        self.pause_or_resume_copying(now, out);
         // This node may be regaining a slot that it once owned, wrote to, and then dropped. If it kept the
         // same actor, its next write to a key would supersede its earlier writes to that key, and erase them
         // on the other replicas. So it switches to a new actor.
@@ -94,6 +95,21 @@ impl Node {
         }
         self.retire_namesakes(now, out);
         self.finish_synchronisation(out);
+    }
+
+    /// Copies new slots only while that leaves enough disk space for clients' writes.
+    pub(super) fn pause_or_resume_copying(&mut self, now: Now, out: &mut Vec<Output>) {
+        let owned = self.view.as_ref().map_or(0, |view| view.ring().load(self.id())) as usize;
+        let slots =
+            self.synchronisation.slots_to_pause(self.disk_space, owned, self.antientropy.unsynchronised());
+        if !slots.is_empty() && !self.antientropy.is_paused() {
+            out.push(Output::Notice(Notice::Trouble(format!(
+                "the ring change and anti-entropy are paused, because only {} MiB of disk space are free; add space, or run \
+                 `starling members cancel`",
+                self.disk_space.free_bytes >> 20
+            ))));
+        }
+        self.antientropy.pause(now.monotonic, slots);
     }
 
     /// Stops this node if it has left the ring and its data is no longer needed. The other nodes do not wait for a
@@ -250,6 +266,7 @@ impl Node {
             now: now.monotonic,
             membership: &self.membership,
             is_confirmed: self.is_ring_confirmed(),
+            disk: self.disk_space,
         };
         let mut effects = Vec::new();
         let result = call(&mut self.ring, &env, &mut effects);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use starling_core::codec;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Actor, Incarnation, Lsn, NodeId, Place};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
@@ -244,6 +245,7 @@ impl Node {
             membership,
             ring: RingManager::new(id, ring, wants_to_join),
             synchronisation,
+            disk_space: DiskSpace::UNKNOWN,
             view: None,
             coordinator: Coordinator::new(&mut rng),
             writes: WriteState::new(start.actor, now),

@@ -170,6 +170,8 @@ impl Node {
             ("repair_keys_per_second", keys_per_second),
             ("repair_rate_per_mille", self.antientropy.ease_per_mille()),
             ("ring_changing", u64::from(self.ring().is_some_and(|ring| *ring.stage() != RingStage::Stable))),
+            ("ring_copying_paused", u64::from(self.antientropy.is_paused())),
+            ("ring_join_needs_bytes", self.ring.space_needed_to_join(now.monotonic).unwrap_or(0)),
             ("ring_version", self.ring().map_or(0, |ring| ring.version().0)),
             ("ring_vote_lost", u64::from(self.has_forgotten_votes())),
             ("slots_doubted", recovery.slots_corrupt),

@@ -273,10 +273,11 @@ impl Agreement {
                     self.write_first(out);
                 }
             }
-            RingMessage::Join { version } => self.send_versions_after(from, version, out),
+            RingMessage::Join { version, .. } => self.send_versions_after(from, version, out),
             RingMessage::AskProgress { .. }
             | RingMessage::Progress { .. }
             | RingMessage::Wait { .. }
+            | RingMessage::NeedsSpace { .. }
             | RingMessage::Offer { .. }
             | RingMessage::Compared { .. } => {}
         }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use starling_core::id::NodeId;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::version::VersionedRing;
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
 
-use super::Effect;
+use super::{Effect, RingEnv};
 use crate::membership::Membership;
 
 /// How often a node outside the ring asks to join, or polls for newer ring versions.
@@ -25,6 +26,9 @@ const ASKED_TO_JOIN: usize = 3;
 /// left already. If the node exited at once, it would never hear of that, however often it was restarted.
 const NAME_CONFLICT_MAX: Duration = Duration::from_secs(5);
 
+/// How long the leader's refusal is reported. The leader repeats it in reply to every request.
+const REFUSAL_VALID: Duration = Duration::from_secs(5);
+
 /// The timers of a node that is not part of the ring.
 #[derive(Debug)]
 pub(super) struct Joiner {
@@ -33,6 +37,8 @@ pub(super) struct Joiner {
     next_request_at: Moment,
     next_notice_at: Moment,
     name_conflict_since: Option<Moment>,
+    /// When the leader last refused this node's disk, and how much free space it asked for.
+    refused: Option<(Moment, u64)>,
 }
 
 impl Joiner {
@@ -42,6 +48,7 @@ impl Joiner {
             next_request_at: Moment::default(),
             next_notice_at: Moment::default(),
             name_conflict_since: None,
+            refused: None,
         }
     }
 
@@ -53,13 +60,12 @@ impl Joiner {
     /// has this node's name, if that prevents it from joining.
     pub(super) fn tick(
         &mut self,
-        now: Moment,
         ring: &VersionedRing,
         has_forgotten_votes: bool,
-        membership: &Membership,
+        env: &RingEnv<'_>,
         out: &mut Vec<Effect>,
     ) -> Option<NodeId> {
-        let own = membership.own();
+        let (now, membership, own) = (env.now, env.membership, env.membership.own());
         self.next_request_at = now + JOIN_EVERY;
         let may_join = !ring.is_retired(own.id);
         let is_candidate = self.wants_to_join && may_join;
@@ -76,11 +82,28 @@ impl Joiner {
         let is_active = |entry: &&Entry| entry.phase.stage == Stage::Active;
         let active = membership.entries().filter(is_active).map(|entry| entry.id);
         let others = active.filter(|node| *node != own.id && !membership.is_gone(*node));
-        let version = ring.version();
+        let (version, disk) = (ring.version(), Some(env.disk).filter(|disk| *disk != DiskSpace::UNKNOWN));
         let message =
-            if asks_to_join { RingMessage::Join { version } } else { RingMessage::Newest { version } };
+            if asks_to_join { RingMessage::Join { version, disk } } else { RingMessage::Newest { version } };
         out.extend(others.take(ASKED_TO_JOIN).map(|to| Effect::Send { to, message: message.clone() }));
         None
+    }
+
+    /// Tells the operator that this node's disk is too small for it to join.
+    pub(super) fn on_needs_space(&mut self, needed: u64, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
+        if self.refused.replace((env.now, needed)).is_none() || env.now >= self.next_notice_at {
+            self.next_notice_at = env.now + WAIT_NOTICE_EVERY;
+            out.push(Effect::Warn(format!(
+                "this node cannot join: its share of the data needs about {} MiB of free disk space, but only \
+                 {} MiB are free. It will join when it has the space",
+                needed.div_ceil(1 << 20),
+                env.disk.free_bytes >> 20,
+            )));
+        }
+    }
+
+    pub(super) fn space_needed(&self, now: Moment) -> Option<u64> {
+        self.refused.filter(|(at, _)| now.since(*at) < REFUSAL_VALID).map(|(_, needed)| needed)
     }
 
     /// Tells the operator why this node stores no slots yet.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::id::NodeId;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::member::RingMember;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing, enough_replicas};
@@ -14,6 +15,7 @@ use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::ring::{RingMessage, RingWait};
 
+use super::capacity::CapacityCheck;
 use super::progress::{ProgressReport, blocking_replica, changed_sets, has_majority};
 
 /// How often the leader polls the other nodes for their progress.
@@ -56,6 +58,8 @@ pub struct LeaderEnv<'a> {
     pub ring: &'a VersionedRing,
     /// The placement under that version.
     pub view: &'a RingView,
+    /// This node's disk.
+    pub disk: DiskSpace,
     /// Whether this node can reach another one.
     pub is_reachable: &'a dyn Fn(NodeId) -> bool,
     /// Whether a node is believed to be down.
@@ -73,8 +77,9 @@ pub struct LeaderEnv<'a> {
 pub struct ChangeLeader {
     /// Each node's latest report, and when it arrived.
     answers: BTreeMap<NodeId, (Moment, ProgressReport)>,
-    /// The nodes that want to join, with the times of their first and latest request.
-    newcomers: BTreeMap<NodeId, (Moment, Moment)>,
+    /// The nodes that want to join.
+    newcomers: BTreeMap<NodeId, Newcomer>,
+    capacity: CapacityCheck,
     /// Pending operator edits, with the time each was last requested.
     edits: Vec<(RingEdit, Moment)>,
     /// The reason why the next step has not started.
@@ -93,6 +98,13 @@ pub struct ChangeLeader {
     next_ask: Moment,
 }
 
+#[derive(Debug)]
+struct Newcomer {
+    first_request: Moment,
+    last_request: Moment,
+    disk: DiskSpace,
+}
+
 impl ChangeLeader {
     /// Records a node's progress report.
     pub fn on_progress(&mut self, now: Moment, from: NodeId, report: ProgressReport) {
@@ -100,8 +112,15 @@ impl ChangeLeader {
     }
 
     /// Records a request to join.
-    pub fn on_join(&mut self, now: Moment, from: NodeId) {
-        self.newcomers.entry(from).or_insert((now, now)).1 = now;
+    pub fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace) {
+        let first_request = self.newcomers.get(&from).map_or(now, |known| known.first_request);
+        self.newcomers.insert(from, Newcomer { first_request, last_request: now, disk });
+    }
+
+    /// The free disk space that a newcomer needs, if it was refused for lack of it.
+    #[must_use]
+    pub fn space_needed_by(&self, node: NodeId) -> Option<u64> {
+        self.leading.and(self.capacity.needed_by(node))
     }
 
     /// Records edits requested by an operator.
@@ -147,8 +166,9 @@ impl ChangeLeader {
     /// Decides on the next step. Returns the version to propose, if any, and the progress requests to send.
     pub fn tick(&mut self, env: &LeaderEnv<'_>) -> (Option<VersionedRing>, Vec<(NodeId, RingMessage)>) {
         self.next_ask = env.now + ASK_EVERY;
-        self.newcomers
-            .retain(|node, (_, last)| env.now.since(*last) < ANSWER_VALID && !env.ring.concerns(*node));
+        self.newcomers.retain(|node, newcomer| {
+            env.now.since(newcomer.last_request) < ANSWER_VALID && !env.ring.concerns(*node)
+        });
         self.edits.retain(|(_, last)| env.now.since(*last) < ANSWER_VALID);
         self.waits_for = None;
         if ChangeLeader::of(env.ring, env.own, env.is_gone) != Some(env.own) {
@@ -158,6 +178,7 @@ impl ChangeLeader {
         let version = env.ring.version();
         if self.leading != Some(version) {
             self.leading = Some(version);
+            self.capacity = CapacityCheck::default();
             (self.silent_since, self.complete_since, self.blocked_since) = (None, None, None);
         }
         let is_newly_given_up =
@@ -226,7 +247,7 @@ impl ChangeLeader {
         if env.now < self.rest_until {
             return Err(RingWait::Pause { seconds: self.rest_until.since(env.now).as_secs() + 1 });
         }
-        if self.newcomers.values().any(|(first, _)| env.now.since(*first) < NEWCOMERS_WITHIN) {
+        if self.newcomers.values().any(|newcomer| env.now.since(newcomer.first_request) < NEWCOMERS_WITHIN) {
             return Err(RingWait::FurtherNewcomers);
         }
         let mut present = env.ring.members().ids().filter(|node| *node != env.own);
@@ -236,7 +257,9 @@ impl ChangeLeader {
         let may_join = |node: &NodeId| {
             !env.ring.is_on_hold(*node) && (env.is_reachable)(*node) && (env.newcomer)(*node).is_some()
         };
-        let newcomers: Vec<NodeId> = self.newcomers.keys().copied().filter(may_join).collect();
+        let candidates = self.newcomers.iter().filter(|(node, _)| may_join(node));
+        let candidates = candidates.map(|(node, newcomer)| (*node, newcomer.disk)).collect();
+        let newcomers = self.capacity.admit(candidates, env);
         // With two members, every write needs both to be up, which is less available than a single member.
         if self.edits.is_empty() && (env.ring.members().as_slice().len(), newcomers.len()) == (1, 1) {
             return Err(RingWait::SecondNewcomer);
@@ -399,6 +422,7 @@ mod tests {
                     own: OWN,
                     ring: &self.ring,
                     view: &view,
+                    disk: DiskSpace::UNKNOWN,
                     is_reachable: &is_there,
                     is_gone: &|node| !is_there(node),
                     newcomer: &|_| None,

@@ -1,6 +1,7 @@
 //! Combines a node's roles in ring changes: voter, leader and joining node.
 
 use starling_core::id::{Actor, NodeId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::edit::{self, BadEdit, RingEdit};
 use starling_core::ring::entry::{Entry, Phase};
 use starling_core::ring::member::RingMember;
@@ -28,6 +29,8 @@ pub struct RingEnv<'a> {
     /// Whether this node may vote and propose; see
     /// [`Node::is_ring_confirmed`](crate::node::Node::is_ring_confirmed).
     pub is_confirmed: bool,
+    /// This node's disk.
+    pub disk: DiskSpace,
 }
 
 /// Owns the ring version in effect on a node, and everything that leads to the next one. It does no I/O; the
@@ -97,6 +100,12 @@ impl RingManager {
         self.agreement.as_ref().map_or(self.saved.has_forgotten, Agreement::has_forgotten_votes)
     }
 
+    /// The free disk space that this node needs, if it is being refused admission for lack of it.
+    #[must_use]
+    pub fn space_needed_to_join(&self, now: Moment) -> Option<u64> {
+        self.current().filter(|ring| !ring.concerns(self.own)).and(self.joiner.space_needed(now))
+    }
+
     /// Whether the node has a proposal in flight.
     #[must_use]
     pub fn is_proposing(&self) -> bool {
@@ -161,8 +170,7 @@ impl RingManager {
         let Some(agreement) = &self.agreement else { return };
         let (own, ring, now, membership) = (self.own, agreement.newest(), env.now, env.membership);
         if now >= self.joiner.next_deadline(own, ring)
-            && let Some(member) =
-                self.joiner.tick(now, ring, agreement.has_forgotten_votes(), membership, out)
+            && let Some(member) = self.joiner.tick(ring, agreement.has_forgotten_votes(), env, out)
         {
             return out.push(Effect::NameTaken(member));
         }
@@ -175,6 +183,7 @@ impl RingManager {
             own,
             ring,
             view,
+            disk: env.disk,
             is_reachable: &|node| membership.is_reachable(node),
             is_gone: &|node| membership.is_gone(node),
             newcomer: &|node| newcomer(membership, ring, node),
@@ -190,7 +199,12 @@ impl RingManager {
         match &message {
             RingMessage::Wait { reason } => return self.joiner.on_wait(env.now, reason, env.membership, out),
             RingMessage::Request { .. } | RingMessage::AcceptDelta { .. } if !env.is_confirmed => return,
-            RingMessage::Join { .. } => self.on_join(env.now, from, out),
+            RingMessage::NeedsSpace { free_bytes } => {
+                return self.joiner.on_needs_space(*free_bytes, env, out);
+            }
+            RingMessage::Join { disk, .. } => {
+                self.on_join(env.now, from, disk.unwrap_or(DiskSpace::UNKNOWN), out)
+            }
             &RingMessage::Progress { version, is_done, blocked_by, .. } => {
                 return self.leader.on_progress(
                     env.now,
@@ -206,9 +220,12 @@ impl RingManager {
     }
 
     /// Records a node's request to join, and tells it what the change is waiting for.
-    fn on_join(&mut self, now: Moment, from: NodeId, out: &mut Vec<Effect>) {
-        self.leader.on_join(now, from);
+    fn on_join(&mut self, now: Moment, from: NodeId, disk: DiskSpace, out: &mut Vec<Effect>) {
+        self.leader.on_join(now, from, disk);
         let Some(ring) = self.current().filter(|ring| !ring.concerns(from)) else { return };
+        if let Some(free_bytes) = self.leader.space_needed_by(from) {
+            return out.push(Effect::Send { to: from, message: RingMessage::NeedsSpace { free_bytes } });
+        }
         let on_hold = ring.is_on_hold(from).then_some(RingWait::OnHold);
         if let Some(reason) = on_hold.or_else(|| self.leader.waits_for().cloned()) {
             out.push(Effect::Send { to: from, message: RingMessage::Wait { reason } });

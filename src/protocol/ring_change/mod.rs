@@ -12,6 +12,7 @@
 //! * [`Synchronisation`] tracks the data that one node must fetch before it is ready.
 
 mod agreement;
+mod capacity;
 mod joiner;
 mod leader;
 mod manager;

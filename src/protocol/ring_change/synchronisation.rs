@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_core::codec::{self, DecodeError};
 use starling_core::id::NodeId;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::version::RingVersion;
@@ -136,6 +137,17 @@ impl Synchronisation {
             ("ring_slots_copied", copied as u64),
             ("ring_slots_gained", slots as u64),
         ]
+    }
+
+    /// The slots that this node must not copy now, because they would fill its disk
+    /// (`ring_change_fills_a_disk`). Only the preparing stage pauses, since no request depends on it. `owned` is
+    /// the number of slots that the node stores already.
+    #[must_use]
+    pub fn slots_to_pause(&self, disk: DiskSpace, owned: usize, unsynchronised: &SlotSet) -> SlotSet {
+        planted!(CopiesUntilFull => return SlotSet::new());
+        let left = self.to_gain.clone() & unsynchronised;
+        let bytes_left = disk.size_of(left.len(), owned + self.to_gain.len() - left.len());
+        if disk.must_pause(bytes_left) { left } else { SlotSet::new() }
     }
 
     /// The gained slots, which may still be missing data from their old replicas.

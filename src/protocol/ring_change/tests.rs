@@ -367,7 +367,11 @@ fn members_change_the_ring_without_sending_whole_member_lists() {
 fn new_node_stores_all_versions_but_applies_only_the_latest() {
     let mut cluster = admit_a_node();
     cluster.chosen.retain(|version, _| *version == RingVersion::FIRST);
-    cluster.network.push((NodeId(5), NodeId(1), RingMessage::Join { version: RingVersion::FIRST }));
+    cluster.network.push((
+        NodeId(5),
+        NodeId(1),
+        RingMessage::Join { version: RingVersion::FIRST, disk: None },
+    ));
     cluster.settle(|_, _, _| true);
     assert_eq!(cluster.hosts[&NodeId(5)].disk.len(), 3);
     assert!(cluster.chosen.keys().map(|version| version.0).eq([1, 4]));

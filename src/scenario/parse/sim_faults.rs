@@ -1,6 +1,6 @@
 //! Parses the faults that only the simulator can inject.
 
-use starling_core::units::Kind;
+use starling_core::units::{Kind, size};
 
 use super::super::script::{DiskState, SimFault};
 use super::{Parsed, Word, Words, span};
@@ -12,16 +12,22 @@ pub(super) fn sim_fault(verb: &Word, words: &mut Words, names: &[String]) -> Par
     match verb.text.as_str() {
         "disk" => {
             let nodes = words.node_list(names)?.0;
-            let word = words.word("slow, lagging, hung, healthy or corrupt")?.lowercase();
+            let word = words.word("slow, lagging, hung, size, healthy or corrupt")?.lowercase();
             let state = match word.text.as_str() {
                 "slow" => DiskState::Slow,
                 "lagging" => DiskState::Lagging,
                 "hung" => DiskState::Hung,
+                "size" => {
+                    let word = words.quantity(Kind::Size, "a size such as 100KiB")?;
+                    DiskState::Size(size(&word.text).map_err(|message| words.error(word.column, &message))?)
+                }
                 "healthy" | "well" => DiskState::Well,
                 "corrupt" | "damaged" => DiskState::Corrupt,
                 _ => {
-                    return Err(words
-                        .wrong(&word, "is not a disk state: use slow, lagging, hung, healthy or corrupt"));
+                    return Err(words.wrong(
+                        &word,
+                        "is not a disk state: use slow, lagging, hung, size, healthy or corrupt",
+                    ));
                 }
             };
             Ok(SimFault::Disk(nodes, state))

@@ -117,6 +117,16 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
         "Bytes received since the node began copying for the current ring change, including anti-entropy.",
     ),
     ("ring_changing", "ring_changing", "1 while a ring change is in progress."),
+    (
+        "ring_copying_paused",
+        "ring_copying_paused",
+        "1 while a ring change waits for disk space on this node.",
+    ),
+    (
+        "ring_join_needs_bytes",
+        "ring_join_needs_bytes",
+        "The free disk space that the node needs in order to join, if it has too little; otherwise 0.",
+    ),
     ("ring_slots_copied", "ring_slots_copied", "Slots copied so far in the current ring change."),
     ("ring_slots_gained", "ring_slots_gained", "Slots that the node gains in the current ring change."),
     (

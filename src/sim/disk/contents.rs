@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::Lsn;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_protocol::storage::engine::Engine;
@@ -61,6 +62,17 @@ impl Disk {
     pub(in super::super) fn peek(&self, key: &Bytes) -> Option<Option<StoredValue>> {
         let Content::Open(engine) = &self.content else { return None };
         engine.peek(Slot::of_key(key), key).ok()
+    }
+
+    /// The disk's free space. Measuring it reads every record, so only a disk with a size is measured.
+    pub(in super::super) fn space(&mut self) -> DiskSpace {
+        if self.is_full {
+            return DiskSpace { free_bytes: 0, floor_bytes: 1, data_bytes: 0 };
+        }
+        let Some(size) = self.size else { return DiskSpace::UNKNOWN };
+        let records = self.keys().into_iter().filter_map(|(_, key)| self.peek(&key)?);
+        let data_bytes = records.map(|record| record.as_bytes().len() as u64).sum();
+        DiskSpace { free_bytes: size.saturating_sub(data_bytes), floor_bytes: size / 4, data_bytes }
     }
 
     /// Whether no node has ever started on this disk.

@@ -40,6 +40,9 @@ use crate::workload::Plan;
 /// The extra latency of a slow disk, in thousandths of its normal latency.
 const SLOWNESS: u64 = 100_000;
 
+/// A disk size that no scenario can fill.
+const UNLIMITED_BYTES: u64 = 1 << 50;
+
 /// The duration of a kill or pause: effectively for ever, until the scenario ends it.
 pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
@@ -162,6 +165,7 @@ impl SimTarget {
         let host = &mut self.world.cluster.hosts[host];
         host.slowness = 0;
         host.has_hung_disk = false;
+        host.disk.size = host.disk.size.and(Some(UNLIMITED_BYTES));
         if host.disk.flush_per_mille != flush_per_mille {
             host.disk.flush_per_mille = flush_per_mille;
             host.disk.catch_up()?;
@@ -310,6 +314,13 @@ impl ScenarioTarget for SimTarget {
                             disk.flush_per_mille = 0;
                         }
                         DiskState::Hung => self.world.cluster.hosts[host].has_hung_disk = true,
+                        DiskState::Size(bytes) => {
+                            // The leader of a ring change estimates the size of the data from its own disk.
+                            for other in self.world.cluster.hosts.iter_mut() {
+                                other.disk.size.get_or_insert(UNLIMITED_BYTES);
+                            }
+                            self.world.cluster.hosts[host].disk.size = Some(*bytes);
+                        }
                         DiskState::Well => self.disk_is_well(host)?,
                         DiskState::Corrupt => {
                             if !self.world.disk_faults.corrupt_log(&mut self.world.cluster, host) {
