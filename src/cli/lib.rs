@@ -9,7 +9,7 @@
 //! | `cluster` | the state of a cluster: node statuses, ring changes, waiting for both |
 //! | `requests` | runs operations on keys, and formats their results |
 //! | `args` | flags that several commands share |
-//! | `failure`, `output` | exit codes; lines, tables and progress bars |
+//! | `failure`, `output`, `file_watch` | exit codes; lines, tables and progress bars; reloading files |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
@@ -29,6 +29,7 @@ mod cluster;
 mod commands;
 mod executor;
 mod failure;
+mod file_watch;
 mod log;
 mod open_files;
 mod output;

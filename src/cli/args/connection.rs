@@ -14,6 +14,7 @@ use starling_transport::certificate::Credentials;
 use starling_transport::identity::Role;
 
 use super::connection_settings::{Addresses, ConnectionSettings};
+use super::connector::{Connector, CredentialReloader};
 use crate::failure::Failure;
 
 /// Cluster addresses and client credentials.
@@ -60,7 +61,13 @@ impl ConnectionArgs {
     }
 
     /// Converts the flags to options for the client library.
-    pub(crate) fn options(&self) -> Result<ConnectOptions, Failure> {
+    pub(crate) fn connector(&self) -> Result<Connector, Failure> {
+        let reloader = match (&self.lab, &self.ca, &self.cert, &self.private_key) {
+            (None, Some(ca), Some(cert), Some(key)) => {
+                Some(CredentialReloader::start(ca.clone(), cert.clone(), key.clone()))
+            }
+            _ => None,
+        };
         let (seeds, credentials) = match &self.lab {
             Some(dir) => {
                 let record = LabRecord::load(dir).map_err(Failure::failed)?;
@@ -73,7 +80,7 @@ impl ConnectionArgs {
         if let Some(deadline) = self.deadline {
             options.deadlines.request = deadline;
         }
-        Ok(options)
+        Ok(Connector { options, reloader })
     }
 
     /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped. Fails

@@ -4,5 +4,6 @@ pub(crate) mod access;
 pub(crate) mod condition;
 pub(crate) mod connection;
 pub(crate) mod connection_settings;
+pub(crate) mod connector;
 pub(crate) mod entry;
 pub(crate) mod quorum;

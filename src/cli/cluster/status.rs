@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use starling_client::{Client, ConnectOptions, Name, Problem, Status};
+use starling_client::{Client, Name, Problem, Status};
 
 use crate::args::connection::ConnectionArgs;
+use crate::args::connector::Connector;
 use crate::failure::Failure;
 use crate::output::node_names::natural_order;
 use crate::requests::session::ask_problem;
 
-/// Connection options with a short default deadline, because every report has to wait out the deadline if a
+/// A connector with a short default deadline, because every report has to wait out the deadline if a
 /// node is down.
-pub(crate) fn connect_options(connection: &ConnectionArgs) -> Result<ConnectOptions, Failure> {
-    let mut options = connection.clone().or_defaults()?.options()?;
-    options.deadlines.request = connection.deadline.unwrap_or(Duration::from_secs(2));
-    Ok(options)
+pub(crate) fn connector(connection: &ConnectionArgs) -> Result<Connector, Failure> {
+    let mut connector = connection.clone().or_defaults()?.connector()?;
+    connector.options.deadlines.request = connection.deadline.unwrap_or(Duration::from_secs(2));
+    Ok(connector)
 }
 
 /// Each node's status, or the error from querying it.

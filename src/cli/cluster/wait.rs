@@ -3,20 +3,21 @@
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use starling_client::{Client, ConnectOptions};
+use starling_client::Client;
 
 use super::replicas::ReplicaStates;
+use crate::args::connector::Connector;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all replicas are ready, reach each other, and have caught up. See [`wait_for`] for
 /// `keep_waiting`.
 pub(crate) fn wait_until_caught_up(
-    options: &ConnectOptions,
+    connector: &Connector,
     timeout: Duration,
     keep_waiting: impl FnMut(&str) -> bool,
 ) -> Result<(), String> {
-    wait_for(options, timeout, Duration::ZERO, keep_waiting, |client| {
+    wait_for(connector, timeout, Duration::ZERO, keep_waiting, |client| {
         let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
         ReplicaStates::ask(client, &topology).check_caught_up()
     })
@@ -26,7 +27,7 @@ pub(crate) fn wait_until_caught_up(
 /// the wait ends with that error. Earlier failures are passed to `keep_waiting`, which returns whether to
 /// keep waiting.
 pub(crate) fn wait_for(
-    options: &ConnectOptions,
+    connector: &Connector,
     timeout: Duration,
     stable: Duration,
     mut keep_waiting: impl FnMut(&str) -> bool,
@@ -34,7 +35,7 @@ pub(crate) fn wait_for(
 ) -> Result<(), String> {
     let (began, mut connected, mut passing_since) = (Instant::now(), None, None);
     loop {
-        let client = connected.take().map_or_else(|| block_on(Client::connect(options.clone())), Ok);
+        let client = connected.take().map_or_else(|| connector.connect(), Ok);
         match client.map_err(|error| error.to_string()).and_then(|client| check(connected.insert(client))) {
             Ok(()) if passing_since.get_or_insert_with(Instant::now).elapsed() >= stable => return Ok(()),
             Ok(()) => {}

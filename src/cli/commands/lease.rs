@@ -197,12 +197,17 @@ impl LeaseArgs {
         let next = |lease: &Lease| Instant::now() + lease.remaining() / 3;
         let mut renew_at = next(lease);
         let mut renewal: Option<JoinHandle<(Lease, Result<bool, WriteError>)>> = None;
+        let mut last_error = None;
         while job.poll() {
             signals.pending().for_each(|received| job.forward(received));
             if let Some(finished) = renewal.take_if(|renewal| renewal.is_finished()) {
-                if let Ok((renewed, Ok(is_held))) = finished.join() {
-                    *lease = renewed;
-                    if is_held { job.extend(lease) } else { job.evict(GRACE_MIN) }
+                match finished.join() {
+                    Ok((renewed, Ok(is_held))) => {
+                        (*lease, last_error) = (renewed, None);
+                        if is_held { job.extend(lease) } else { job.evict(GRACE_MIN) }
+                    }
+                    Ok((_, Err(error))) => last_error = Some(error),
+                    Err(_) => {}
                 }
                 renew_at = next(lease);
             } else if renewal.is_none() && Instant::now() >= renew_at && !lease.remaining().is_zero() {
@@ -218,7 +223,15 @@ impl LeaseArgs {
                 job.evict(GRACE_DEFAULT.max(self.grace.unwrap_or_default()));
             }
         }
-        job.finish().map_err(Failure::Failed)
+        job.finish().map_err(|why| {
+            // The job has exited, so there is time to wait for the reason why the last renewal is failing.
+            let pending =
+                renewal.filter(|_| last_error.is_none()).and_then(|renewal| renewal.join().ok()?.1.err());
+            Failure::Failed(match last_error.or(pending) {
+                Some(error) => format!("{why}: {}", error.problem().message),
+                None => why,
+            })
+        })
     }
 }
 

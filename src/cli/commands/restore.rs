@@ -88,7 +88,8 @@ impl RestoreArgs {
             dry_run: self.dry_run,
             patience: self.patience,
         };
-        let connect = || Session::connect(&self.connection).map(|session| session.client().clone());
+        let mut session = None;
+        let connect = || Session::connect(&self.connection).map(|new| session.insert(new).client().clone());
         let restored = options.run(connect, &JobProgress::spinner_or_log())?;
         self.show(&restored);
         match restored.count(Verdict::Differing) + restored.count(Verdict::Refused) {

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
-use starling_client::{
-    AskError, Client, Condition, ConnectOptions, Context, ReadError, UnknownOutcome, WriteError,
-};
+use starling_client::{AskError, Client, Condition, Context, ReadError, UnknownOutcome, WriteError};
 use starling_core::causality::{ContextToken, Refusal};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
@@ -20,6 +18,7 @@ use super::answer::Answer;
 use super::atomic::{self, Update};
 use super::key_list::KeyList;
 use crate::args::connection::ConnectionArgs;
+use crate::args::connector::Connector;
 use crate::failure::Failure;
 use crate::output::node_names::{NodeNames, find_member};
 
@@ -70,7 +69,7 @@ impl ShownContexts {
 
 /// A connection to a cluster.
 pub(crate) struct Session {
-    options: ConnectOptions,
+    connector: Connector,
     client: Client,
     /// Clients that send every request to one node, by node name, for operations with `via=`.
     pinned: BTreeMap<Name, Client>,
@@ -85,18 +84,18 @@ impl Session {
     /// Connects using the command-line options and their defaults.
     pub(crate) fn connect(connection: &ConnectionArgs) -> Result<Session, Failure> {
         let connection = connection.clone().or_defaults()?;
-        let session = Session::open(connection.options()?)?;
+        let session = Session::open(connection.connector()?)?;
         session.client.use_names(connection.connect.iter().map(|text| text.trim().to_owned()));
         Ok(Session { has_deadline: connection.deadline.is_some(), ..session })
     }
 
     /// Connects with options that are already resolved. Unlike a session from `connect`, this one has no host
     /// names to re-resolve, and behaves as if `--deadline` was not given.
-    pub(crate) fn open(options: ConnectOptions) -> Result<Session, Failure> {
-        let client = block_on(Client::connect(options.clone())).map_err(Failure::failed)?;
+    pub(crate) fn open(connector: Connector) -> Result<Session, Failure> {
+        let client = connector.connect().map_err(Failure::failed)?;
         let names = NodeNames::of_members(&client.members());
         Ok(Session {
-            options,
+            connector,
             client,
             pinned: BTreeMap::new(),
             names,
@@ -110,6 +109,11 @@ impl Session {
         self.interrupted = Some(flag);
     }
 
+    pub(crate) fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    /// The client reloads its certificate files only while the session exists.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
@@ -183,14 +187,15 @@ impl Session {
     /// Returns the client to use, which is a pinned one if the options have a `via`.
     fn client_for(&mut self, options: &Options) -> Result<Client, Problem> {
         let via = options.via.as_ref().map(|via| self.with_known_case(via));
-        let Some(via) = via.filter(|via| self.options.via.as_ref() != Some(via)) else {
+        let Some(via) = via.filter(|via| self.connector.options.via.as_ref() != Some(via)) else {
             return Ok(self.client.clone());
         };
         if let Some(client) = self.pinned.get(&via) {
             return Ok(client.clone());
         }
-        let options = self.options.clone().via(via.clone());
-        let client = block_on(Client::connect(options))
+        let client = self
+            .connector
+            .connect_via(via.clone())
             .map_err(|error| Problem::new(Code::Connection, error.to_string()))?;
         self.pinned.insert(via, client.clone());
         Ok(client)

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::Writer;
 use crate::deployment::Cluster;
-use crate::program::{PATIENCE, eventually, signal, wait};
+use crate::lab::poll;
+use crate::program::{Node, PATIENCE, eventually, signal, wait};
 
 /// Waits until `status` prints as many `settings:` lines as there are `parts`, and its output contains each
 /// part.
@@ -96,4 +97,50 @@ fn ca_and_secret_rotation_causes_no_failed_writes() {
     );
     assert!(wait(forgotten.get("old").deadline(Duration::from_secs(1))).is_err());
     assert!(cluster.nodes.iter().all(|node| !node.log().contains(secret.trim())));
+}
+
+#[test]
+fn leased_job_survives_a_new_ca_only_if_its_files_are_replaced() {
+    let cluster = Cluster::start(1, "");
+    for file in ["ca", "pem", "key"] {
+        std::fs::copy(
+            cluster.place.path(&format!("ops.{file}")),
+            cluster.place.path(&format!("stale.{file}")),
+        )
+        .unwrap();
+    }
+    let [mut updated, mut stale] = ["ops", "stale"].map(|name| {
+        let line = format!(
+            "lease {name} --ttl 15s --connect {} --ca @{name}.ca --cert @{name}.pem --key @{name}.key -- sleep 600",
+            cluster.addresses[0]
+        );
+        let job = Node::spawn(cluster.with_words(&line, |words| cluster.place.command(words)));
+        eventually("the lease is held", || cluster.run(&format!("get {name}")).code == Some(0));
+        job
+    });
+    cluster.local("cert authority --dir @new");
+    let rounds: [&dyn Fn(&str); 3] =
+        [&|name| cluster.trust(&["old", "new"], name), &|name| cluster.issue("new", name), &|name| {
+            cluster.trust(&["new"], name)
+        }];
+    let context = || {
+        poll("the lease is read", || Some(cluster.run("get ops --json")).filter(|ran| ran.code == Some(0)))
+            .out
+    };
+    let await_renewal = || {
+        let before = context();
+        eventually("the lease is renewed", || context() != before);
+    };
+    for round in rounds {
+        ["n1", "ops"].into_iter().for_each(round);
+        await_renewal();
+    }
+    eventually("the job with the old files is stopped", || stale.child.try_wait().unwrap().is_some());
+    assert!(
+        stale.log().contains("so the job was stopped") && stale.log().contains("cannot be trusted"),
+        "{}",
+        stale.log()
+    );
+    await_renewal();
+    assert!(updated.child.try_wait().unwrap().is_none(), "{}", updated.log());
 }

@@ -1,14 +1,15 @@
 //! `starling gateway`.
 
-mod reload;
 mod startup;
+mod tokens;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, zip};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use starling_http::Sidecar;
 use starling_http::tokens::Tokens;
 use starling_redis::{Access, Address, Listener, Options, Pipelines};
@@ -16,7 +17,6 @@ use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
 use starling_transport::latch::Latch;
 
-use self::reload::Reloader;
 use self::startup::{parse_any_address, parse_socket_mode, with_socket_mode};
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
@@ -112,20 +112,24 @@ impl GatewayArgs {
         let sockets = (self.max_connections as u64).saturating_mul(if self.http.is_some() { 2 } else { 1 });
         open_files::raise_limit(OTHER_OPEN_FILES.saturating_add(sockets));
         let _log = log::start_log(&LogConfig { format: self.log_format, level: self.log_level })?;
-        let reloader = Reloader::new().map_err(Failure::failed)?;
+        let on_sighup = |flag| signal_hook::flag::register(SIGHUP, flag).map_err(Failure::failed);
+        // SIGHUP must not terminate the process, even if there is nothing to reload.
+        on_sighup(Arc::default())?;
         let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
         let connection = self.connection.or_defaults()?;
         let deadline = connection.deadline.unwrap_or(HTTP_DEADLINE);
         // Each protocol has its own client, because their deadlines differ.
-        let mut clients = Vec::new();
+        let mut sessions = Vec::new();
         for default in [DEADLINE].into_iter().chain(self.http.as_ref().map(|_| HTTP_DEADLINE)) {
             let connection =
                 ConnectionArgs { deadline: connection.deadline.or(Some(default)), ..connection.clone() };
-            let Some(client) = startup::connect(&connection, self.wait, &mut signals)? else { return Ok(()) };
-            clients.push(client);
+            let Some(session) = startup::connect(&connection, self.wait, &mut signals)? else {
+                return Ok(());
+            };
+            session.connector().reload_request().map(on_sighup).transpose()?;
+            sessions.push(session);
         }
-        let (client, http_client) = (&clients[0], &clients[clients.len() - 1]);
-        reloader.credentials(connection, clients.clone());
+        let (client, http_client) = (sessions[0].client(), sessions[sessions.len() - 1].client());
         let bind = |address: &Address, scheme| with_socket_mode(self.socket_mode, || listen(address, scheme));
         let redis = bind(&self.redis, "redis")?;
         let http = self.http.map(|address| bind(&address, "http")).transpose()?;
@@ -137,7 +141,9 @@ impl GatewayArgs {
         let tokens = self.tokens.zip(tokens);
         let sidecar = Sidecar { prefix: prefix.clone(), tokens: tokens.clone(), connections_max, deadline };
         let http = http.map(|listener| sidecar.start(listener, http_client.clone()));
-        let authenticator = tokens.map(|(file, tokens)| reloader.tokens(file, tokens, http.clone()));
+        let (authenticator, watch) =
+            tokens.map(|(file, initial)| tokens::follow(file, initial, http.clone())).unzip();
+        watch.as_ref().map(|watch| on_sighup(Arc::clone(&watch.request))).transpose()?;
         let options = Options { prefix, authenticator, connections_max, pipelines: self.pipelines };
 
         output::line(&format!("REDIS_URL={}", shell_words::quote(&redis.address().url("redis"))));
@@ -157,8 +163,8 @@ impl GatewayArgs {
         };
         block_on(async {
             zip(starling_redis::serve(redis, client.clone(), options, stopping.wait()), stop_on_signal).await;
-            for client in &clients {
-                client.close().await;
+            for session in &sessions {
+                session.client().close().await;
             }
         });
         Ok(())

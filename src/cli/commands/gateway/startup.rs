@@ -21,11 +21,11 @@ pub(super) fn connect(
     connection: &ConnectionArgs,
     wait: Option<Option<Duration>>,
     signals: &mut Signals,
-) -> Result<Option<Client>, Failure> {
+) -> Result<Option<Session>, Failure> {
     let (started, mut logged) = (Instant::now(), String::new());
     loop {
-        let reason = match Session::connect(connection).map(|session| session.client().clone()) {
-            Ok(client) if wait.is_none() || has_formed(&client) => return Ok(Some(client)),
+        let reason = match Session::connect(connection) {
+            Ok(session) if wait.is_none() || has_formed(session.client()) => return Ok(Some(session)),
             Ok(_) => "the cluster has not formed yet".to_owned(),
             // A host name may not resolve until its node has started.
             Err(Failure::Failed(reason) | Failure::Usage(reason)) if wait.is_some() => reason,

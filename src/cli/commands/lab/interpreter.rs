@@ -414,7 +414,7 @@ impl Interpreter {
     fn session(&mut self) -> Result<&mut Session, String> {
         if self.session.is_none() {
             let options = self.lab.connect_options(self.lab.record().addresses())?;
-            let mut session = Session::open(options).map_err(|failure| match failure {
+            let mut session = Session::open(options.into()).map_err(|failure| match failure {
                 crate::failure::Failure::Failed(why)
                 | crate::failure::Failure::Usage(why)
                 | crate::failure::Failure::Superseded(why) => why,

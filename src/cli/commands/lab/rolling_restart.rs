@@ -32,7 +32,7 @@ pub(super) fn run(lab: &mut Lab) -> Result<Vec<String>, String> {
 
 fn wait(lab: &mut Lab, span: Duration) -> Result<(), String> {
     let (options, spinner) = (lab.connect_options(lab.record().addresses())?, output::spinner(""));
-    wait_until_caught_up(&options, span, |why| {
+    wait_until_caught_up(&options.into(), span, |why| {
         spinner.set_message(crate::output::escape::controls(why).into_owned());
         lab.publish_layout();
         !lab.is_interrupted() && absent_member(lab).is_none()

@@ -75,9 +75,9 @@ impl MembersArgs {
             None => {}
         }
         if self.matrix {
-            let mut options = self.connection.clone().or_defaults()?.options()?;
-            options.deadlines.request = self.connection.deadline.unwrap_or(matrix::TIMEOUT);
-            let session = Session::open(options)?;
+            let mut connector = self.connection.clone().or_defaults()?.connector()?;
+            connector.options.deadlines.request = self.connection.deadline.unwrap_or(matrix::TIMEOUT);
+            let session = Session::open(connector)?;
             output::line(&matrix::render(&matrix::ask(session.client()), self.json));
             return Ok(());
         }

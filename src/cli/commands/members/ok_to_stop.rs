@@ -8,7 +8,7 @@ use starling_text::parse_wait;
 
 use crate::args::connection::{ConnectionArgs, parse_name};
 use crate::cluster::replicas::ReplicaStates;
-use crate::cluster::status::connect_options;
+use crate::cluster::status::connector;
 use crate::cluster::wait::wait_for;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
@@ -42,8 +42,8 @@ pub(crate) struct OkToStopArgs {
 
 impl OkToStopArgs {
     pub(super) fn run(self) -> CommandResult {
-        let options = connect_options(&self.connection)?;
-        let identity = options.credentials.identity();
+        let connector = connector(&self.connection)?;
+        let identity = connector.options.credentials.identity();
         let node = match self.node {
             Some(node) => node,
             None if identity.is_node() => Name::new(identity.name()).map_err(Failure::Usage)?,
@@ -63,7 +63,7 @@ impl OkToStopArgs {
             true
         };
         let (timeout, stable) = (self.wait.unwrap_or_default(), self.stable.unwrap_or_default());
-        let result = wait_for(&options, timeout, stable, report, |client| check(client, &node));
+        let result = wait_for(&connector, timeout, stable, report, |client| check(client, &node));
         progress.finish_and_clear();
         result.map_err(|why| Failure::Failed(format!("do not stop {node}: {why}")))?;
         output::line(&format!("{node} can be stopped"));

@@ -23,7 +23,7 @@ use crate::args::connection::ConnectionArgs;
 use crate::cluster::copying::CopyProgress;
 use crate::cluster::replicas::ReplicaStates;
 use crate::cluster::ring_change::change_text;
-use crate::cluster::status::{Answers, ask_nodes, connect_options, counter, is_well, state};
+use crate::cluster::status::{Answers, ask_nodes, connector, counter, is_well, state};
 use crate::cluster::wait::wait_until_caught_up;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns, coloured, duration_text};
@@ -69,16 +69,16 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let options = connect_options(&self.connection)?;
+        let connector = connector(&self.connection)?;
         if let Some(span) = self.wait {
             let spinner = output::spinner("");
-            wait_until_caught_up(&options, span, |why| {
+            wait_until_caught_up(&connector, span, |why| {
                 spinner.set_message(crate::output::escape::controls(why).into_owned());
                 true
             })
             .map_err(Failure::Failed)?;
         }
-        let session = Session::open(options)?;
+        let session = Session::open(connector)?;
         let Some(pause) = self.watch else {
             output::line(&self.report(session.client(), &mut 0));
             return Ok(());
