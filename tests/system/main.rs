@@ -41,6 +41,7 @@ mod redis;
 mod repair;
 mod replica_changes;
 mod ring_changes;
+mod ring_disk_space;
 mod scenarios;
 mod soak;
 mod testing;

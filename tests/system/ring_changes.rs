@@ -208,3 +208,23 @@ fn last_member_continues_after_all_others_are_force_removed() {
     eventually("the new nodes join", || cluster.ring_members() == ["n1", "n4", "n5"]);
     all_are_there(&client, &keys);
 }
+
+#[test]
+fn replacement_that_has_joined_by_itself_is_accepted() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    let keys = write_keys(&client, 200, Level::Majority);
+    cluster.members(&["replace", "n3=n2"]).failed(1, "n2 is already a member, so it cannot replace n3");
+    cluster.nodes[2].child.kill().unwrap();
+    eventually("a plan mentions the member that is down", || {
+        cluster.members(&["set", "n1", "weight=2", "--dry-run"]).out.contains("warning: cannot reach n3")
+    });
+    cluster.add();
+    eventually("n4 begins to join", || cluster.nodes[0].log().contains("the ring is changing"));
+    let replaced = cluster.members(&["replace", "n3=n4"]).ok();
+    assert!(replaced.err.contains("n4 has already joined"), "{}", replaced.err);
+    assert_eq!(cluster.ring_members(), ["n1", "n2", "n4"]);
+    let status = cluster.place.run(&["status", "--connect", &cluster.addresses[0]]).out;
+    assert!(!status.contains("upgrade"), "{status}");
+    all_are_there(&client, &keys);
+}

@@ -12,6 +12,8 @@ pub(crate) struct CopyProgress {
     pub(crate) bytes_copied: u64,
     /// The time since the first node started copying.
     millis: u64,
+    /// Whether a node has paused for lack of disk space.
+    pub(crate) is_paused: bool,
 }
 
 impl CopyProgress {
@@ -23,6 +25,7 @@ impl CopyProgress {
             all.slots += count("ring_slots_gained");
             all.slots_copied += count("ring_slots_copied");
             all.bytes_copied += count("ring_bytes_copied");
+            all.is_paused |= count("ring_copying_paused") > 0;
             all.millis = all.millis.max(count("ring_copying_ms"));
         }
         all
@@ -34,11 +37,11 @@ impl CopyProgress {
     }
 
     /// Estimates the remaining bytes and milliseconds by extrapolating from the slots copied so far. Returns
-    /// `None` until the first slot is done.
+    /// `None` until the first slot is done, and during a pause.
     pub(crate) fn left(&self) -> Option<(u64, u64)> {
         let left = self.slots - self.slots_copied.min(self.slots);
         let at_this_rate = |amount: u64| amount.saturating_mul(left).checked_div(self.slots_copied);
-        at_this_rate(self.bytes_copied).zip(at_this_rate(self.millis))
+        at_this_rate(self.bytes_copied).zip(at_this_rate(self.millis)).filter(|_| !self.is_paused)
     }
 
     /// A progress bar with bytes, rate and time left, or `None` if there is nothing to copy.
@@ -65,13 +68,18 @@ mod tests {
 
     #[test]
     fn remaining_bytes_and_time_are_extrapolated_from_progress() {
-        let begun = CopyProgress { slots: 400, slots_copied: 0, bytes_copied: 0, millis: 200 };
+        let begun =
+            CopyProgress { slots: 400, slots_copied: 0, bytes_copied: 0, millis: 200, is_paused: false };
         assert_eq!(begun.text().unwrap(), "[....................] 0 % copied, 0.0 MiB");
         let half = CopyProgress { slots_copied: 100, bytes_copied: 3 << 20, millis: 2_000, ..begun };
         assert_eq!(half.left(), Some((9 << 20, 6_000)));
         assert_eq!(
             half.text().unwrap(),
             "[#####...............] 25 % copied, 3.0 of about 12.0 MiB at 1.5 MiB/s, 6.0s left"
+        );
+        assert_eq!(
+            CopyProgress { is_paused: true, ..half }.text().unwrap(),
+            "[#####...............] 25 % copied, 3.0 MiB"
         );
         assert!(!half.is_complete() && CopyProgress { slots_copied: 400, ..half }.is_complete());
         assert_eq!(CopyProgress::default().text(), None);

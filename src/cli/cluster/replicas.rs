@@ -44,50 +44,56 @@ impl ReplicaStates {
         if self.0.is_empty() {
             return Err("the cluster has not been bootstrapped".to_owned());
         }
-        first(self.outages(None).into_iter().chain(self.pending_work()))
+        first(self.outages(&[]).into_iter().chain(self.pending_work()))
     }
 
-    /// Checks that no slot would lose its quorum if `node` stopped. A node that is down or isolated counts
-    /// towards no quorum, so it may always be stopped: a restart may be just what it needs.
-    pub(crate) fn check_ok_to_stop(&self, node: &Name) -> Result<(), String> {
-        let Some(replica) = self.0.iter().find(|replica| replica.name == *node) else { return Ok(()) };
-        let others = self.statuses().filter(|status| status.node != replica.id);
-        let is_reached: Vec<bool> = others.map(|status| !status.unreachable.contains(&replica.id)).collect();
-        let is_out_of_service = match &replica.status {
-            Some(status) => status.waiting_for.is_some() || status.unreachable.len() + 1 >= self.0.len(),
-            None => !is_reached.is_empty() && !is_reached.contains(&true),
+    /// Checks that the other replicas are ready to serve without these nodes. Nodes that are down or isolated
+    /// count towards no quorum, so they may always be stopped: a restart may be just what they need.
+    pub(crate) fn check_ok_to_stop(&self, nodes: &[NodeId]) -> Result<(), String> {
+        let stopping = Vec::from_iter(self.0.iter().filter(|replica| nodes.contains(&replica.id)));
+        let others = Vec::from_iter(self.statuses().filter(|status| !nodes.contains(&status.node)));
+        let reached_by = |replica: &ReplicaState| {
+            others.iter().filter(|status| !status.unreachable.contains(&replica.id)).count()
         };
-        if is_out_of_service {
+        let is_out_of_service = |replica: &&ReplicaState| match &replica.status {
+            Some(status) => {
+                let is_isolated = self
+                    .0
+                    .iter()
+                    .all(|other| nodes.contains(&other.id) || status.unreachable.contains(&other.id));
+                status.waiting_for.is_some() || is_isolated
+            }
+            None => !others.is_empty() && reached_by(replica) == 0,
+        };
+        if stopping.iter().all(is_out_of_service) {
             return Ok(());
         }
-        first(self.outages(Some(replica.id)))?;
-        // If the node to stop is itself faulty, do not wait for anti-entropy, which may never finish with
-        // that node.
-        let is_faulty = is_reached.contains(&false) || self.outage(replica, None).is_some();
-        if is_faulty { Ok(()) } else { first(self.pending_work()) }
+        first(self.outages(nodes))?;
+        // If the nodes to stop are themselves faulty, do not wait for anti-entropy, which may never finish with
+        // them.
+        let is_faulty = |replica: &&ReplicaState| {
+            reached_by(replica) < others.len() || self.outage(replica, &[]).is_some()
+        };
+        if stopping.iter().all(is_faulty) { Ok(()) } else { first(self.pending_work()) }
     }
 
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &Status> {
         self.0.iter().filter_map(|replica| replica.status.as_ref())
     }
 
-    /// Lists the problems that keep replicas out of quorums, leaving out the replica `ignored`. Nodes that are
+    /// Lists the problems that keep replicas out of quorums, leaving out those in `ignored`. Nodes that are
     /// down come first.
-    pub(crate) fn outages(&self, ignored: Option<NodeId>) -> Vec<String> {
+    pub(crate) fn outages(&self, ignored: &[NodeId]) -> Vec<String> {
         let mut replicas: Vec<&ReplicaState> =
-            self.0.iter().filter(|replica| Some(replica.id) != ignored).collect();
+            self.0.iter().filter(|replica| !ignored.contains(&replica.id)).collect();
         replicas.sort_by_key(|replica| replica.status.is_some());
         replicas.into_iter().filter_map(|replica| self.outage(replica, ignored)).collect()
     }
 
-    fn outage(
-        &self,
-        ReplicaState { name, status, .. }: &ReplicaState,
-        ignored: Option<NodeId>,
-    ) -> Option<String> {
+    fn outage(&self, ReplicaState { name, status, .. }: &ReplicaState, ignored: &[NodeId]) -> Option<String> {
         let Some(status) = status else { return Some(format!("{name} is not responding")) };
         // A replica that does not reply is reported once, not once for every node that cannot reach it.
-        let mut others = self.0.iter().filter(|other| Some(other.id) != ignored && other.status.is_some());
+        let mut others = self.0.iter().filter(|other| !ignored.contains(&other.id) && other.status.is_some());
         if !is_well(status) {
             Some(format!("{name} is not ready: {}", state(status)))
         } else if let Some(other) = others.find(|other| status.unreachable.contains(&other.id)) {
@@ -103,6 +109,10 @@ impl ReplicaStates {
 
     /// Describes a ring change or anti-entropy work that must finish before the replicas are in sync.
     pub(crate) fn pending_work(&self) -> Option<String> {
+        if let Some(status) = self.statuses().find(|status| counter(status, "ring_copying_paused") > Some(0))
+        {
+            return Some(format!("the ring change is waiting for disk space on {}", status.name));
+        }
         if self.statuses().any(|status| counter(status, "ring_changing") > Some(0)) {
             return Some("the ring is changing".to_owned());
         }
@@ -175,7 +185,7 @@ pub(crate) mod tests {
         }
 
         fn why_not_stop(&self, id: u64) -> String {
-            self.check_ok_to_stop(&name(id)).err().unwrap_or_default()
+            self.check_ok_to_stop(&[NodeId(id)]).err().unwrap_or_default()
         }
     }
 
@@ -194,6 +204,14 @@ pub(crate) mod tests {
         // This client cannot reach n1, but n2 can.
         assert_eq!(healthy(3).silent(1).silent(3).why_not_stop(1), "n3 is not responding");
         assert_eq!(healthy(3).silent(1).silent(2).silent(3).why_not_stop(1), "n2 is not responding");
+    }
+
+    #[test]
+    fn nodes_that_stop_together_do_not_wait_for_each_other() {
+        let host = [NodeId(1), NodeId(2)];
+        assert_eq!(healthy(6).silent(2).check_ok_to_stop(&host), Ok(()));
+        assert!(healthy(6).silent(2).with_count(3, "ring_changing", 1).check_ok_to_stop(&host).is_err());
+        assert_eq!(healthy(6).silent(3).check_ok_to_stop(&host), Err("n3 is not responding".to_owned()));
     }
 
     #[test]

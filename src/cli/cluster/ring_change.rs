@@ -6,9 +6,10 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::ring::version::RingStage;
 use starling_core::wire::client::{Problem, RingAnswer, RingRequest};
+use starling_core::wire::ring::RingWait;
 
 use super::copying::CopyProgress;
-use super::status::{ask_reachable, counter};
+use super::status::{Answers, counter, space_wait_note};
 use crate::output::node_names::NodeNames;
 use crate::requests::session::ask_problem;
 
@@ -33,14 +34,13 @@ pub(crate) fn ask(
 }
 
 /// Describes the current stage of a change, and how much of it is left.
-pub(crate) fn progress_text(client: &Client, answer: &RingAnswer) -> String {
-    let statuses = ask_reachable(client);
+pub(crate) fn progress_text(statuses: &Answers, answer: &RingAnswer) -> String {
     let sum = |name: &str| -> u64 {
         statuses.iter().filter_map(|(_, status)| counter(status.as_ref().ok()?, name)).sum()
     };
     match answer.ring.stage() {
         stage @ (RingStage::Preparing { .. } | RingStage::Joint { .. }) => {
-            let copying = CopyProgress::of(&statuses);
+            let copying = CopyProgress::of(statuses);
             match (copying.text().filter(|_| !copying.is_complete()), stage) {
                 (Some(text), _) => text,
                 (None, RingStage::Joint { .. }) => {
@@ -60,9 +60,36 @@ pub(crate) fn progress_text(client: &Client, answer: &RingAnswer) -> String {
     }
 }
 
+/// Explains what a ring change or a new node is waiting for. The leader does not know when a node has paused
+/// for disk space, so that reason comes from the nodes' statuses.
+pub(crate) fn wait_text(client: &Client, statuses: &Answers, wait: Option<&RingWait>) -> Option<String> {
+    let short = statuses
+        .iter()
+        .filter_map(|(name, status)| Some(format!("{name} {}", space_wait_note(status.as_ref().ok()?)?)));
+    let mut reasons = Vec::from_iter(short);
+    let names = NodeNames::of_members(&client.members());
+    match wait {
+        Some(RingWait::Copying(_)) if CopyProgress::of(statuses).is_paused => {}
+        Some(wait @ RingWait::Silent(node)) if runs_first_release(statuses, *node) => {
+            reasons.push(format!(
+                "{}, because it runs Starling 0.1.0; upgrade it",
+                wait.text(|node| names.of(node))
+            ));
+        }
+        wait => reasons.extend(wait.map(|wait| wait.text(|node| names.of(node)))),
+    }
+    (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+/// Every release after 0.1.0 reports whether the ring is changing.
+fn runs_first_release(statuses: &Answers, node: NodeId) -> bool {
+    let mut statuses = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    statuses.any(|status| status.node == node && counter(status, "ring_changing").is_none())
+}
+
 /// Describes the ring change in progress: its stage, which nodes join or leave, how much has been copied, and
 /// what blocks the next step. Returns `None` if there is no change and no node is waiting to join.
-pub(crate) fn change_text(client: &Client, copying: &CopyProgress) -> Option<String> {
+pub(crate) fn change_text(client: &Client, statuses: &Answers) -> Option<String> {
     let RingAnswer { ring, waits_for, .. } = ask(client, &mut None, &RingRequest::QUESTION).ok()?;
     let names = NodeNames::of_members(&client.members());
     let list = |nodes: Vec<NodeId>, what: &str| {
@@ -74,8 +101,8 @@ pub(crate) fn change_text(client: &Client, copying: &CopyProgress) -> Option<Str
         list(ring.joining().collect(), "to join"),
         list(ring.leaving().collect(), "to leave"),
         list(ring.handing_over().to_vec(), "to hand over its records"),
-        copying.text(),
-        waits_for.map(|wait| format!("waiting: {}", wait.text(|node| names.of(node)))),
+        CopyProgress::of(statuses).text(),
+        wait_text(client, statuses, waits_for.as_ref()).map(|reason| format!("waiting: {reason}")),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join("; "))

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use starling_client::{Client, Name, Problem, Status};
+use starling_core::ring::disk_space::DiskSpace;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
@@ -52,7 +53,32 @@ pub(crate) fn state(status: &Status) -> String {
         (None, _) if has_lost_ring_vote(status) => "restoring its ring vote".to_owned(),
         (None, _) => "serving".to_owned(),
     };
-    disk_full_note(status).map_or(state.clone(), |short| format!("{state}, {short}"))
+    let note = disk_full_note(status).or_else(|| space_wait_note(status));
+    note.map_or(state.clone(), |note| format!("{state}, {note}"))
+}
+
+/// A note that a ring change or this node's admission waits for space on its disk.
+pub(crate) fn space_wait_note(status: &Status) -> Option<String> {
+    let free = counter(status, "disk_free_bytes")? >> 20;
+    if counter(status, "ring_copying_paused") > Some(0) {
+        return Some(format!("has paused copying: only {free} MiB of disk space are free"));
+    }
+    let needed = counter(status, "ring_join_needs_bytes").filter(|bytes| *bytes > 0)?.div_ceil(1 << 20);
+    Some(format!("cannot join: it needs about {needed} MiB of free disk space, but has {free} MiB"))
+}
+
+/// The node's disk; `None` if the node does not report it.
+pub(crate) fn disk_space(status: &Status) -> Option<DiskSpace> {
+    Some(DiskSpace {
+        free_bytes: counter(status, "disk_free_bytes")?,
+        floor_bytes: counter(status, "disk_free_floor_bytes")?,
+        data_bytes: data_bytes(status),
+    })
+}
+
+/// The size of the node's records, including those that it has not flushed yet.
+pub(crate) fn data_bytes(status: &Status) -> u64 {
+    ["live_bytes", "memtable_bytes"].into_iter().filter_map(|name| counter(status, name)).sum()
 }
 
 /// A note that the node refuses writes because its disk is nearly full; `None` if it accepts writes.

@@ -6,6 +6,7 @@ use futures_lite::future::block_on;
 use starling_client::Client;
 
 use super::replicas::ReplicaStates;
+use super::status::ask_reachable;
 use crate::args::connector::Connector;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -19,7 +20,13 @@ pub(crate) fn wait_until_caught_up(
 ) -> Result<(), String> {
     wait_for(connector, timeout, Duration::ZERO, keep_waiting, |client| {
         let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
-        ReplicaStates::ask(client, &topology).check_caught_up()
+        ReplicaStates::ask(client, &topology).check_caught_up().map_err(|why| {
+            let answers = if topology.cluster.is_none() { ask_reachable(client) } else { Vec::new() };
+            match answers.into_iter().find_map(|(name, status)| Some((name, status.ok()?.waiting_for?))) {
+                Some((name, reason)) => format!("{why}; {name} reports: {reason}"),
+                None => why,
+            }
+        })
     })
 }
 

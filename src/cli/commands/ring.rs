@@ -10,7 +10,6 @@ use starling_core::wire::client::Topology;
 use starling_text::{self as text, Text, to_line};
 
 use crate::args::connection::ConnectionArgs;
-use crate::cluster::copying::CopyProgress;
 use crate::cluster::ring_change::change_text;
 use crate::cluster::status::ask_reachable;
 use crate::failure::{CommandResult, Failure};
@@ -57,7 +56,7 @@ impl RingArgs {
 
 /// Describes the ring change in progress, if any.
 fn changing(client: &Client) -> Option<String> {
-    change_text(client, &CopyProgress::of(&ask_reachable(client)))
+    change_text(client, &ask_reachable(client))
 }
 
 #[derive(Serialize)]

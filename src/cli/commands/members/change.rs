@@ -4,19 +4,20 @@ use std::io::{IsTerminal, Write, stdin};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use indicatif::ProgressBar;
 use starling_client::Client;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::entry::{Entry, Name};
 use starling_core::ring::member::{RingMember, Weight, Zone};
 use starling_core::ring::replicas::Replicas;
-use starling_core::ring::version::{RingStage, VersionedRing};
+use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
 use starling_core::wire::ring::RingWait;
 use starling_scenario::command;
 
 use super::preview::Preview;
 use crate::args::connection::{ConnectionArgs, parse_name};
-use crate::cluster::ring_change::{ask, progress_text};
+use crate::cluster::ring_change::{ask, progress_text, wait_text};
 use crate::cluster::status::ask_reachable;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
@@ -43,7 +44,8 @@ pub(crate) enum Change {
     /// Admit waiting nodes to the ring
     #[command(after_help = "\
 Most nodes join automatically. This command is needed for nodes with `join = \"manual\"`, for the second \
-node of a single-node cluster, and for nodes whose admission was cancelled.
+node of a single-node cluster, and for nodes whose admission was cancelled. If a node is already joining, \
+the command waits until it is a member.
 
 Examples:
   starling members add n6
@@ -77,8 +79,9 @@ Examples:
     },
     /// Replace a member with a new node
     #[command(after_help = "\
-The new node must be running and must not own any slots yet, so start it with `--join manual`. It gets \
-exactly the slots of the old node. If the old node is still running, it hands over its data.
+Start the new node with `--join manual`, so that it gets exactly the slots of the old node. If it has \
+already joined by itself, the old node is simply removed. If the old node is still running, it hands over \
+its data.
 
 Examples:
   starling members replace n3=n6")]
@@ -139,6 +142,9 @@ pub(crate) struct ChangeOptions {
     /// with --data-lost
     #[arg(long, short)]
     yes: bool,
+    /// Start even if the new slots do not seem to fit on a node's disk. Copying pauses before a disk is full
+    #[arg(long)]
+    ignore_disk_space: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -152,10 +158,17 @@ impl Change {
     pub(super) fn run(self) -> CommandResult {
         match &self {
             Change::Cancel { connection } => cancel(connection),
-            Change::Add(Nodes { options, .. })
-            | Change::Leave(Nodes { options, .. })
-            | Change::Remove { members: Nodes { options, .. }, .. }
-            | Change::Replace { options, .. } => change(options, |members| self.edits(members)),
+            Change::Leave(Nodes { options, .. }) | Change::Remove { members: Nodes { options, .. }, .. } => {
+                change(options, |members| self.edits(members))
+            }
+            Change::Add(Nodes { nodes, options }) => {
+                await_joins(options, nodes)?;
+                change(options, |members| self.edits(members))
+            }
+            Change::Replace { pairs, options } => {
+                await_joins(options, &Vec::from_iter(pairs.iter().map(|(_, new)| new.clone())))?;
+                change(options, |members| self.edits(members))
+            }
             Change::Set { words, replicas, options } => {
                 let settings = match words[..] {
                     [] => Settings::default(),
@@ -176,7 +189,9 @@ impl Change {
             Change::Remove { members: Nodes { nodes, .. }, data_lost } => {
                 nodes.iter().map(|name| members.remove(name, *data_lost)).collect()
             }
-            Change::Replace { pairs, .. } => pairs.iter().map(|pair| members.replace(pair)).collect(),
+            Change::Replace { pairs, .. } => {
+                pairs.iter().map(|pair| members.replace(pair, pairs.len())).collect()
+            }
             Change::Set { .. } | Change::Cancel { .. } => Ok(Vec::new()),
         }
     }
@@ -274,10 +289,26 @@ impl Members<'_> {
         }
     }
 
-    fn replace(&self, (old, new): &(Name, Name)) -> Result<RingEdit, String> {
-        let (old, new) = (self.find(old)?, self.add(new)?);
-        let RingEdit::Add { node: new } = new else { return Err("no replacement node was given".to_owned()) };
-        Ok(RingEdit::Replace { old: old.entry.id, new, is_lost: !old.reachable })
+    /// `pairs` is the number of replacements in the command.
+    fn replace(&self, (old_name, new_name): &(Name, Name), pairs: usize) -> Result<RingEdit, String> {
+        self.add(new_name)?;
+        let (old, new, members) = (self.find(old_name)?, self.find(new_name)?, self.ring.members());
+        let is_lost = !old.reachable;
+        if !members.contains(old.entry.id) || !members.contains(new.entry.id) {
+            return Ok(RingEdit::Replace { old: old.entry.id, new: new.entry.id, is_lost });
+        }
+        // A mistyped name must not shrink the cluster to fewer members than replicas.
+        let has_joined = self.ring.version() > RingVersion::FIRST
+            && members.as_slice().len() >= self.topology.replicas.get() + pairs;
+        if !has_joined || old.entry.id == new.entry.id {
+            return Err(format!(
+                "{new_name} is already a member, so it cannot replace {old_name}; start a new node, or use \
+                 `starling members {} {old_name}`",
+                if is_lost { "remove" } else { "leave" }
+            ));
+        }
+        eprintln!("{new_name} has already joined, so the change only removes {old_name}");
+        Ok(RingEdit::Remove { node: old.entry.id, is_lost })
     }
 
     fn set(&self, name: &Name, settings: &Settings) -> Result<RingEdit, String> {
@@ -320,6 +351,40 @@ fn is_refusal(problem: &Problem) -> bool {
     matches!(problem.code, Code::BadRequest | Code::Forbidden)
 }
 
+/// Waits for any of these nodes that is in the middle of joining by itself.
+fn await_joins(options: &ChangeOptions, nodes: &[Name]) -> CommandResult {
+    if options.dry_run {
+        return Ok(());
+    }
+    let connection = &options.connection;
+    let (session, mut leader) = (Session::connect(connection)?, connection.via.clone());
+    let (client, mut last_text) = (session.client(), String::new());
+    let progress = output::spinner("");
+    loop {
+        let (answer, members) = (ask_leader(client, &mut leader)?, client.members());
+        let is_joining = |member: &&MemberView| answer.ring.joining().any(|node| node == member.entry.id);
+        let joining = nodes.iter().find(|new| find_member(members.iter().filter(is_joining), new).is_some());
+        // A change that also removes a member is an operator's, and `change` reports it.
+        let Some(name) = joining.filter(|_| answer.ring.leaving().next().is_none()) else {
+            progress.finish_and_clear();
+            return Ok(());
+        };
+        let statuses = ask_reachable(client);
+        let reason = wait_text(client, &statuses, None).unwrap_or_else(|| progress_text(&statuses, &answer));
+        show(&progress, &mut last_text, format!("waiting for {name} to finish joining: {reason}"));
+        std::thread::sleep(REPEAT_EVERY);
+    }
+}
+
+/// Updates the spinner, or prints the text if it has changed and there is no terminal.
+fn show(progress: &ProgressBar, last_text: &mut String, text: String) {
+    if progress.is_hidden() && text != *last_text {
+        eprintln!("{text}");
+    }
+    progress.set_message(output::escape::controls(&text).into_owned());
+    *last_text = text;
+}
+
 fn change(
     options: &ChangeOptions,
     edits: impl Fn(&Members<'_>) -> Result<Vec<RingEdit>, String>,
@@ -356,6 +421,13 @@ fn change(
         output::line(&preview.text());
         return Ok(());
     }
+    if !options.ignore_disk_space && !preview.space_shortages().is_empty() {
+        eprintln!("{}", preview.text());
+        return Err(Failure::failed(
+            "nothing was changed, because the data would not fit: add disk space or nodes first, or pass \
+             --ignore-disk-space",
+        ));
+    }
     if stdin().is_terminal() && !options.yes {
         output::line(&preview.text());
         if !is_confirmed() {
@@ -388,7 +460,6 @@ fn follow(
     topology: &Topology,
     request: RingRequest,
 ) -> CommandResult {
-    let names = NodeNames::of_members(&topology.members);
     let began = Instant::now();
     let progress = output::spinner("starting the ring change");
     let (mut answered_at, mut last_text) = (began, String::new());
@@ -413,24 +484,20 @@ fn follow(
                     progress.finish_and_clear();
                     return Err(Failure::failed("the ring change was cancelled; the ring is unchanged"));
                 }
-                let mut text = progress_text(client, &answer);
+                let statuses = ask_reachable(client);
+                let mut text = progress_text(&statuses, &answer);
                 if waits_for != answer.waits_for {
                     (waits_for, waiting_since) = (answer.waits_for.clone(), Instant::now());
                 }
-                if let Some(wait) = waits_for.as_ref().filter(|_| waiting_since.elapsed() > WAIT_SHOWN_AFTER)
+                let wait = waits_for.as_ref().filter(|_| waiting_since.elapsed() > WAIT_SHOWN_AFTER);
+                if let Some(reason) = wait_text(client, &statuses, wait) {
+                    text = format!("{text}; {reason}");
+                }
+                if matches!(wait, Some(RingWait::Unreachable(node)) if leaving.clone().any(|other| other == *node))
                 {
-                    text = format!("{text}; {}", wait.text(|node| names.of(node)));
-                    if let RingWait::Unreachable(node) = wait
-                        && leaving.clone().any(|other| other == *node)
-                    {
-                        text += ": start it, or run `starling members remove` if it is lost for good";
-                    }
+                    text += ": start it, or run `starling members remove` if it is lost for good";
                 }
-                if progress.is_hidden() && text != last_text {
-                    eprintln!("{text}");
-                }
-                progress.set_message(crate::output::escape::controls(&text).into_owned());
-                last_text = text;
+                show(&progress, &mut last_text, text);
             }
             Err(problem) if is_refusal(&problem) => {
                 progress.finish_and_clear();

@@ -1,9 +1,12 @@
 //! `starling members ok-to-stop`: checks that the cluster can spare a node.
 
+use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use starling_client::{Client, Name};
+use starling_client::{Client, MemberView, Name, NodeId, Topology};
+use starling_core::ring::view::RingView;
+use starling_core::ring::{SLOTS, Slot};
 use starling_text::parse_wait;
 
 use crate::args::connection::{ConnectionArgs, parse_name};
@@ -14,22 +17,27 @@ use crate::failure::{CommandResult, Failure};
 use crate::output;
 use crate::output::node_names::find_member;
 
-/// Check that a node can be stopped without losing a quorum
+/// Check that a node or a host can be stopped without losing a quorum
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exits with code 0 if all other members respond at their advertised addresses, are ready, can reach each \
 other and have caught up, and with code 1 otherwise. A node that is already down or isolated may always be \
-stopped. The command does not stop the node and takes no lock, so run it for one node at a time.
+stopped. For a host or several nodes, every key must also keep a majority of its replicas. The command \
+stops nothing and takes no lock, so run one check at a time.
 
 Examples:
-  starling members ok-to-stop n2 --wait && ssh db2 systemctl restart starling
+  starling members ok-to-stop n2 --wait && ssh db2 systemctl restart starling@n2
+  starling members ok-to-stop --host db2 --wait && ssh db2 reboot
 
   # In a Kubernetes preStop hook
   starling members ok-to-stop --wait 1h --stable 5s")]
 pub(crate) struct OkToStopArgs {
-    /// The node to stop [default: the node whose certificate is given with --cert]
-    #[arg(value_parser = parse_name)]
-    node: Option<Name>,
+    /// The nodes to stop together [default: the node whose certificate is given with --cert]
+    #[arg(value_name = "NODE", value_parser = parse_name)]
+    nodes: Vec<Name>,
+    /// Check all nodes that advertise this IP address, or an address of this host name
+    #[arg(long, conflicts_with = "nodes")]
+    host: Option<String>,
     /// Retry until the check passes, for up to TIME (10m if omitted)
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
     wait: Option<Duration>,
@@ -41,18 +49,20 @@ pub(crate) struct OkToStopArgs {
 }
 
 impl OkToStopArgs {
-    pub(super) fn run(self) -> CommandResult {
+    pub(super) fn run(mut self) -> CommandResult {
         let connector = connector(&self.connection)?;
         let identity = connector.options.credentials.identity();
-        let node = match self.node {
-            Some(node) => node,
-            None if identity.is_node() => Name::new(identity.name()).map_err(Failure::Usage)?,
-            None => {
-                return Err(Failure::Usage(
-                    "specify the node, such as `starling members ok-to-stop n2`".to_owned(),
-                ));
+        if self.nodes.is_empty() && self.host.is_none() {
+            if !identity.is_node() {
+                let message = "specify the node, such as `starling members ok-to-stop n2`, or use --host";
+                return Err(Failure::Usage(message.to_owned()));
             }
-        };
+            self.nodes.push(Name::new(identity.name()).map_err(Failure::Usage)?);
+        }
+        let node = self
+            .host
+            .clone()
+            .unwrap_or_else(|| Vec::from_iter(self.nodes.iter().map(Name::as_str)).join(", "));
         let (progress, mut reported) = (output::spinner(""), String::new());
         let report = |why: &str| {
             if progress.is_hidden() && why != reported {
@@ -63,20 +73,63 @@ impl OkToStopArgs {
             true
         };
         let (timeout, stable) = (self.wait.unwrap_or_default(), self.stable.unwrap_or_default());
-        let result = wait_for(&connector, timeout, stable, report, |client| check(client, &node));
+        let result = wait_for(&connector, timeout, stable, report, |client| self.check(client));
         progress.finish_and_clear();
         result.map_err(|why| Failure::Failed(format!("do not stop {node}: {why}")))?;
         output::line(&format!("{node} can be stopped"));
         Ok(())
     }
+
+    fn check(&self, client: &Client) -> Result<(), String> {
+        let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
+        let nodes = Vec::from_iter(self.members(&topology)?.iter().map(|member| member.entry.id));
+        if topology.cluster.is_none() && !nodes.contains(&topology.node) {
+            return Err("the queried node has not joined a cluster".to_owned());
+        }
+        if self.host.is_some() || nodes.len() > 1 {
+            check_placement(&topology, &nodes)?;
+        }
+        ReplicaStates::ask(client, &topology).check_ok_to_stop(&nodes)
+    }
+
+    /// The members to stop. A mistyped name must not pass as a node that owns nothing.
+    fn members<'a>(&self, topology: &'a Topology) -> Result<Vec<&'a MemberView>, String> {
+        let Some(host) = &self.host else {
+            let find = |name| {
+                find_member(topology.members.iter(), name).ok_or("the cluster has no node of that name")
+            };
+            return Ok(self.nodes.iter().map(find).collect::<Result<_, _>>()?);
+        };
+        let resolved = (host.trim_matches(['[', ']']), 0).to_socket_addrs();
+        let addresses = Vec::from_iter(
+            resolved.map_err(|error| format!("cannot resolve it: {error}"))?.map(|address| address.ip()),
+        );
+        let is_on_host = |member: &&MemberView| {
+            member.entry.addresses.iter().any(|address| addresses.contains(&address.ip()))
+        };
+        let members = Vec::from_iter(topology.members.iter().filter(is_on_host));
+        if members.is_empty() {
+            return Err("no node advertises that address; see `starling members`".to_owned());
+        }
+        Ok(members)
+    }
 }
 
-fn check(client: &Client, node: &Name) -> Result<(), String> {
-    let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
-    // A mistyped name must not pass as a node that owns nothing.
-    let member = find_member(topology.members.iter(), node).ok_or("the cluster has no node of that name")?;
-    if topology.cluster.is_none() && topology.node != member.entry.id {
-        return Err("the queried node has not joined a cluster".to_owned());
+/// Checks that every slot has a majority of its replicas on other nodes.
+fn check_placement(topology: &Topology, nodes: &[NodeId]) -> Result<(), String> {
+    let entries = topology.members.iter().map(|member| &member.entry);
+    let Some(view) =
+        topology.cluster.and_then(|cluster| RingView::build(cluster, topology.replicas, entries))
+    else {
+        return Ok(());
+    };
+    let loses_majority = |replicas: &&[NodeId]| {
+        2 * replicas.iter().filter(|replica| nodes.contains(replica)).count() >= replicas.len()
+    };
+    match Slot::all().map(|slot| view.ring().replicas_of(slot)).filter(loses_majority).count() {
+        0 => Ok(()),
+        slots => {
+            Err(format!("{} % of the keys would lose their quorum", (100 * slots).div_ceil(SLOTS.into())))
+        }
     }
-    ReplicaStates::ask(client, &topology).check_ok_to_stop(&member.entry.name)
 }

@@ -1,12 +1,16 @@
 //! Previews the effect of a ring change.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use starling_core::id::NodeId;
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::placement::Ring;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::version::{VersionedRing, enough_replicas};
 use starling_core::wire::client::Topology;
 
-use crate::cluster::status::{Answers, counter};
+use crate::cluster::status::{Answers, counter, data_bytes, disk_space};
 use crate::output::Columns;
 use crate::output::node_names::NodeNames;
 
@@ -19,6 +23,10 @@ pub(super) struct Preview {
     given_up: Vec<NodeId>,
     /// The average number of records and bytes in one replica of a slot.
     per_slot: (f64, f64),
+    disks: BTreeMap<NodeId, DiskSpace>,
+    hosts: BTreeMap<NodeId, IpAddr>,
+    /// The members that are down, and stay in the ring.
+    down: Vec<NodeId>,
 }
 
 impl Preview {
@@ -34,12 +42,19 @@ impl Preview {
         let sum =
             |name: &str| answered.clone().filter_map(|status| counter(status, name)).sum::<u64>() as f64;
         let slots = answered.clone().map(|status| f64::from(status.slots_owned)).sum::<f64>().max(1.0);
+        let bytes =
+            answered.clone().filter(|status| status.slots_owned > 0).map(data_bytes).sum::<u64>() as f64;
+        let is_up = |node| topology.members.iter().any(|member| member.entry.id == node && member.reachable);
+        let entries = topology.members.iter().map(|member| &member.entry);
         Preview {
             names: NodeNames::of_members(&topology.members),
             before: Ring::build(ring.members().as_slice(), ring.replicas(topology.replicas)),
             after: Ring::build(members, next.next_replicas(topology.replicas)),
             given_up: next.given_up().to_vec(),
-            per_slot: (sum("keys") / slots, sum("live_bytes") / slots),
+            per_slot: (sum("keys") / slots, bytes / slots),
+            disks: answered.filter_map(|status| Some((status.node, disk_space(status)?))).collect(),
+            hosts: entries.filter_map(|entry| Some((entry.id, entry.addresses.first()?.ip()))).collect(),
+            down: members.iter().map(|member| member.node).filter(|node| !is_up(*node)).collect(),
         }
     }
 
@@ -57,7 +72,12 @@ impl Preview {
         let instead = match self.given_up[..] {
             [] => format!(
                 "start them first. If they are lost for good, run `starling members remove {all} \
-                 --data-lost`, which discards any data that only they hold"
+                 --data-lost`, which {}",
+                if self.has_every_committed_write(&is_up) {
+                    "in this case keeps every write that a majority acknowledged"
+                } else {
+                    "discards any data that only they hold"
+                }
             ),
             _ => "start them first, or remove them too if they are lost for good".to_owned(),
         };
@@ -86,6 +106,67 @@ impl Preview {
         }
     }
 
+    /// Whether, in every slot, the nodes that are up overlap every majority.
+    fn has_every_committed_write(&self, is_up: &dyn Fn(&NodeId) -> bool) -> bool {
+        let mut replica_sets = Slot::all().map(|slot| self.before.replicas_of(slot));
+        replica_sets.all(|replicas| {
+            replicas.iter().filter(|node| is_up(node)).count() >= enough_replicas(replicas, &[])
+        })
+    }
+
+    /// Describes each node that has too little disk space for the slots that it gains.
+    pub(super) fn space_shortages(&self) -> Vec<String> {
+        let shortages = self.disks.keys().filter_map(|node| self.shortage(&[*node]));
+        let mut shortages = Vec::from_iter(shortages);
+        shortages.sort();
+        shortages
+    }
+
+    /// Describes the shortage if these nodes' new slots do not fit on one disk.
+    fn shortage(&self, nodes: &[NodeId]) -> Option<String> {
+        let to_copy = |node: &NodeId| {
+            // A new node may still have records from an earlier attempt.
+            let left_over = self
+                .disks
+                .get(node)
+                .filter(|_| !self.before.contains(*node))
+                .map_or(0, |disk| disk.data_bytes);
+            ((self.gained(*node) as f64 * self.per_slot.1) as u64).saturating_sub(left_over)
+        };
+        let (disk, bytes) = (self.disks.get(nodes.first()?)?, nodes.iter().map(to_copy).sum());
+        let needed = disk.needed_to_copy(bytes);
+        (bytes > 0 && disk.free_bytes < needed).then(|| {
+            let (names, free) = (self.names.all(nodes).join(" and "), disk.free_bytes >> 20);
+            format!(
+                "{names} would need about {} MiB of free disk space, but only {free} MiB are free",
+                needed.div_ceil(1 << 20)
+            )
+        })
+    }
+
+    /// Warnings about nodes that share a host, and so probably a disk.
+    fn host_warnings(&self) -> Vec<String> {
+        let mut by_host: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
+        for (node, host) in self.hosts.iter().filter(|(node, _)| self.after.contains(**node)) {
+            by_host.entry(*host).or_default().push(*node);
+        }
+        let fit_alone = |nodes: &&Vec<NodeId>| nodes.iter().all(|node| self.shortage(&[*node]).is_none());
+        let shortages = by_host.values().filter(fit_alone).filter_map(|nodes| self.shortage(nodes));
+        let mut warnings =
+            Vec::from_iter(shortages.map(|shortage| format!("if they share a disk, {shortage}")));
+        let shares_host = |ring: &Ring| {
+            Slot::all().any(|slot| {
+                let hosts =
+                    Vec::from_iter(ring.replicas_of(slot).iter().filter_map(|node| self.hosts.get(node)));
+                (1..hosts.len()).any(|at| hosts[..at].contains(&hosts[at]))
+            })
+        };
+        if by_host.len() > 1 && shares_host(&self.after) && !shares_host(&self.before) {
+            warnings.push("some keys will have two replicas on the same host".to_owned());
+        }
+        warnings
+    }
+
     /// The number of slots that a node gains.
     fn gained(&self, node: NodeId) -> usize {
         (self.after.slots_of(node) - &self.before.slots_of(node)).len()
@@ -101,7 +182,8 @@ impl Preview {
             true => format!("{:.1}%", 100.0 * f64::from(ring.load(node)) / f64::from(SLOTS)),
             false => "-".to_owned(),
         };
-        let mut columns = Columns::new(&["node", ">of all keys now", ">then", ">records to copy", ">MiB"]);
+        let mut columns =
+            Columns::new(&["node", ">of all keys now", ">then", ">records to copy", ">MiB", ">MiB free"]);
         let mut all = (0.0, 0.0);
         for node in nodes {
             let gained = self.gained(node) as f64;
@@ -113,6 +195,7 @@ impl Preview {
                 share(&self.after, node),
                 format!("{records:.0}"),
                 format!("{mebibytes:.1}"),
+                self.disks.get(&node).map_or("-".to_owned(), |disk| (disk.free_bytes >> 20).to_string()),
             ]);
         }
         let total = format!("about {:.0} records ({:.1} MiB) to copy", all.0, all.1);
@@ -160,9 +243,17 @@ impl Preview {
             &|left, needed| left > 0 && left < needed,
             "may lose their latest writes: the remaining replicas may not have them",
         );
-        [gone, stale, few, two, few_zones, heavy]
+        let down = (!self.down.is_empty()).then(|| {
+            format!(
+                "cannot reach {}; keys stored there have fewer copies, and the change may have to wait",
+                self.names.all(&self.down).join(", ")
+            )
+        });
+        [gone, stale, down, few, two, few_zones, heavy]
             .into_iter()
             .flatten()
+            .chain(self.space_shortages())
+            .chain(self.host_warnings())
             .chain(replica_warnings(self.before.replicas().get(), wanted))
     }
 }

@@ -17,6 +17,8 @@ use crate::output::{self, duration_text};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterHealth {
     pub(super) slots: SlotCounts,
+    /// The number of replicas that each key should have, and the number that the ring gives it.
+    pub(super) replicas: (usize, usize),
     pub(super) repair: RepairWork,
     pub(super) zones: ZoneReport,
     /// The number of nodes that replied, and the total number of nodes.
@@ -35,7 +37,7 @@ pub(super) struct SlotCounts {
     /// Slots that can be read and written: at least one replica is serving and can reach a majority of the
     /// slot's replicas, counting itself.
     pub(super) with_quorum: usize,
-    /// Slots that are not dirty and whose replicas are all serving.
+    /// Slots that are not dirty, and are on as many serving nodes as the replication factor asks for.
     pub(super) fully_replicated: usize,
     /// Slots whose replicas may differ, because a replica was down, missed a write, differed from the others
     /// in the last anti-entropy session, or does not trust its own data.
@@ -132,6 +134,7 @@ impl ClusterHealth {
         let connected: BTreeSet<NodeId> = serving.keys().copied().filter(is_connected).collect();
         let is_up = |node| connected.contains(&node);
         let mut slots = SlotCounts { all: Slot::all().len(), ..SlotCounts::default() };
+        let wanted = topology.replicas.get();
         for slot in Slot::all() {
             let replicas = view.ring().replicas_of(slot);
             let reached = |from: &&NodeId| replicas.iter().filter(|to| reaches(from, to)).count();
@@ -144,10 +147,11 @@ impl ClusterHealth {
             let is_dirty = dirty.contains(&slot);
             slots.dirty += usize::from(is_dirty);
             let all_serve = replicas.iter().all(|replica| serving.contains_key(replica));
-            slots.fully_replicated += usize::from(all_serve && !is_dirty);
+            slots.fully_replicated += usize::from(all_serve && !is_dirty && replicas.len() == wanted);
         }
         Some(ClusterHealth {
             slots,
+            replicas: (wanted, wanted.min(view.ring().members().len())),
             repair: RepairWork::of(&statuses),
             zones: ZoneReport::of(view.ring(), is_up),
             answered: (statuses.len(), answers.len()),
@@ -195,7 +199,9 @@ impl ClusterHealth {
         );
         let RepairWork { backlog_keys, backlog_bytes, .. } = self.repair;
         if backlog_keys == 0 {
-            let what = match (dirty, fully_replicated == all, self.repair.slots()) {
+            let all_serve = fully_replicated == all
+                || self.replicas.1 < self.replicas.0 && self.answered.0 == self.answered.1;
+            let what = match (dirty, all_serve, self.repair.slots()) {
                 (0, true, None) => "nothing to do".to_owned(),
                 (0, true, Some(slots)) => slots,
                 (0, false, None) => "nothing to do until all replicas are back".to_owned(),
@@ -223,6 +229,15 @@ impl ClusterHealth {
         )
     }
 
+    pub(crate) fn replicas_line(&self) -> String {
+        match self.replicas {
+            (wanted, actual) if actual < wanted => {
+                format!("replicas: {actual} of {wanted} per key, because the ring has too few members")
+            }
+            (wanted, _) => format!("replicas: {wanted} per key"),
+        }
+    }
+
     /// The approximate number of records left to transfer.
     pub(crate) fn backlog_keys(&self) -> u64 {
         self.repair.backlog_keys
@@ -234,6 +249,7 @@ impl ClusterHealth {
             node: None,
             nodes: self.answered.1,
             nodes_answering: self.answered.0,
+            replicas: self.replicas.0,
             slots: self.slots.all,
             slots_with_quorum: self.slots.with_quorum,
             slots_fully_replicated: self.slots.fully_replicated,
@@ -269,6 +285,7 @@ struct HealthJson<'a> {
     node: Option<&'static str>,
     nodes: usize,
     nodes_answering: usize,
+    replicas: usize,
     slots: usize,
     slots_with_quorum: usize,
     slots_fully_replicated: usize,
@@ -381,6 +398,18 @@ mod tests {
         assert_eq!(slots(all.clone()), well);
         let text = ClusterHealth::of(&topology(), &answers(all)).unwrap().lines(0);
         assert!(text.contains("16384 of 16384 with quorum") && text.ends_with("nothing to do"), "{text}");
+    }
+
+    #[test]
+    fn too_few_members_are_not_full_replication() {
+        let all = || answers((1..=5).map(|id| status(id, &[])).collect());
+        assert_eq!(ClusterHealth::of(&topology(), &all()).unwrap().replicas_line(), "replicas: 3 per key");
+        let health =
+            ClusterHealth::of(&Topology { replicas: Replicas::new(7).unwrap(), ..topology() }, &all())
+                .unwrap();
+        assert_eq!((health.slots.with_quorum, health.slots.fully_replicated), (16_384, 0));
+        assert!(health.replicas_line().starts_with("replicas: 5 of 7 per key"));
+        assert!(health.lines(0).ends_with("repair: nothing to do"));
     }
 
     #[test]

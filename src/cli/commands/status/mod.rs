@@ -33,7 +33,7 @@ use crate::requests::session::Session;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Queries every member, then summarises the cluster: how many of the 16384 slots have a quorum, how many are \
-fully replicated, how much repair work is left, and which zone failures the cluster would survive. \
+fully replicated, how much repair work is left, the number of replicas, and which zone failures the cluster would survive. \
 The last line is a verdict: healthy, degraded or \
 unavailable. The exit code is 0 whatever the verdict; use --wait to fail if the cluster has not caught up. \
 With --via, only that node is queried and there is no summary.
@@ -109,7 +109,7 @@ impl StatusArgs {
             return if self.json { nodes } else { format!("{nodes}\n\n{}", Verdict::without_ring(&answers)) };
         };
         let copying = CopyProgress::of(&answers);
-        let health = ClusterHealth { ring_change: change_text(client, &copying), copying, ..health };
+        let health = ClusterHealth { ring_change: change_text(client, &answers), copying, ..health };
         let settings = SettingsReport::ask(client, &answers);
         let verdict = Verdict::of(&ReplicaStates::of(topology, &answers), health.slots, &settings);
         if self.json {
@@ -121,7 +121,9 @@ impl StatusArgs {
         *most = if health.backlog_keys() == 0 { 0 } else { health.backlog_keys().max(*most) };
         let mut lines =
             vec![nodes, String::new(), health.lines(if self.watch.is_some() { *most } else { 0 })];
+        lines.push(health.replicas_line());
         lines.extend(health.zones.line());
+        lines.extend(health.zones.warning());
         lines.extend(staleness_line(&answers));
         lines.extend(certificates_line(&answers));
         lines.extend(settings.lines());

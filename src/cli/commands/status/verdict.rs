@@ -20,7 +20,7 @@ pub(super) struct Verdict {
 
 impl Verdict {
     pub(super) fn of(replicas: &ReplicaStates, slots: SlotCounts, settings: &SettingsReport) -> Verdict {
-        let mut problems = replicas.outages(None);
+        let mut problems = replicas.outages(&[]);
         // During an outage, pending repair is only a consequence, so it is not reported as a separate
         // problem.
         if problems.is_empty() {

@@ -21,6 +21,8 @@ struct ZoneLoss {
     nodes: usize,
     nodes_up: usize,
     slots_without_quorum_if_lost: usize,
+    /// Whether the other zones have too few members to agree on a ring change, even if all of them are up.
+    blocks_ring_changes_if_lost: bool,
 }
 
 impl ZoneReport {
@@ -32,8 +34,10 @@ impl ZoneReport {
                 nodes: 0,
                 nodes_up: 0,
                 slots_without_quorum_if_lost: 0,
+                blocks_ring_changes_if_lost: false,
             });
             loss.nodes += 1;
+            loss.blocks_ring_changes_if_lost = 2 * loss.nodes >= ring.members().len();
             loss.nodes_up += usize::from(is_up(member.node));
         }
         let (mut tolerated, mut already_lost) = (zones.len(), 0);
@@ -83,6 +87,18 @@ impl ZoneReport {
         }));
         Some(format!("zones: {}", parts.join("; ")))
     }
+
+    /// Warns of a zone that the keys would survive, but the ring's voters would not.
+    pub(super) fn warning(&self) -> Option<String> {
+        let is_hidden_risk =
+            |loss: &&ZoneLoss| loss.blocks_ring_changes_if_lost && loss.slots_without_quorum_if_lost == 0;
+        let ZoneLoss { zone, nodes, .. } = self.zones.iter().find(is_hidden_risk)?;
+        let members: usize = self.zones.iter().map(|loss| loss.nodes).sum();
+        Some(format!(
+            "zones: warning: {zone} has {nodes} of the {members} members, so without it the ring cannot change and \
+             its nodes can only be removed by force; see docs/operations/sites.md"
+        ))
+    }
 }
 
 /// How many zones a slot can lose in the worst case, if it can spare this many replicas.
@@ -102,7 +118,7 @@ mod tests {
     use super::*;
 
     /// Each letter is the zone of one node. Nodes with a capital letter are down.
-    fn line(nodes: &str, replicas: u8) -> String {
+    fn report(nodes: &str, replicas: u8) -> ZoneReport {
         let member = |(id, zone): (u64, char)| RingMember {
             zone: Zone::new(zone.to_ascii_lowercase()).unwrap(),
             ..RingMember::new(NodeId(id))
@@ -110,8 +126,18 @@ mod tests {
         let members: Vec<_> = (0..).zip(nodes.chars()).map(member).collect();
         let ring = Ring::build(&members, Replicas::new(replicas).unwrap());
         ZoneReport::of(&ring, |node| nodes.as_bytes()[node.0 as usize].is_ascii_lowercase())
-            .line()
-            .unwrap_or_default()
+    }
+
+    fn line(nodes: &str, replicas: u8) -> String {
+        report(nodes, replicas).line().unwrap_or_default()
+    }
+
+    #[test]
+    fn zone_with_half_of_the_members_gets_a_warning() {
+        for nodes in ["aaabc", "aabc", "AAAbc"] {
+            assert!(report(nodes, 3).warning().unwrap().starts_with("zones: warning: a has "), "{nodes}");
+        }
+        assert!(["aaa", "abc", "aabbc"].iter().all(|nodes| report(nodes, 3).warning().is_none()));
     }
 
     #[test]
