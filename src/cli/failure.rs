@@ -25,7 +25,7 @@ pub(crate) enum Failure {
     /// 125 if the lease could not be acquired or was lost.
     Command(u8),
     /// This node was removed from the cluster or superseded by another process, and must not be restarted.
-    /// The exit code is 3, and `deploy/starling.service` does not restart a node that exits with it.
+    /// The exit code is 3, and `deploy/starling@.service` does not restart a node that exits with it.
     Superseded(String),
 }
 

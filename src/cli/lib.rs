@@ -40,8 +40,9 @@ use starling_job::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
-    backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, lab,
-    lease, list, map, members, node, put, restore, ring, set, shell, sim, soak, status, token, watch,
+    backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, init,
+    lab, lease, list, map, members, node, put, restore, ring, set, shell, sim, soak, status,
+    token, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -71,6 +72,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Lab(Box<lab::LabArgs>),
+    Init(init::InitArgs),
     Node(Box<node::NodeArgs>),
     Gateway(gateway::GatewayArgs),
     Set(set::SetArgs),
@@ -153,6 +155,7 @@ impl Command {
         !matches!(
             self,
             Command::Sim(_)
+                | Command::Init(_)
                 | Command::Cert(_)
                 | Command::Token(_)
                 | Command::Completions(_)
@@ -164,6 +167,7 @@ impl Command {
     fn run(self) -> CommandResult {
         match self {
             Command::Lab(args) => args.run(),
+            Command::Init(args) => args.run(),
             Command::Node(args) => args.run(),
             Command::Gateway(args) => args.run(),
             Command::Set(args) => args.run(),

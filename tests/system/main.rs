@@ -29,6 +29,7 @@ mod deployment;
 mod disk_faults;
 mod http;
 mod import;
+mod init;
 mod keys;
 mod kill9;
 mod lab_commands;

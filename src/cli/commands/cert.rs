@@ -12,7 +12,7 @@ use crate::output;
 /// Create a certificate authority (CA) and issue certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Create one certificate authority (CA) per cluster, and keep its private key off the nodes. Give each node \
+`starling init` does all of this for a new cluster. Create one certificate authority (CA) per cluster, and keep its private key off the nodes. Give each node \
 and client the three files that were issued for it. None of this is needed on a single machine, where a \
 development CA is created on first use.
 
@@ -82,7 +82,7 @@ enum CertCommand {
     Secret,
 }
 
-fn parse_host(text: &str) -> Result<String, String> {
+pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))

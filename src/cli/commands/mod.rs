@@ -12,6 +12,7 @@ pub(crate) mod gateway;
 pub(crate) mod get;
 pub(crate) mod import;
 pub(crate) mod increment;
+pub(crate) mod init;
 pub(crate) mod lab;
 pub(crate) mod lease;
 pub(crate) mod list;

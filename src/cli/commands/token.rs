@@ -91,6 +91,14 @@ pub(super) fn add(file: &Path, name: &str, grant: &Grant) -> Result<String, Stri
     edit(file, name, Some(&line)).map(|()| token)
 }
 
+/// Stores a token's line in the file, in place of any earlier token of that name.
+pub(super) fn set(file: &Path, name: &str, line: &str) -> Result<(), String> {
+    if Tokens::load(file)?.holders().any(|(holder, _)| holder == name) {
+        remove(file, name)?;
+    }
+    edit(file, name, Some(line))
+}
+
 /// Removes a token from the file.
 pub(super) fn remove(file: &Path, name: &str) -> Result<(), String> {
     edit(file, name, None)

@@ -1,0 +1,269 @@
+//! Writes a cluster's directory.
+//!
+//! ```text
+//! cluster.toml      the layout
+//! authority/        the CA and its key, which is in no bundle
+//! admin/            client.toml and an admin's certificate
+//! install           installs bundles over SSH
+//! hosts/ADDRESS/    a bundle: install, the unit, and etc/ for /etc/starling
+//! apps/NAME/        a bundle: install, the unit, the token, and etc/ for /etc/starling-gateway/NAME
+//! retired/          the bundles of replaced hosts
+//! ```
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use starling_bulk::files;
+use starling_http::tokens::{self, Grant};
+use starling_server::config::load_toml;
+use starling_transport::authority::{Authority, AuthorityError};
+use starling_transport::{Role as Access, Scope};
+use toml::Value;
+
+use super::layout::{App, Host, Layout, Role, with_port};
+use crate::commands::token;
+use crate::failure::{CommandResult, Failure};
+
+/// Where a host's bundle installs its `etc`.
+pub(super) const HOST_ETC: &str = "/etc/starling";
+
+const LAYOUT_FILE: &str = "cluster.toml";
+const PRIVATE: u32 = 0o600;
+const EXECUTABLE: u32 = 0o700;
+
+/// A cluster's directory.
+pub(super) struct Directory(pub(super) PathBuf);
+
+impl Directory {
+    pub(super) fn host(&self, host: &Host) -> PathBuf {
+        self.0.join("hosts").join(&host.address)
+    }
+
+    pub(super) fn app(&self, app: &App) -> PathBuf {
+        self.0.join("apps").join(&app.name)
+    }
+
+    pub(super) fn admin(&self) -> PathBuf {
+        self.0.join("admin")
+    }
+
+    /// Reads the layout; `None` if the directory is missing or empty.
+    pub(super) fn load(&self) -> Result<Option<Layout>, Failure> {
+        let file = self.0.join(LAYOUT_FILE);
+        match fs::read_dir(&self.0).map(|mut entries| entries.next().is_none()) {
+            Ok(true) => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(Failure::Failed(format!("cannot read {}: {error}", self.0.display()))),
+            Ok(false) if !file.exists() => {
+                return Err(Failure::Usage(format!(
+                    "{} is not empty, and has no {LAYOUT_FILE}; choose a new directory",
+                    self.0.display()
+                )));
+            }
+            Ok(false) => {}
+        }
+        load_toml(&file).map(Some).map_err(Failure::failed)
+    }
+
+    /// Writes whatever `layout` has in addition to `before`.
+    pub(super) fn update(&self, before: &Layout, layout: &Layout) -> CommandResult {
+        if before.hosts.is_empty() {
+            self.create(layout)?;
+        }
+        // Everything that can be checked is checked before the first change.
+        self.authority()?;
+        let (hosts, apps) = (&layout.hosts[before.hosts.len()..], &layout.apps[before.apps.len()..]);
+        let replaced = Vec::from_iter(
+            before.hosts.iter().zip(&layout.hosts).filter(|(old, new)| old != new).map(|(old, _)| old),
+        );
+        let is_replaced = |bundle: &PathBuf| replaced.iter().any(|old| self.host(old) == *bundle);
+        let mut bundles =
+            hosts.iter().map(|host| self.host(host)).chain(apps.iter().map(|app| self.app(app)));
+        if let Some(bundle) = bundles.find(|bundle| bundle.exists() && !is_replaced(bundle)) {
+            return Err(Failure::Failed(format!(
+                "{} exists, but is not in {LAYOUT_FILE}; if an interrupted run left it behind, delete it",
+                bundle.display()
+            )));
+        }
+        let tokens = match before
+            .active_hosts()
+            .map(|host| self.host(host).join("etc/tokens"))
+            .find(|file| file.exists())
+        {
+            Some(file) => fs::read_to_string(&file).map_err(failure("read", &file))?,
+            None => String::new(),
+        };
+        for old in replaced.into_iter().filter(|old| self.host(old).exists()) {
+            let retired = self.0.join("retired").join(format!("{}-{}", old.address, old.nodes.join("-")));
+            create_dir(files::folder_of(&retired))?;
+            fs::rename(self.host(old), &retired).map_err(failure("create", &retired))?;
+        }
+        hosts.iter().try_for_each(|host| self.write_host(layout, host, &tokens))?;
+        apps.iter().try_for_each(|app| self.write_app(layout, app))?;
+
+        let seeds = Vec::from_iter(
+            layout.seed_hosts().iter().map(|host| with_port(&host.address, host.first_port())),
+        );
+        replace(&self.admin().join("client.toml"), &client_settings(&seeds, Path::new(""), "admin"))?;
+        for app in layout.apps.iter().filter(|app| self.app(app).exists()) {
+            replace(
+                &self.app(app).join("etc/client.toml"),
+                &client_settings(&seeds, Path::new(""), &app.name),
+            )?;
+        }
+        let text = toml::to_string(layout).map_err(Failure::failed)?;
+        replace(
+            &self.0.join(LAYOUT_FILE),
+            &format!("# `starling init` maintains this file. Nodes do not read it.\n{text}"),
+        )
+    }
+
+    fn create(&self, layout: &Layout) -> CommandResult {
+        create_dir(&self.0)?;
+        let authority = Authority::create(&layout.cluster).map_err(Failure::failed)?;
+        authority.save(&self.0.join("authority")).map_err(Failure::failed)?;
+        authority
+            .issue_client("admin", Access::Admin)
+            .and_then(|issued| issued.save(&self.admin(), "admin"))
+            .map_err(Failure::failed)?;
+        write_new(&self.0.join("install"), include_str!("install-all.sh"), EXECUTABLE)
+    }
+
+    fn authority(&self) -> Result<Authority, Failure> {
+        Authority::load(&self.0.join("authority")).map_err(Failure::failed)
+    }
+
+    fn write_host(&self, layout: &Layout, host: &Host, tokens: &str) -> CommandResult {
+        let bundle = self.host(host);
+        let (authority, etc) =
+            (self.authority()?.issuing_for_hosts(vec![host.address.clone()]), bundle.join("etc"));
+        for (name, port) in host.ports() {
+            let issued = authority.issue_node(&layout.cluster, name);
+            issued.and_then(|issued| issued.save(&etc, name)).map_err(Failure::failed)?;
+            write_new(&etc.join(format!("{name}.toml")), &node_settings(layout, host, name, port), PRIVATE)?;
+        }
+        write_new(&etc.join("tokens"), tokens, PRIVATE)?;
+        let is_name = host.address.parse::<IpAddr>().is_err() && host.address != "localhost";
+        let (unit, name) =
+            (("starling", include_str!("starling@.service")), if is_name { &host.address } else { "" });
+        write_installer(&bundle, unit, HOST_ETC, &host.nodes.join(" "), name)
+    }
+
+    /// Writes the gateway's bundle, and adds the application's token to every host's.
+    fn write_app(&self, layout: &Layout, app @ App { name, prefix }: &App) -> CommandResult {
+        let (bundle, etc) = (self.app(app), self.app(app).join("etc"));
+        let scope = Scope::of_prefixes([prefix.clone()]).map_err(Failure::failed)?;
+        let issue = |authority: Authority| -> Result<_, AuthorityError> {
+            authority.issue_scoped_client(name, Access::Writer, &scope)?.save(&etc, name)
+        };
+        issue(self.authority()?).map_err(Failure::failed)?;
+        let (token, line) =
+            tokens::generate(name, &Grant::new(Access::Writer, scope, None)).map_err(Failure::failed)?;
+        write_new(&bundle.join("token"), &format!("{token}\n"), PRIVATE)?;
+        write_new(&etc.join("tokens"), &line, PRIVATE)?;
+        let environment = format!(
+            "# See `starling gateway --help`. Changes need a restart.\nPREFIX='{prefix}'\nREDIS=127.0.0.1:6379\nPIPELINES=ordered\n"
+        );
+        write_new(&etc.join("gateway.env"), &environment, PRIVATE)?;
+        let unit = ("starling-gateway", include_str!("starling-gateway@.service"));
+        write_installer(&bundle, unit, &format!("/etc/starling-gateway/{name}"), name, "")?;
+        for file in layout.active_hosts().map(|host| self.host(host).join("etc/tokens")) {
+            token::set(&file, name, &line).map_err(Failure::Failed)?;
+        }
+        Ok(())
+    }
+}
+
+fn node_settings(layout: &Layout, host: &Host, name: &str, port: u16) -> String {
+    let address = with_port(&host.address, port);
+    let seeds =
+        Vec::from_iter(layout.seed_hosts().iter().map(|seed| with_port(&seed.address, seed.first_port())));
+    // A name may resolve to a NAT's address, or to another address later.
+    let listen =
+        if host.address.parse::<IpAddr>().is_ok() { address.clone() } else { with_port("0.0.0.0", port) };
+    let entry = match host.role {
+        Role::Initial => {
+            format!("found = {}\nreplicas = {}\n", layout.initial_nodes(), layout.replicas.get())
+        }
+        Role::Added => String::new(),
+        Role::Replacement => "join = \"manual\"\n".to_owned(),
+    };
+    let disk =
+        host.cache_bytes().map(|bytes| format!("\n[disk]\ncache_bytes = {bytes}\n")).unwrap_or_default();
+    format!(
+        r#"# node.example.toml describes all settings. Edit this file in the bundle, and install the bundle again.
+name = "{name}"
+cluster = "{cluster}"
+zone = {zone}
+data = "/var/lib/starling/{name}"
+listen = "{listen}"
+advertise = ["{address}"]
+seeds = {seeds}
+{entry}ca = "{HOST_ETC}/ca.pem"
+cert = "{HOST_ETC}/{name}.pem"
+key = "{HOST_ETC}/{name}.key"
+
+[http]
+listen_tls = "{listen}"
+tokens = "{HOST_ETC}/tokens"
+{disk}"#,
+        cluster = layout.cluster,
+        zone = Value::from(host.zone.as_str()),
+        seeds = Value::from(seeds),
+    )
+}
+
+/// A `client.toml` for the certificate `name`. Its files are in `folder`, which may be relative.
+pub(super) fn client_settings(seeds: &[String], folder: &Path, name: &str) -> String {
+    let file = |name: &str| Value::from(folder.join(name).display().to_string());
+    format!(
+        "# `starling init` rewrites this file.\nconnect = {}\nca = {}\ncert = {}\nkey = {}\n",
+        Value::from(seeds.to_vec()),
+        file("ca.pem"),
+        file(&format!("{name}.pem")),
+        file(&format!("{name}.key")),
+    )
+}
+
+/// Writes a bundle's unit and script. The services run as a user with the name of the unit.
+fn write_installer(
+    bundle: &Path,
+    (unit, text): (&str, &str),
+    etc: &str,
+    instances: &str,
+    host_name: &str,
+) -> CommandResult {
+    write_new(&bundle.join(format!("{unit}@.service")), text, PRIVATE)?;
+    let values = [
+        ("@USER@", unit),
+        ("@UNIT@", unit),
+        ("@DIRECTORY@", etc),
+        ("@INSTANCES@", instances),
+        ("@NAME@", host_name),
+    ];
+    let script = values
+        .iter()
+        .fold(include_str!("install-bundle.sh").to_owned(), |text, (name, value)| text.replace(name, value));
+    write_new(&bundle.join("install"), &script, EXECUTABLE)
+}
+
+pub(super) fn create_dir(path: &Path) -> CommandResult {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failure("create", path))
+}
+
+pub(super) fn replace(path: &Path, text: &str) -> CommandResult {
+    files::replace(path, text).map_err(failure("write", path))
+}
+
+fn write_new(path: &Path, text: &str, mode: u32) -> CommandResult {
+    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+        .map_err(failure("create", path))
+}
+
+pub(super) fn failure(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::Failed(format!("cannot {verb} {}: {error}", path.display()))
+}

@@ -1,0 +1,253 @@
+//! `starling init`: generates everything that a production cluster needs.
+
+mod bundles;
+mod layout;
+mod rehearsal;
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use starling_core::ring::Replicas;
+use starling_core::units;
+use starling_scenario::command;
+use starling_transport::{Identity, Role, Scope};
+
+use self::bundles::{Directory, failure};
+use self::layout::{HostArg, HostSize, Layout, parse_address};
+use self::rehearsal::Rehearsal;
+use crate::failure::{CommandResult, Failure};
+use crate::output::{self, Columns};
+
+/// Generate the certificates, configuration and systemd units of a cluster
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Writes a certificate authority (CA), an admin's client configuration, and one bundle per host into DIR. \
+It contacts no machine: DIR/install copies the bundles to their hosts over SSH and starts the nodes. Keep \
+DIR safe, and run init on it again to add hosts or applications. It never overwrites a key, and the CA's \
+key is in no bundle.
+
+Without zones, each host is a zone, so that no two replicas of a key share a host.
+
+Examples:
+  starling init prod 192.0.2.1 192.0.2.2 192.0.2.3
+  prod/install
+  STARLING_CONFIG_DIR=prod/admin starling status --wait
+
+  # Large machines at three sites
+  starling init prod db1=east db2=west db3=north \\
+      --nodes-per-host 8 --memory 48GiB
+
+  # Later: add a host, replace a dead one, add an application
+  starling init prod 192.0.2.4
+  starling init prod --replace 192.0.2.2=192.0.2.5
+  starling init prod --app shop
+
+  # Run the bundles on this machine
+  starling init prod --rehearse")]
+pub(crate) struct InitArgs {
+    /// The cluster's directory
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// IP addresses or host names of the machines, each with an optional zone
+    #[arg(value_name = "HOST[=ZONE]", value_delimiter = ',', value_parser = HostArg::parse)]
+    hosts: Vec<HostArg>,
+    /// Name of a new cluster [default: the name of DIR]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Replicas per key in a new cluster [default: 3]
+    #[arg(long, value_name = "N", value_parser = command::replicas)]
+    replicas: Option<Replicas>,
+    /// Nodes to run on each host; a node keeps about one core busy [default: 1, or as on the previous host]
+    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u16).range(1..=256))]
+    nodes_per_host: Option<u16>,
+    /// Memory that each host divides between its nodes, such as 16GiB [default: 1GiB per node, or as on the
+    /// previous host]
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    memory: Option<u64>,
+    /// UDP and TCP port of a host's first node; further nodes get the next ports [default: 7400, or as on the
+    /// previous host]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1_024..))]
+    port: Option<u16>,
+    /// Write a bundle for a machine that replaces a host; the address may stay the same
+    #[arg(long, value_name = "OLD=NEW", value_parser = parse_replacement, conflicts_with = "hosts")]
+    replace: Option<(String, String)>,
+    /// Add an application, with a token and a bundle for its Redis gateway
+    #[arg(long, value_name = "NAME")]
+    app: Option<String>,
+    /// The key prefix that the application is limited to [default: NAME/]
+    #[arg(long, requires = "app")]
+    prefix: Option<String>,
+    /// Run the bundles on loopback addresses of this machine: those of the named hosts and applications, or all
+    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',')]
+    rehearse: Option<Vec<String>>,
+}
+
+fn parse_replacement(text: &str) -> Result<(String, String), String> {
+    let (old, new) = text.split_once('=').ok_or("expected two hosts, such as 192.0.2.2=192.0.2.5")?;
+    Ok((parse_address(old)?, parse_address(new)?))
+}
+
+impl InitArgs {
+    pub(crate) fn run(self) -> CommandResult {
+        let directory = Directory(self.directory.clone());
+        // Serialise runs on an existing directory. On a new one, only one run can create the CA.
+        let lock = File::open(&directory.0).ok();
+        lock.iter().try_for_each(File::lock).map_err(failure("lock", &directory.0))?;
+        let mut before = directory.load()?.map_or_else(|| self.new_layout(), Ok)?;
+        // Deleting a host's bundle retires the host, and deleting an application's lets it be issued again.
+        let is_being_replaced =
+            |address: &String| self.replace.as_ref().is_some_and(|(old, _)| old == address);
+        for host in &mut before.hosts {
+            host.is_retired |= !directory.host(host).exists() && !is_being_replaced(&host.address);
+        }
+        before.apps.retain(|app| self.app.as_ref() != Some(&app.name) || directory.app(app).exists());
+        let mut layout = before.clone();
+        let replaced = self.extend(&mut layout).map_err(Failure::Usage)?;
+        if layout != before {
+            directory.update(&before, &layout)?;
+        }
+        if let Some(names) = &self.rehearse {
+            let rehearsal = Rehearsal::prepare(&directory, &layout, names)?;
+            drop(lock);
+            return rehearsal.run();
+        }
+        output::line(&format!(
+            "{}\n\n{}",
+            table(&layout),
+            next_steps(&directory, &before, &layout, &replaced)
+        ));
+        layout.warning().into_iter().for_each(|warning| eprintln!("warning: {warning}"));
+        Ok(())
+    }
+
+    fn new_layout(&self) -> Result<Layout, Failure> {
+        let directory = self.directory.display();
+        if self.hosts.is_empty() {
+            return Err(Failure::Usage(format!(
+                "{directory} has no cluster yet; name its hosts after the directory, such as `starling init prod 192.0.2.1 192.0.2.2 192.0.2.3`"
+            )));
+        }
+        // Without this check, a forgotten directory would silently take the first host out of the cluster.
+        if directory
+            .to_string()
+            .split('=')
+            .next()
+            .is_some_and(|text| text.parse::<std::net::IpAddr>().is_ok())
+        {
+            return Err(Failure::Usage(format!(
+                "the first argument is the cluster's directory, but {directory} looks like a host"
+            )));
+        }
+        if self.hosts.len() == 2 && self.replicas.is_none() {
+            return Err(Failure::Usage(format!(
+                "a cluster of two hosts stops if either fails, and {directory} is its directory, not a host; add a third host, or pass --replicas to go ahead"
+            )));
+        }
+        let absolute = std::path::absolute(&self.directory).map_err(failure("find", &self.directory))?;
+        let name = self
+            .cluster
+            .clone()
+            .unwrap_or_else(|| absolute.file_name().unwrap_or_default().display().to_string());
+        Identity::node(&name, "n1")
+            .map_err(|error| Failure::Usage(format!("{error}; name the cluster with --cluster")))?;
+        Ok(Layout::new(name, self.replicas.unwrap_or_default()))
+    }
+
+    /// Applies the arguments to the layout. Returns each replaced node with its replacement.
+    fn extend(&self, layout: &mut Layout) -> Result<Vec<(String, String)>, String> {
+        if self.cluster.as_ref().is_some_and(|name| *name != layout.cluster) {
+            return Err(format!("the cluster is named {}, and cannot be renamed", layout.cluster));
+        }
+        if self.replicas.is_some_and(|replicas| replicas != layout.replicas) {
+            return Err(
+                "--replicas applies only to a new cluster; use `starling members set --replicas`".to_owned()
+            );
+        }
+        let size = HostSize { nodes: self.nodes_per_host, memory: self.memory, port: self.port };
+        if size != HostSize::default() && self.hosts.is_empty() && self.replace.is_none() {
+            return Err("--nodes-per-host, --memory and --port apply only to new hosts".to_owned());
+        }
+        layout.add_hosts(&self.hosts, size)?;
+        let replaced =
+            self.replace.as_ref().map(|(old, new)| layout.replace_host(old, new, size)).transpose()?;
+        layout.check_separation()?;
+        if let Some(name) = &self.app {
+            Identity::client(Role::Writer, name).map_err(|error| error.to_string())?;
+            Scope::of_prefixes(self.prefix.clone().or_else(|| Some(name.clone())))
+                .map_err(|error| format!("--prefix: {error}"))?;
+            if name == "ca" {
+                return Err(
+                    "an application cannot be named ca, because ca.pem is the CA's certificate".to_owned()
+                );
+            }
+            layout.add_app(name, self.prefix.as_deref())?;
+        }
+        Ok(replaced.unwrap_or_default())
+    }
+}
+
+fn table(layout: &Layout) -> String {
+    let mut columns = Columns::new(&["host", "zone", "nodes", "ports", "cache per node"]);
+    for host in layout.active_hosts() {
+        let (first, last) = (host.first_port(), host.ports().last().map_or(0, |(_, port)| port));
+        columns.row([
+            host.address.clone(),
+            host.zone.to_string(),
+            host.nodes.join(", "),
+            if first == last { first.to_string() } else { format!("{first}-{last}") },
+            host.cache_bytes().map_or("default".to_owned(), |bytes| format!("{} MiB", bytes >> 20)),
+        ]);
+    }
+    columns.text()
+}
+
+/// What was written, and the commands to run next.
+fn next_steps(
+    directory: &Directory,
+    before: &Layout,
+    layout: &Layout,
+    replaced: &[(String, String)],
+) -> String {
+    let quoted = |path: PathBuf| shell_words::quote(&path.display().to_string()).into_owned();
+    let install = quoted(directory.0.join("install"));
+    let admin = format!("STARLING_CONFIG_DIR={} starling", quoted(directory.admin()));
+    let (hosts, apps) = (&layout.hosts[before.hosts.len()..], &layout.apps[before.apps.len()..]);
+    if hosts.is_empty() && apps.is_empty() {
+        return "Nothing was added.".to_owned();
+    }
+    let mut lines = Vec::new();
+    if before.hosts.is_empty() {
+        lines.push(format!("Keep {} safe: it holds the CA's key.", quoted(directory.0.clone())));
+    }
+    for app in apps {
+        let token = quoted(directory.app(app).join("token"));
+        lines.push(format!(
+            "{} may use the keys under {}. Its HTTP token and Redis password is in {token}.",
+            app.name, app.prefix
+        ));
+    }
+    if !replaced.is_empty() {
+        lines.push("A replacement needs a cluster that has started before. Otherwise, start over in a new directory.".to_owned());
+    }
+    lines.push("Next, run:".to_owned());
+    // A new token has to reach all hosts.
+    let only = hosts.iter().filter(|_| !before.hosts.is_empty() && apps.is_empty());
+    lines.push(format!("  {install}{}", String::from_iter(only.map(|host| format!(" {}", host.address)))));
+    lines.extend(
+        apps.iter().map(|app| format!("  {install} {}=MACHINE    # the application's machine", app.name)),
+    );
+    if !replaced.is_empty() {
+        let pairs = Vec::from_iter(replaced.iter().map(|(old, new)| format!("{old}={new}")));
+        lines.push(format!("  {admin} members replace {}", pairs.join(" ")));
+    }
+    let added = Vec::from_iter(
+        hosts.iter().filter(|host| host.role == layout::Role::Added).map(|host| host.nodes.join(" ")),
+    );
+    if !added.is_empty() {
+        lines.push(format!("  {admin} members add {}", added.join(" ")));
+    }
+    if !hosts.is_empty() {
+        lines.push(format!("  {admin} status --wait"));
+    }
+    lines.join("\n")
+}
