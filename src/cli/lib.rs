@@ -41,7 +41,7 @@ use starling_transport::pem::holds_private_key;
 
 use self::commands::{
     backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, init,
-    lab, lease, list, map, members, node, put, restore, ring, set, shell, sim, soak, status,
+    lab, lease, list, man_pages, map, members, node, put, restore, ring, set, shell, sim, soak, status,
     token, watch,
 };
 use self::failure::{CommandResult, Failure};
@@ -100,6 +100,8 @@ enum Command {
     Cert(cert::CertArgs),
     Token(token::TokenArgs),
     Completions(completions::CompletionsArgs),
+    #[command(hide = true)]
+    ManPages(man_pages::ManPagesArgs),
     /// Kill a lab's nodes if the lab process dies
     #[command(name = starling_lab::supervisor::COMMAND, hide = true)]
     LabSupervisor,
@@ -156,6 +158,7 @@ impl Command {
             self,
             Command::Sim(_)
                 | Command::Init(_)
+                | Command::ManPages(_)
                 | Command::Cert(_)
                 | Command::Token(_)
                 | Command::Completions(_)
@@ -168,6 +171,7 @@ impl Command {
         match self {
             Command::Lab(args) => args.run(),
             Command::Init(args) => args.run(),
+            Command::ManPages(args) => args.run(Cli::command()),
             Command::Node(args) => args.run(),
             Command::Gateway(args) => args.run(),
             Command::Set(args) => args.run(),

@@ -16,6 +16,7 @@ pub(crate) mod init;
 pub(crate) mod lab;
 pub(crate) mod lease;
 pub(crate) mod list;
+pub(crate) mod man_pages;
 pub(crate) mod map;
 pub(crate) mod members;
 pub(crate) mod node;
