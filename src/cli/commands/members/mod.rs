@@ -1,6 +1,7 @@
 //! `starling members`: shows one node's view of the membership, and changes the membership.
 
 mod change;
+mod leader;
 pub(crate) mod matrix;
 mod ok_to_stop;
 mod preview;
