@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) struct LinkLimit {
-    /// Who dials, for the log.
+    /// The kind of dialler, for the log.
     kind: &'static str,
     max: usize,
     open: Arc<AtomicUsize>,

@@ -201,7 +201,7 @@ fn table(layout: &Layout) -> String {
     columns.text()
 }
 
-/// What was written, and the commands to run next.
+/// Describes the new files, and lists the commands to run next.
 fn next_steps(
     directory: &Directory,
     before: &Layout,
