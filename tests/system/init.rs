@@ -98,6 +98,9 @@ fn cluster_loses_nothing_when_a_host_of_two_nodes_dies_and_is_replaced() {
     let status = prod.admin("status --wait 2m").ok().out;
     assert!(status.contains("survives the loss of any 1 of host1, host2, host3"), "{status}");
     let [first, second, _] = prod.seeds()[..] else { panic!("there are three hosts") };
+    assert!(
+        prod.admin("members set --replicas 5 --dry-run").ok().out.contains("two replicas on the same host")
+    );
     prod.admin("members ok-to-stop n1 n2 n3").failed(1, "of the keys would lose their quorum");
     prod.admin(&format!("members ok-to-stop --host {} --wait 2m", second.ip())).ok();
 
