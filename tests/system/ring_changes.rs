@@ -1,7 +1,7 @@
 //! Nodes join, leave, and are removed or replaced, while clients write.
 
 use crate::cluster::{Cluster, Writers, all_are_there, write_keys};
-use crate::program::{eventually, free_address};
+use crate::program::{PATIENCE, eventually, free_address, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use starling::client::Level;
@@ -227,4 +227,30 @@ fn replacement_that_has_joined_by_itself_is_accepted() {
     let status = cluster.place.run(&["status", "--connect", &cluster.addresses[0]]).out;
     assert!(!status.contains("upgrade"), "{status}");
     all_are_there(&client, &keys);
+}
+
+#[test]
+fn clients_get_past_a_seed_that_knows_no_cluster() {
+    let mut cluster = Cluster::of(1);
+    let keys = write_keys(&cluster.client(), 1, Level::Majority);
+    let (stray, data) = (free_address().to_string(), cluster.place.text("stray"));
+    let nowhere = free_address().to_string();
+    let _stray =
+        cluster.place.node(&["--data", &data, "--name", "n2", "--listen", &stray, "--seed", &nowhere]);
+    eventually("the stray node responds", || {
+        cluster.place.run(&["status", "--connect", &stray]).code == Some(0)
+    });
+
+    // This client can reach only the stray node at first.
+    cluster.nodes[0].child.kill().unwrap();
+    cluster.nodes[0].child.wait().unwrap();
+    cluster.addresses.push(stray.clone());
+    let client = cluster.client();
+    cluster.nodes[0] = cluster.start(0, &[]);
+    wait(client.get(&keys[0]).deadline(PATIENCE)).unwrap();
+
+    let seeds = format!("{stray},{}", cluster.addresses[0]);
+    eventually("status shows the cluster", || {
+        cluster.place.run(&["status", "--connect", &seeds]).out.contains("healthy")
+    });
 }

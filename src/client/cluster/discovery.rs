@@ -19,6 +19,9 @@ use crate::platform::{Link, Platform};
 /// healthy first seed is usually the only one contacted, and short enough that a dead seed costs little.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
 
+/// The longest that the response of a node without a cluster is held back in favour of the other seeds.
+const OTHER_SEEDS_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// How many other members are asked for the time, and for how long, if the first node does not know it.
 const TIME_SOURCES_MAX: usize = 4;
 const TIME_SOURCES_WAIT: Duration = Duration::from_millis(500);
@@ -30,7 +33,8 @@ pub(crate) struct ContactedNode {
     pub(crate) time: NodeTime,
 }
 
-/// Asks the seeds for the topology, staggered by [`NEXT_SEED_AFTER`], and returns the first response.
+/// Asks the seeds for the topology, staggered by [`NEXT_SEED_AFTER`], and returns the first response. A node that
+/// knows no cluster can serve nothing, so the other seeds get a moment to do better.
 pub(crate) async fn find(
     platform: &dyn Platform,
     seeds: &[SocketAddr],
@@ -46,6 +50,10 @@ pub(crate) async fn find(
             Err(format!("no response within {:.1} s", limit.as_secs_f64()))
         };
         let result = future::or(ask_for_topology(platform, address, until), timed_out).await;
+        if seeds.len() > 1 && result.as_ref().is_ok_and(|found| found.topology.cluster.is_none()) {
+            let wait = NEXT_SEED_AFTER.saturating_mul((seeds.len() - index) as u32).min(OTHER_SEEDS_WAIT_MAX);
+            platform.sleep_until(until.min(platform.now() + wait)).await;
+        }
         result.map_err(|said| (index, SeedError { address, said }))
     });
     first_success(attempts, || platform.sleep(NEXT_SEED_AFTER)).await.map_err(|mut errors| {

@@ -7,6 +7,7 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Answer, Problem, Request, Topology};
 
+use super::discovery::ContactedNode;
 use super::node_time::{NodeTime, Trust};
 use super::view::ClusterView;
 use super::{Cluster, lock};
@@ -32,6 +33,7 @@ pub(crate) async fn run(cluster: Weak<Cluster>, platform: Arc<dyn Platform>) {
         if strong.take_refresh_request() || now >= refresh_at {
             // On failure, keep the old view until the next refresh.
             let _ = refresh(&strong).await;
+            let _ = find_cluster(&strong).await;
             refresh_at = platform.now() + interval;
             continue;
         }
@@ -53,12 +55,29 @@ pub(crate) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
         Err(failure) if cluster.is_closed() => Err(failure.problem),
         Err(failure) => {
             let Some(found) = cluster.contact_any_node().await else { return Err(failure.problem) };
-            let node = found.topology.node;
-            adopt(cluster, found.topology, found.time, false).await?;
-            cluster.add_link(node, found.link);
-            Ok(())
+            adopt_seed(cluster, found).await
         }
     }
+}
+
+/// Asks the seeds again while the known nodes have no cluster. A new node that cannot reach its own seeds would
+/// otherwise hold on to the client for ever.
+async fn find_cluster(cluster: &Arc<Cluster>) -> Result<(), Problem> {
+    let has_choice = cluster.options.seeds.len() > 1 && cluster.options.via.is_none();
+    if !has_choice || cluster.view().topology().cluster.is_some() {
+        return Ok(());
+    }
+    match cluster.contact_any_node().await.filter(|found| found.topology.cluster.is_some()) {
+        Some(found) => adopt_seed(cluster, found).await,
+        None => Ok(()),
+    }
+}
+
+async fn adopt_seed(cluster: &Arc<Cluster>, found: ContactedNode) -> Result<(), Problem> {
+    let node = found.topology.node;
+    adopt(cluster, found.topology, found.time, false).await?;
+    cluster.add_link(node, found.link);
+    Ok(())
 }
 
 /// Adopts the time of a node that has refused a write because of its timestamp. Only a node that knows node
