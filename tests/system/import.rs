@@ -126,7 +126,7 @@ fn errors_are_reported_once_with_their_position_and_the_rest_is_loaded() {
             "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"ok\",\"value\":\"2\",}\n",
             "line 2, column 25: trailing comma",
         ),
-        ("deep.json", "[\n {\"key\":\"a\",\n  \"value\":{}}\n]", "line 3, column 11: the value is an object"),
+        ("deep.json", "[\n {\"key\":\"a\",\n  \"value\":null}\n]", "line 3, column 11: the value is null"),
         ("cut.json", "[{\"key\":\"a\",\"value\":\"1\"},\n", "end of file inside the array"),
         ("map.json", "{\"price\":\"12.50\",\"size\":\"XL\"}", "jq -c 'to_entries[]'"),
         ("wide.csv", "key,value\na,1\nb,Hello, world\n", "line 3: 3 columns instead of 2"),
