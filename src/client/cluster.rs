@@ -172,8 +172,8 @@ impl Cluster {
         Arc::clone(&self.state().view)
     }
 
-    /// Installs a newer view. Fails if the view describes a different cluster, which can happen when a node's
-    /// address is reassigned.
+    /// Installs a newer view, unless that would lose the ring. Fails if the view describes a different cluster,
+    /// which can happen when a node's address is reassigned.
     pub(super) fn replace_view(&self, view: ClusterView) -> Result<(), Problem> {
         let mut state = self.state();
         let (current, new) = (state.view.topology().cluster, view.topology().cluster);
@@ -181,7 +181,9 @@ impl Cluster {
             let text = format!("node {} belongs to another cluster", view.topology().node);
             return Err(Problem::new(Code::Connection, text));
         }
-        state.view = Arc::new(view);
+        if view::has_ring(view.topology()) || !view::has_ring(state.view.topology()) {
+            state.view = Arc::new(view);
+        }
         Ok(())
     }
 

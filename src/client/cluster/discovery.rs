@@ -12,6 +12,7 @@ use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Request, Top
 use super::connection::remaining_ms;
 use super::lock;
 use super::node_time::{Estimator, NodeTime};
+use super::view::has_ring;
 use crate::error::{ConnectError, SeedError};
 use crate::platform::{Link, Platform};
 
@@ -19,7 +20,7 @@ use crate::platform::{Link, Platform};
 /// healthy first seed is usually the only one contacted, and short enough that a dead seed costs little.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(150);
 
-/// The longest that the response of a node without a cluster is held back in favour of the other seeds.
+/// The longest that the response of a node without a ring is held back in favour of the other seeds.
 const OTHER_SEEDS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How many other members are asked for the time, and for how long, if the first node does not know it.
@@ -34,7 +35,7 @@ pub(crate) struct ContactedNode {
 }
 
 /// Asks the seeds for the topology, staggered by [`NEXT_SEED_AFTER`], and returns the first response. A node that
-/// knows no cluster can serve nothing, so the other seeds get a moment to do better.
+/// knows no ring can serve nothing, so the other seeds get a moment to do better.
 pub(crate) async fn find(
     platform: &dyn Platform,
     seeds: &[SocketAddr],
@@ -50,7 +51,7 @@ pub(crate) async fn find(
             Err(format!("no response within {:.1} s", limit.as_secs_f64()))
         };
         let result = future::or(ask_for_topology(platform, address, until), timed_out).await;
-        if seeds.len() > 1 && result.as_ref().is_ok_and(|found| found.topology.cluster.is_none()) {
+        if seeds.len() > 1 && result.as_ref().is_ok_and(|found| !has_ring(&found.topology)) {
             let wait = NEXT_SEED_AFTER.saturating_mul((seeds.len() - index) as u32).min(OTHER_SEEDS_WAIT_MAX);
             platform.sleep_until(until.min(platform.now() + wait)).await;
         }

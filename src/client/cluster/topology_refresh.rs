@@ -9,7 +9,7 @@ use starling_core::wire::client::{Answer, Problem, Request, Topology};
 
 use super::discovery::ContactedNode;
 use super::node_time::{NodeTime, Trust};
-use super::view::ClusterView;
+use super::view::{ClusterView, has_ring};
 use super::{Cluster, lock};
 use crate::operation::outcome::AttemptOutcome;
 use crate::operation::{self, Interpretation, Operation, Success, Target};
@@ -33,7 +33,7 @@ pub(crate) async fn run(cluster: Weak<Cluster>, platform: Arc<dyn Platform>) {
         if strong.take_refresh_request() || now >= refresh_at {
             // On failure, keep the old view until the next refresh.
             let _ = refresh(&strong).await;
-            let _ = find_cluster(&strong).await;
+            let _ = find_ring(&strong).await;
             refresh_at = platform.now() + interval;
             continue;
         }
@@ -60,14 +60,14 @@ pub(crate) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     }
 }
 
-/// Asks the seeds again while the known nodes have no cluster. A new node that cannot reach its own seeds would
+/// Asks the seeds again while the known nodes have no ring. A new node that cannot reach its own seeds would
 /// otherwise hold on to the client for ever.
-async fn find_cluster(cluster: &Arc<Cluster>) -> Result<(), Problem> {
+async fn find_ring(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     let has_choice = cluster.options.seeds.len() > 1 && cluster.options.via.is_none();
-    if !has_choice || cluster.view().topology().cluster.is_some() {
+    if !has_choice || has_ring(cluster.view().topology()) {
         return Ok(());
     }
-    match cluster.contact_any_node().await.filter(|found| found.topology.cluster.is_some()) {
+    match cluster.contact_any_node().await.filter(|found| has_ring(&found.topology)) {
         Some(found) => adopt_seed(cluster, found).await,
         None => Ok(()),
     }

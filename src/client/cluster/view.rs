@@ -23,6 +23,12 @@ pub(crate) struct ClusterView {
     source_is_isolated: bool,
 }
 
+/// Whether the node that sent `topology` knows any ring member. A new node learns its cluster first, and the
+/// members later.
+pub(super) fn has_ring(topology: &Topology) -> bool {
+    topology.members.iter().any(|member| member.entry.phase.stage == Stage::Active)
+}
+
 impl ClusterView {
     /// Builds a view. Reuses the ring of `previous` if the members are unchanged.
     pub(crate) async fn new(
