@@ -86,6 +86,8 @@ pub(super) struct Rebuild {
     index: SourceIndex,
     /// The sources that have been fenced since startup.
     witnesses: BTreeSet<NodeId>,
+    /// Whether slots were left unchecked for lack of witnesses.
+    has_skipped_checks: bool,
     /// This node's id and the ring; `None` until there is a ring.
     ring: Option<(NodeId, RingView)>,
     /// Whether the ring has changed since the slots were last checked for completeness. A ring change can
@@ -232,6 +234,9 @@ impl Rebuild {
         if self.wanted.is_empty() {
             return Moment::NEVER;
         }
+        if self.can_catch_up() && self.sources.keys().any(|node| can_ask(*node)) {
+            return Moment::default();
+        }
         self.index.by_deadline.iter().find(|(_, node)| can_ask(*node)).map_or(Moment::NEVER, |(due, _)| *due)
     }
 
@@ -246,7 +251,7 @@ impl Rebuild {
         }
         let due = self.index.by_deadline.iter().take_while(|(due, _)| *due <= env.now);
         let mut nodes: BTreeSet<NodeId> = due.map(|(_, node)| *node).filter(|node| can_ask(*node)).collect();
-        if self.has_ring_changed {
+        if self.has_ring_changed || self.can_catch_up() {
             // A step of any source checks all slots again.
             nodes.extend(self.sources.keys().find(|node| can_ask(**node)));
         }
@@ -288,10 +293,12 @@ impl Rebuild {
         self.sources.insert(node, source);
         if self.lacks_witnesses() {
             self.witnesses.extend(is_fenced.then_some(node));
+            self.has_skipped_checks = true;
             if self.lacks_witnesses() {
                 return;
             }
-            // Catch up on the checks that were skipped.
+        }
+        if std::mem::take(&mut self.has_skipped_checks) {
             fenced = self.wanted.iter().collect();
             self.has_ring_changed = true;
         }
@@ -339,6 +346,12 @@ impl Rebuild {
         self.witnesses.len() < (members.saturating_sub(1) / 2).min(sources)
             && owned > 0
             && self.rebuildable.len() >= owned
+    }
+
+    /// Whether the skipped checks can be made now. The need for witnesses can end without a step of any source:
+    /// a node that learns its ring stops rebuilding the slots of other nodes.
+    fn can_catch_up(&self) -> bool {
+        self.has_skipped_checks && !self.lacks_witnesses()
     }
 
     /// Whether a lost slot may accept writes again: enough sources have confirmed the new amnesia generation,
