@@ -101,6 +101,7 @@ bugs! {
     LastReplicaNotRebuilt,
     CopiesUntilFull,
     JoinsWithoutSpace,
+    SkippedChecksForgotten,
     CorruptReplicaVotes,
     CopiedFromOneReplica,
     DigestConfirmedBeforeDurable,

@@ -144,6 +144,11 @@ impl AntiEntropy {
         self.rebuild.set_slots(now, unreadable, wanted);
     }
 
+    /// Sets how many slots are still closed after a lost disk.
+    pub fn set_unfenced(&mut self, slots: usize) {
+        self.rebuild.unfenced = slots;
+    }
+
     /// Sets the slots to [synchronise](rebuild) under the current ring version.
     pub fn synchronise(&mut self, now: Moment, slots: SlotSet) {
         self.rebuild.synchronise(now, slots);

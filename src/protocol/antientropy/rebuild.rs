@@ -76,6 +76,8 @@ pub(super) struct Rebuild {
     unreadable: SlotSet,
     /// The subset of `unreadable` to rebuild.
     rebuildable: SlotSet,
+    /// How many slots are still closed after a lost disk. After a restart, some may not be `rebuildable` yet.
+    pub(super) unfenced: usize,
     /// The slots to synchronise for a ring change.
     unsynchronised: SlotSet,
     /// The subset of `unsynchronised` that has to wait for disk space.
@@ -295,6 +297,7 @@ impl Rebuild {
             self.witnesses.extend(is_fenced.then_some(node));
             self.has_skipped_checks = true;
             if self.lacks_witnesses() {
+                planted!(SkippedChecksForgotten => self.has_skipped_checks = false);
                 return;
             }
         }
@@ -345,7 +348,7 @@ impl Rebuild {
         let sources = self.sources.len().saturating_sub(view.given_up().len());
         self.witnesses.len() < (members.saturating_sub(1) / 2).min(sources)
             && owned > 0
-            && self.rebuildable.len() >= owned
+            && self.rebuildable.len().max(self.unfenced) >= owned
     }
 
     /// Whether the skipped checks can be made now. The need for witnesses can end without a step of any source:

@@ -84,6 +84,7 @@ impl Node {
                     }
                 }
                 Effect::Rebuild { unreadable, rebuildable } => {
+                    self.antientropy.set_unfenced(self.recovery.slots().unfenced().len());
                     self.antientropy.rebuild(now.monotonic, unreadable, rebuildable);
                 }
                 Effect::AskMembers(members) => {
