@@ -101,7 +101,6 @@ bugs! {
     LastReplicaNotRebuilt,
     CopiesUntilFull,
     JoinsWithoutSpace,
-    SkippedChecksForgotten,
     CorruptReplicaVotes,
     CopiedFromOneReplica,
     DigestConfirmedBeforeDurable,

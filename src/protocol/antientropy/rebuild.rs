@@ -297,7 +297,6 @@ impl Rebuild {
             self.witnesses.extend(is_fenced.then_some(node));
             self.has_skipped_checks = true;
             if self.lacks_witnesses() {
-                planted!(SkippedChecksForgotten => self.has_skipped_checks = false);
                 return;
             }
         }
