@@ -6,12 +6,20 @@
 //! with field names, for messages that may gain fields.
 //!
 //! Use `serde_bytes` or [`bytes::Bytes`] for byte strings. They are copied as a block, whereas a plain
-//! `Vec<u8>` costs ten times as much under serde.
+//! `Vec<u8>` costs ten times as much under serde. Large values are not copied at all when they are decoded
+//! within [`sharing`].
+
+mod shared_bytes;
+
+use std::io::{self, Write};
 
 use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
+
+pub(crate) use self::shared_bytes::SharedBytes;
+pub use self::shared_bytes::sharing;
 
 /// The input is malformed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -39,12 +47,37 @@ fn options() -> impl Options {
 /// limit, and the value could never be decoded.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let begin = out.len();
-    encode_to(value, &mut *out);
+    encode_to(value, Appender(out));
     assert!((out.len() - begin) as u64 <= DECODED_BYTES_MAX, "the encoded value exceeds the size limit");
 }
 
+/// Appends to a vector. If the vector must grow for a long byte string, it gains room for the fields after that
+/// string too. Otherwise the next field would move the whole string again.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl Write for Appender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        /// Enough for a context and a full window of operation marks.
+        const TRAILING_BYTES: usize = 4 << 10;
+        if bytes.len() > TRAILING_BYTES && bytes.len() > self.0.capacity() - self.0.len() {
+            self.0.reserve(bytes.len() + TRAILING_BYTES);
+        }
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Encodes `value` into a growable buffer. The caller guarantees that the value is within the size limits.
-pub fn encode_to<T: Serialize + ?Sized>(value: &T, buffer: impl std::io::Write) {
+pub fn encode_to<T: Serialize + ?Sized>(value: &T, buffer: impl Write) {
     // No size limit is set here: bincode would traverse the value an extra time to count its bytes.
     #[expect(clippy::expect_used, reason = "serialising into memory without a limit cannot fail")]
     options().serialize_into(buffer, value).expect("serialising into memory cannot fail");

@@ -45,7 +45,7 @@ impl StoredValue {
     /// Verifies the checksum against `key` and decodes the record.
     pub fn open(&self, key: &[u8]) -> Result<Record, Corrupt> {
         self.check(key)?;
-        codec::decode(&self.0[PREFIX..]).map_err(|_| Corrupt)
+        codec::sharing(&self.0, |bytes| codec::decode(&bytes[PREFIX..])).map_err(|_| Corrupt)
     }
 
     /// Verifies the checksum against `key` and returns the record's hash.
@@ -79,28 +79,39 @@ impl StoredValue {
         record.map_or(KeyState::Mixed, |record| record.key_state())
     }
 
-    /// Separates the entries of the version vector from the rest of the record, its *body*. Appends the body
-    /// to `bodies` and returns the entries. Does not verify the checksum.
-    pub fn split(&self, bodies: &mut Vec<u8>) -> Result<&[u8], Corrupt> {
+    /// Separates the entries of the version vector from the rest of the record, its *body*. Returns the
+    /// entries, and the parts of the body before and after them. Does not verify the checksum.
+    pub fn split(&self) -> Result<(&[u8], [&[u8]; 2]), Corrupt> {
         let canonical = self.0.get(PREFIX..).filter(|_| self.0[0] == VERSION).ok_or(Corrupt)?;
         let (epoch, rest) = canonical.split_at_checked(EPOCH_BYTES).ok_or(Corrupt)?;
         let (actors, rest) = rest.split_first_chunk().ok_or(Corrupt)?;
         let actors = usize::try_from(u64::from_le_bytes(*actors)).map_err(|_| Corrupt)?;
         let (version_vector, rest) =
             rest.split_at_checked(actors.saturating_mul(DOT_BYTES)).ok_or(Corrupt)?;
-        bodies.extend_from_slice(epoch);
-        bodies.extend_from_slice(rest);
-        Ok(version_vector)
+        Ok((version_vector, [epoch, rest]))
     }
 
-    /// The inverse of [`split`](StoredValue::split). If any part is corrupt, the result fails its checksum.
-    #[must_use]
-    pub fn join(hash: RecordHash, version_vector: &[u8], body: &[u8]) -> StoredValue {
-        let (epoch, rest) = body.split_at(EPOCH_BYTES.min(body.len()));
-        let actors = (version_vector.len() / DOT_BYTES) as u64;
-        let parts =
-            [&[VERSION][..], &hash.0.to_le_bytes(), epoch, &actors.to_le_bytes(), version_vector, rest];
-        StoredValue(parts.concat().into())
+    /// The inverse of [`split`](StoredValue::split). `read_body` must fill its argument with the body, which
+    /// is `body_bytes` long. If any part is corrupt, the result fails its checksum.
+    pub fn join<E>(
+        hash: RecordHash,
+        version_vector: &[u8],
+        body_bytes: usize,
+        read_body: impl FnOnce(&mut [u8]) -> Result<(), E>,
+    ) -> Result<StoredValue, E> {
+        let mut bytes = vec![0; StoredValue::joined_len(version_vector.len(), body_bytes)];
+        // Read the body to the end of the buffer, where all but its epoch belongs.
+        let body_start = bytes.len() - body_bytes;
+        read_body(&mut bytes[body_start..])?;
+        let epoch_bytes = EPOCH_BYTES.min(body_bytes);
+        bytes.copy_within(body_start..body_start + epoch_bytes, PREFIX);
+        bytes[0] = VERSION;
+        bytes[1..PREFIX].copy_from_slice(&hash.0.to_le_bytes());
+        let (actors, entries) =
+            bytes[PREFIX + epoch_bytes..body_start + epoch_bytes].split_at_mut(size_of::<u64>());
+        actors.copy_from_slice(&((version_vector.len() / DOT_BYTES) as u64).to_le_bytes());
+        entries.copy_from_slice(version_vector);
+        Ok(StoredValue(bytes.into()))
     }
 
     /// The length of the value that [`join`](StoredValue::join) builds from parts of these lengths.

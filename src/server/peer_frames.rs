@@ -1,6 +1,7 @@
 //! Decodes frames from other nodes.
 
 use bytes::Bytes;
+use starling_core::codec;
 use starling_core::id::NodeId;
 use starling_core::wire::envelope;
 use starling_core::wire::feature::Release;
@@ -36,7 +37,7 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
         |why: &dyn std::fmt::Display| tracing::debug!(%peer, "skipped a message from a newer release: {why}");
     let mut messages = Vec::with_capacity(frames.len());
     for frame in frames.drain(..) {
-        match PeerMessage::decode(sender.version(), &frame) {
+        match codec::sharing(&frame, |frame| PeerMessage::decode(sender.version(), frame)) {
             Ok(ReceivedMessage::Known(message)) => messages.push(message),
             Ok(ReceivedMessage::ReleaseInfo(release_info)) => {
                 let is_closed = close_if_outdated(driver, sender, Some(&release_info));

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use async_std::channel::Sender;
+use starling_core::codec;
 use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, AnswerFrame, ClientFault, ClientFaultSource, ClientFrame, Code,
     Direction, Problem, Request,
@@ -75,7 +76,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
         let has_expired = expiry.has_passed(&sender, driver.peers().endpoint());
         let fault_port = driver.client_faults().port_for(&identity);
         for frame in frames.drain(..) {
-            let frame = match ClientFrame::decode(sender.version(), &frame) {
+            let frame = match codec::sharing(&frame, |frame| ClientFrame::decode(sender.version(), frame)) {
                 Ok(ReceivedRequest::Known(frame)) => frame,
                 Ok(ReceivedRequest::Unknown { id }) => {
                     if id != 0 {

@@ -168,9 +168,9 @@ impl SegmentedLog {
             self.roll(length)?;
         }
         let through = group.through();
-        let bytes = group.finish(SegmentName { log: self.log, generation: self.current.generation });
+        let name = SegmentName { log: self.log, generation: self.current.generation };
         let segment = &mut self.current;
-        segment.file.append(&bytes)?;
+        segment.file.append(group.len(), |bytes| group.finish_into(name, bytes))?;
         segment.last = through;
         if segment.is_new {
             segment.file.file().sync_all()?;

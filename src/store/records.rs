@@ -69,8 +69,7 @@ impl SledStore {
         self.write_index(batch.iter().filter(|new| new.value.is_none()).map(|new| (&new.key[..], None)))?;
         let records =
             BTreeMap::from_iter(batch.iter().map(|new| (store_key(new.slot, &new.key), &new.value)));
-        let mut bodies =
-            Vec::with_capacity(records.values().copied().flatten().map(|new| new.as_bytes().len()).sum());
+        let mut bodies = Vec::with_capacity(2 * records.len());
         let headers = Vec::from_iter(records.iter().map(|(store_key, record)| {
             (&store_key[..], record.as_ref().map(|record| Header::split_from(record, &mut bodies)))
         }));
@@ -82,7 +81,7 @@ impl SledStore {
     pub(crate) fn write_split(
         &self,
         headers: &[(&[u8], Option<Header<'_>>)],
-        bodies: &[u8],
+        bodies: &[&[u8]],
         usage: &mut Usage,
     ) -> Result<(), StoreError> {
         let mut appended = self.values.append(bodies).map_err(value_log_failed)?;
@@ -114,8 +113,18 @@ impl SledStore {
 
     /// Reads a record's body and joins it to its header. If the body is missing, the record is corrupt.
     pub(crate) fn record(&self, header: Header<'_>) -> io::Result<StoredValue> {
-        let body = self.values.read(header.body)?.unwrap_or_default();
-        Ok(StoredValue::join(header.hash, header.version_vector, &body))
+        match self.record_unless_missing(header)? {
+            Some(record) => Ok(record),
+            None => StoredValue::join(header.hash, header.version_vector, 0, |_| Ok(())),
+        }
+    }
+
+    fn record_unless_missing(&self, header: Header<'_>) -> io::Result<Option<StoredValue>> {
+        let mut is_found = false;
+        let read = |body: &mut [u8]| self.values.read_into(header.body, body).map(|found| is_found = found);
+        let record =
+            StoredValue::join(header.hash, header.version_vector, header.body.length as usize, read)?;
+        Ok(is_found.then_some(record))
     }
 }
 

@@ -30,7 +30,7 @@ use thiserror::Error;
 use super::certificate::Credentials;
 use super::identity::Identity;
 pub use super::outbox::PushError;
-use super::outbox::{Outbox, WriterStep};
+use super::outbox::{Batch, Outbox, WriterStep};
 use super::tls::{Protocol, peer_certificate};
 use super::validity::Lifetime;
 
@@ -471,10 +471,10 @@ pub(super) fn to_link_error(error: ConnectionError) -> LinkError {
 
 /// The writer task of the main stream: repeatedly takes all queued frames and writes them as one batch.
 async fn write_batches(shared: Arc<Shared>, mut stream: SendStream) {
-    let mut batch = Vec::new();
+    let mut buffer = Vec::new();
     loop {
-        match poll_fn(|cx| shared.outbox.poll_take(cx, &mut batch)).await {
-            WriterStep::Write => match stream.write_all(&batch).await {
+        match poll_fn(|cx| shared.outbox.poll_take(cx, &mut buffer)).await {
+            WriterStep::Write(batch) => match write(&mut stream, batch, &buffer).await {
                 Ok(()) => {}
                 Err(WriteError::ConnectionLost(_)) => return,
                 Err(error) => return shared.close(CloseCode::VIOLATION, &error.to_string()),
@@ -498,9 +498,9 @@ async fn write_batches(shared: Arc<Shared>, mut stream: SendStream) {
 /// The writer task of the bulk stream. Frames that are still unwritten when the link is finished are lost;
 /// the other side can request their contents again.
 async fn write_bulk(shared: Arc<Shared>) {
-    let mut batch = Vec::new();
+    let mut buffer = Vec::new();
     let mut stream: Option<SendStream> = None;
-    while let WriterStep::Write = poll_fn(|cx| shared.bulk.poll_take(cx, &mut batch)).await {
+    while let WriterStep::Write(batch) = poll_fn(|cx| shared.bulk.poll_take(cx, &mut buffer)).await {
         let opened = match &mut stream {
             Some(opened) => opened,
             none => {
@@ -509,11 +509,18 @@ async fn write_bulk(shared: Arc<Shared>) {
                 none.insert(opened)
             }
         };
-        match opened.write_all(&batch).await {
+        match write(opened, batch, &buffer).await {
             Ok(()) => {}
             Err(WriteError::ConnectionLost(_)) => return,
             Err(error) => return shared.close(CloseCode::VIOLATION, &error.to_string()),
         }
+    }
+}
+
+async fn write(stream: &mut SendStream, batch: Batch, buffer: &[u8]) -> Result<(), WriteError> {
+    match batch {
+        Batch::InBuffer => stream.write_all(buffer).await,
+        Batch::Large(frames) => stream.write_chunk(frames).await,
     }
 }
 

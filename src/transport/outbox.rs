@@ -2,12 +2,16 @@
 //!
 //! Any thread can append without blocking. A single writer takes the whole buffer and writes it in one go,
 //! while the next batch accumulates. Batches therefore grow with the load, and an idle link adds no delay.
+//!
+//! A large frame ends its batch, and that buffer is handed to QUIC instead of being copied and reused.
 
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use event_listener::Event;
-use starling_core::wire::frame;
+use starling_core::wire::frame::{self, LARGE_BYTES};
 use thiserror::Error;
 
 /// If a large batch has made a buffer grow beyond this size, the buffer is shrunk to this size afterwards.
@@ -43,11 +47,20 @@ pub(super) struct Outbox {
 
 #[derive(Debug)]
 struct State {
+    /// The batches that end with a large frame. They precede `waiting`.
+    large: VecDeque<Bytes>,
+    large_bytes: usize,
     waiting: Vec<u8>,
     /// Bytes that the writer has taken and QUIC has not accepted yet.
     in_write_bytes: usize,
     writer: Option<Waker>,
     phase: Phase,
+}
+
+impl State {
+    fn queued_bytes(&self) -> usize {
+        self.large_bytes + self.waiting.len() + self.in_write_bytes
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +73,19 @@ enum Phase {
     Closed,
 }
 
+/// Frames for the writer.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Batch {
+    /// The frames are in the writer's buffer.
+    InBuffer,
+    /// Frames that QUIC can keep until they are acknowledged.
+    Large(Bytes),
+}
+
 /// The next action of the writer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum WriterStep {
-    /// The buffer holds a batch.
-    Write,
+    Write(Batch),
     /// All frames are written, and no more will follow: finish the stream.
     Finish,
     /// The connection has ended.
@@ -73,7 +94,14 @@ pub(super) enum WriterStep {
 
 impl Outbox {
     pub(super) fn new(payload_bytes_max: usize, queued_bytes_max: usize) -> Outbox {
-        let state = State { waiting: Vec::new(), in_write_bytes: 0, writer: None, phase: Phase::Open };
+        let state = State {
+            large: VecDeque::new(),
+            large_bytes: 0,
+            waiting: Vec::new(),
+            in_write_bytes: 0,
+            writer: None,
+            phase: Phase::Open,
+        };
         Outbox { state: Mutex::new(state), payload_bytes_max, queued_bytes_max, ended: Event::new() }
     }
 
@@ -82,16 +110,22 @@ impl Outbox {
         if state.phase != Phase::Open {
             return Err(PushError::Closed);
         }
-        if state.waiting.len() + state.in_write_bytes >= self.queued_bytes_max {
+        if state.queued_bytes() >= self.queued_bytes_max {
             return Err(PushError::Full);
         }
-        {
+        let bytes = {
             let mut guard = AppendGuard::begin(&mut state.waiting);
             let bytes = frame::append(guard.buffer, encode);
             if bytes > self.payload_bytes_max {
                 return Err(PushError::TooLong { bytes, max: self.payload_bytes_max });
             }
             guard.commit();
+            bytes
+        };
+        if bytes > LARGE_BYTES {
+            let batch = std::mem::take(&mut state.waiting);
+            state.large_bytes += batch.len();
+            state.large.push_back(batch.into());
         }
         let writer = state.writer.take();
         drop(state);
@@ -102,12 +136,10 @@ impl Outbox {
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        let state = self.state();
-        state.waiting.len() + state.in_write_bytes
+        self.state().queued_bytes()
     }
 
-    /// Fills `buffer` with the next batch. The batch that `buffer` holds on entry must already have been
-    /// written. Only the writer calls this.
+    /// Takes the next batch. The previous one must already have been written. Only the writer calls this.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<WriterStep> {
         buffer.clear();
         if buffer.capacity() > BUFFER_KEPT_BYTES_MAX {
@@ -115,12 +147,18 @@ impl Outbox {
         }
         let mut state = self.state();
         state.in_write_bytes = 0;
-        match state.phase {
+        let phase = state.phase;
+        match phase {
             Phase::Closed | Phase::Finished => Poll::Ready(WriterStep::Stop),
+            _ if let Some(batch) = state.large.pop_front() => {
+                state.large_bytes -= batch.len();
+                state.in_write_bytes = batch.len();
+                Poll::Ready(WriterStep::Write(Batch::Large(batch)))
+            }
             _ if !state.waiting.is_empty() => {
                 std::mem::swap(&mut state.waiting, buffer);
                 state.in_write_bytes = buffer.len();
-                Poll::Ready(WriterStep::Write)
+                Poll::Ready(WriterStep::Write(Batch::InBuffer))
             }
             Phase::Finishing => Poll::Ready(WriterStep::Finish),
             Phase::Open => {
@@ -143,7 +181,7 @@ impl Outbox {
     /// Records that the connection has ended, and discards the queued frames.
     pub(super) fn close(&self) {
         let mut state = self.state();
-        state.waiting = Vec::new();
+        (state.large, state.large_bytes, state.waiting) = Default::default();
         let from = state.phase;
         drop(state);
         if from != Phase::Finished {
@@ -229,13 +267,30 @@ mod tests {
         for payload in [b"a", b"b"] {
             outbox.push(|out| out.extend_from_slice(payload)).unwrap();
         }
-        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write));
+        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write(Batch::InBuffer)));
         assert_eq!(buffer, [1, 0, 0, 0, b'a', 1, 0, 0, 0, b'b']);
         assert_eq!(outbox.queued_bytes(), 10);
         outbox.push(|out| out.extend_from_slice(&[0; 6])).unwrap();
         assert_eq!(outbox.push(|_| ()), Err(PushError::Full));
-        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write));
+        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write(Batch::InBuffer)));
         assert_eq!(outbox.queued_bytes(), 10);
+    }
+
+    #[test]
+    fn large_frame_ends_its_batch_and_keeps_its_place() {
+        let (outbox, mut buffer, mut frames) = (Outbox::new(1 << 20, 1 << 20), Vec::new(), Vec::new());
+        for payload in [&b"a"[..], &[7; LARGE_BYTES + 1], b"b"] {
+            outbox.push(|out| out.extend_from_slice(payload)).unwrap();
+            frame::append(&mut frames, |out| out.extend_from_slice(payload));
+        }
+        let (first, second) = frames.split_at(frames.len() - 5);
+        assert_eq!(
+            take(&outbox, &mut buffer),
+            Poll::Ready(WriterStep::Write(Batch::Large(first.to_vec().into())))
+        );
+        assert_eq!(outbox.queued_bytes(), frames.len());
+        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write(Batch::InBuffer)));
+        assert_eq!((&buffer[..], outbox.queued_bytes()), (second, 5));
     }
 
     #[test]
@@ -253,7 +308,7 @@ mod tests {
         assert!(panicked.is_err());
         outbox.push(|out| out.push(2)).unwrap();
         let mut buffer = Vec::new();
-        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write));
+        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write(Batch::InBuffer)));
         assert_eq!(buffer, [1, 0, 0, 0, 1, 1, 0, 0, 0, 2]);
     }
 
@@ -264,7 +319,7 @@ mod tests {
         outbox.begin_finish();
         assert_eq!(outbox.push(|_| ()), Err(PushError::Closed));
         let mut buffer = Vec::new();
-        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write));
+        assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Write(Batch::InBuffer)));
         assert_eq!(take(&outbox, &mut buffer), Poll::Ready(WriterStep::Finish));
         outbox.set_finished();
         outbox.close();

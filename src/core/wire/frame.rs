@@ -9,9 +9,10 @@
 //!
 //! [`append`] writes frames, and [`FrameReader`] reassembles them from chunks of any size. The reader checks
 //! each length prefix against a limit before allocating, and beyond a small reservation its buffer grows only
-//! as bytes arrive. A peer therefore cannot exhaust memory by announcing large frames.
+//! in proportion to the bytes that have arrived. A peer therefore cannot exhaust memory by announcing large
+//! frames.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use thiserror::Error;
 
 use crate::codec::DECODED_BYTES_MAX;
@@ -36,6 +37,10 @@ const ENVELOPE_ROOM_BYTES: usize = 64 << 10;
 
 /// The most memory to reserve for a partial payload based on its length prefix alone.
 const TRUSTED_BYTES: usize = 64 << 10;
+
+/// Once a sixteenth of a payload has arrived, memory is reserved for all of it. Doubling the buffer until the
+/// end would copy the payload about twice more.
+const TRUSTED_FRACTION: usize = 16;
 
 /// A frame's length prefix exceeds the reader's limit. The rest of the stream is unusable, since the next
 /// frame can only be found by reading past this one.
@@ -79,7 +84,7 @@ enum State {
     /// Reading a length prefix, of which `filled` bytes have arrived.
     Header { bytes: [u8; HEADER_BYTES], filled: usize },
     /// Reading a payload of `length` bytes.
-    Payload { length: usize, arrived: BytesMut },
+    Payload { length: usize, arrived: Vec<u8> },
     /// An oversized frame was announced, so the rest of the stream cannot be parsed.
     Lost(FrameTooLong),
 }
@@ -122,18 +127,21 @@ impl FrameReader {
                         out.push(chunk.split_to(length));
                         self.state = State::START;
                     } else {
-                        let arrived = BytesMut::with_capacity(length.min(TRUSTED_BYTES));
+                        let arrived = Vec::with_capacity(length.min(TRUSTED_BYTES));
                         self.state = State::Payload { length, arrived };
                     }
                 }
                 State::Payload { length, arrived } => {
                     let n = chunk.len().min(*length - arrived.len());
+                    if arrived.len() + n >= *length / TRUSTED_FRACTION {
+                        arrived.reserve_exact(*length - arrived.len());
+                    }
                     arrived.extend_from_slice(&chunk[..n]);
                     chunk.advance(n);
                     if arrived.len() < *length {
                         return Ok(());
                     }
-                    out.push(std::mem::take(arrived).freeze());
+                    out.push(std::mem::take(arrived).into());
                     self.state = State::START;
                 }
             }
@@ -195,6 +203,19 @@ mod tests {
         let State::Payload { arrived, .. } = &reader.state else { panic!("expected a payload") };
         assert!(arrived.capacity() <= 2 * TRUSTED_BYTES);
         assert!(!reader.is_between_frames());
+    }
+
+    #[test]
+    fn a_large_payload_is_moved_at_most_once() {
+        let mut stream = Bytes::from(written(&[vec![7; 1 << 20]]));
+        let (mut reader, mut capacities) = (FrameReader::new(1 << 20), Vec::new());
+        while stream.len() > 1_200 {
+            reader.feed(stream.split_to(1_200), &mut Vec::new()).unwrap();
+            let State::Payload { arrived, .. } = &reader.state else { panic!("expected a payload") };
+            capacities.push(arrived.capacity());
+        }
+        capacities.dedup();
+        assert_eq!(capacities, [TRUSTED_BYTES, 1 << 20]);
     }
 
     proptest! {

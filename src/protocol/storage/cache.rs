@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use starling_core::ring::slot::Slot;
 
+use super::encoded::Encoded;
 use super::record_map::{KeyValue, Location, RecordMap};
 
 /// See the [module](self).
@@ -26,7 +27,7 @@ impl RecordCache {
     }
 
     /// Returns the encoded value of a key and marks it as read.
-    pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&[u8]> {
+    pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<Encoded<'_>> {
         let (record, was_read) = self.records.get(slot, key)?;
         was_read.set(true);
         Some(record.value())
@@ -75,11 +76,11 @@ mod tests {
 
     #[test]
     fn frequently_read_record_is_not_evicted() {
-        let (mut cache, value) = (RecordCache::default(), [7; 100]);
-        cache.insert(slot(1), KeyValue::new(b"hot", &value));
+        let (mut cache, value) = (RecordCache::default(), Encoded::Small(&[7; 100]));
+        cache.insert(slot(1), KeyValue::new(b"hot", value));
         for number in 0..1_000_u16 {
-            assert_eq!(cache.get(slot(1), b"hot"), Some(&value[..]));
-            cache.insert(slot(number % 50), KeyValue::new(&number.to_le_bytes(), &value));
+            assert_eq!(cache.get(slot(1), b"hot"), Some(value));
+            cache.insert(slot(number % 50), KeyValue::new(&number.to_le_bytes(), value));
             cache.shrink_to(2_000);
         }
         assert!((1_500..=2_000).contains(&cache.bytes()));

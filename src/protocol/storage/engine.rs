@@ -15,10 +15,12 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::{StoredValue, claimed_hash, encode_into};
+use starling_core::wire::frame::LARGE_BYTES;
 
 pub use self::comparison::Depth;
 use self::lookup::{Current, Expectation};
 use super::cache::RecordCache;
+use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
 use super::key_filter::KeyFilter;
@@ -34,9 +36,6 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// A request for many keys prefetches this many at a time from the store.
 const READ_AHEAD_KEYS: usize = 32;
-
-/// The encoding buffer is shrunk to this size after a large record has grown it.
-const ENCODED_KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// A node's storage engine. It is synchronous and does no I/O of its own, so the real disk and the simulated
 /// one can both drive it.
@@ -77,7 +76,7 @@ pub struct Engine<S> {
     /// The latest entry that removed a key.
     last_removal: Lsn,
     history: ChangeHistory,
-    /// Scratch buffer for encoding records, reused so that it stays in the CPU cache.
+    /// Scratch buffer for encoding small records, reused so that it stays in the CPU cache.
     encoded: Vec<u8>,
     /// Groups waiting to be written. The last one still accepts entries.
     groups: VecDeque<Group>,
@@ -175,7 +174,7 @@ impl<S: Store> Engine<S> {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
         }
         if lsn > self.flushed {
-            let value = value.as_ref().map(|value| &value.as_bytes()[..]);
+            let value = value.as_ref().map(Encoded::of);
             self.memtable.insert(slot, &key, value, state, Version { lsn, old }, || None);
         }
     }
@@ -280,14 +279,19 @@ impl<S: Store> Engine<S> {
         };
         let new_state = record.key_state();
         let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
-        let mut value = std::mem::take(&mut self.encoded);
-        encode_into(&key, record, &mut value);
-        let lsn = self.append(|group| group.push_put(slot, &key, current.hash, &value));
-        self.history.push(lsn, slot, &key, stored, Some(&value));
-        self.count_and_keep(slot, &key, Some(&value), state, Version { lsn, old: current.hash });
-        value.clear();
-        value.shrink_to(ENCODED_KEPT_BYTES_MAX);
-        self.encoded = value;
+        let mut buffer = std::mem::take(&mut self.encoded);
+        let large;
+        let value = if record.encoded_len() > LARGE_BYTES as u64 {
+            large = StoredValue::encode(&key, record);
+            Encoded::of(&large)
+        } else {
+            encode_into(&key, record, &mut buffer);
+            Encoded::Small(&buffer)
+        };
+        let lsn = self.append(|group| group.push_put(slot, &key, current.hash, value));
+        self.history.push(lsn, slot, &key, stored, Some(value));
+        self.count_and_keep(slot, &key, Some(value), state, Version { lsn, old: current.hash });
+        self.encoded = buffer;
         Ok((lsn, applied))
     }
 
@@ -379,11 +383,12 @@ impl<S: Store> Engine<S> {
         &mut self,
         slot: Slot,
         key: &[u8],
-        value: Option<&[u8]>,
+        value: Option<Encoded<'_>>,
         state: Option<KeyState>,
         version: Version,
     ) {
-        self.sums.change(slot, version.old, value.map_or(RecordHash::ABSENT, claimed_hash));
+        let hash = value.map_or(RecordHash::ABSENT, |value| claimed_hash(value.bytes()));
+        self.sums.change(slot, version.old, hash);
         if value.is_none() {
             self.last_removal = version.lsn;
         }

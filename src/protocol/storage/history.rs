@@ -9,8 +9,10 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::StoredValue;
+use starling_core::wire::frame::LARGE_BYTES;
 use starling_core::wire::history::HistoryPage;
 
+use super::encoded::Encoded;
 use super::log::Entry;
 
 /// The default memory budget of the history.
@@ -33,20 +35,35 @@ const _: () = assert!(usize::BITS != 64 || size_of::<LoggedChange>() == CHANGE_B
 struct LoggedChange {
     lsn: Lsn,
     slot: Slot,
-    /// The key, the old record's canonical bytes and the new stored value, concatenated.
+    /// The key, the old record's canonical bytes and the new stored value, concatenated. Only the key, if the
+    /// records are in `large`.
     bytes: Bytes,
-    key_end: usize,
-    old_end: usize,
+    key_end: u32,
+    old_end: u32,
+    large: Option<Box<LargeRecords>>,
+}
+
+/// The records of a change, if they are too large to be worth copying.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LargeRecords {
+    old: Option<Record>,
+    new: Option<StoredValue>,
+    /// The encoded size of both.
+    bytes: usize,
 }
 
 impl LoggedChange {
     fn key(&self) -> &[u8] {
-        &self.bytes[..self.key_end]
+        &self.bytes[..self.key_end as usize]
     }
 
     /// Empty if the key was absent, or if its previous write predates the history loaded at startup.
     fn old_record(&self) -> Record {
-        codec::decode(&self.bytes[self.key_end..self.old_end]).unwrap_or_default()
+        let old = match &self.large {
+            Some(large) => large.old.clone(),
+            None => codec::decode(&self.bytes[self.key_end as usize..self.old_end as usize]).ok(),
+        };
+        old.unwrap_or_default()
     }
 
     /// Whether the old record had an expiring value, or is unknown.
@@ -57,12 +74,17 @@ impl LoggedChange {
 
     /// `None` if the key was removed.
     fn new_value(&self) -> Option<StoredValue> {
-        (self.old_end < self.bytes.len()).then(|| self.bytes.slice(self.old_end..).into())
+        match &self.large {
+            Some(large) => large.new.clone(),
+            None => {
+                Some(self.bytes.slice(self.old_end as usize..)).filter(|new| !new.is_empty()).map(Into::into)
+            }
+        }
     }
 
     /// Approximate memory in bytes, allowing for the queue being half empty.
     fn memory(&self) -> u64 {
-        (self.bytes.len() + 2 * CHANGE_BYTES) as u64
+        (self.bytes.len() + self.large.as_ref().map_or(0, |large| large.bytes) + 2 * CHANGE_BYTES) as u64
     }
 }
 
@@ -114,19 +136,23 @@ impl ChangeHistory {
         slot: Slot,
         key: &[u8],
         old: Option<&Record>,
-        new: Option<&[u8]>,
+        new: Option<Encoded<'_>>,
     ) {
-        let (key_end, new) = (key.len(), new.unwrap_or_default());
-        let old_end = key_end + old.map_or(0, Record::encoded_len) as usize;
+        let bytes = old.map_or(0, Record::encoded_len) as usize + new.map_or(0, |new| new.bytes().len());
+        // A decoded record with many siblings takes far more memory than its encoding.
+        let large = (bytes > LARGE_BYTES && old.is_none_or(|old| old.siblings().len() <= 1))
+            .then(|| Box::new(LargeRecords { old: old.cloned(), new: new.map(Encoded::to_value), bytes }));
+        let (old, new, copied_bytes) = if large.is_some() { (None, None, 0) } else { (old, new, bytes) };
         let mut own_buffer = BytesMut::new();
-        let buffer = self.buffer_for(old_end + new.len(), &mut own_buffer);
+        let buffer = self.buffer_for(key.len() + copied_bytes, &mut own_buffer);
         buffer.extend_from_slice(key);
         if let Some(old) = old {
             codec::encode_to(old, (&mut *buffer).writer());
         }
-        let old_end = buffer.len();
-        buffer.extend_from_slice(new);
-        let change = LoggedChange { lsn, slot, bytes: buffer.split().freeze(), key_end, old_end };
+        // A key and a record each fit in a frame, so their lengths fit in 32 bits.
+        let (key_end, old_end) = (key.len() as u32, buffer.len() as u32);
+        buffer.extend_from_slice(new.map_or(&[], Encoded::bytes));
+        let change = LoggedChange { lsn, slot, bytes: buffer.split().freeze(), key_end, old_end, large };
         self.bytes += change.memory();
         self.changes.push_back(change);
         self.shrink();
@@ -148,7 +174,7 @@ impl ChangeHistory {
     /// Adds a log entry. The log does not store the record it replaced, so that is left empty.
     pub(super) fn push_entry(&mut self, lsn: Lsn, entry: &Entry) {
         match entry {
-            Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(value.as_bytes())),
+            Entry::Put { slot, key, value, .. } => self.push(lsn, *slot, key, None, Some(Encoded::of(value))),
             Entry::Removed { slot, key, .. } => self.push(lsn, *slot, key, None, None),
             Entry::Meta(_) | Entry::Checkpoint(_) | Entry::CorruptDropped { .. } => {}
         }
@@ -162,13 +188,8 @@ impl ChangeHistory {
         for change in &std::mem::take(&mut self.changes) {
             let old = newest.insert(change.key(), change).and_then(LoggedChange::new_value);
             let old = old.and_then(|old| old.open(change.key()).ok());
-            self.push(
-                change.lsn,
-                change.slot,
-                change.key(),
-                old.as_ref(),
-                Some(&change.bytes[change.old_end..]),
-            );
+            let new = change.new_value();
+            self.push(change.lsn, change.slot, change.key(), old.as_ref(), new.as_ref().map(Encoded::of));
         }
     }
 
@@ -240,13 +261,14 @@ impl ChangeHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::store::contract::record;
 
     fn history(keys: &[&'static str]) -> ChangeHistory {
         let mut history = ChangeHistory::default();
         for (lsn, key) in (1..).zip(keys) {
             let key = Bytes::from(*key);
             let new = StoredValue::encode(&key, &Record::default());
-            history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(new.as_bytes()));
+            history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(Encoded::of(&new)));
         }
         history
     }
@@ -260,6 +282,24 @@ mod tests {
         };
         assert_eq!(page(0, 2), (vec![1, 3], 3));
         assert_eq!(page(3, 2), (vec![4], 5));
+    }
+
+    #[test]
+    fn large_records_are_kept_and_counted_like_small_ones() {
+        let (key, mut history) = (Bytes::from("k"), ChangeHistory::default());
+        let records = [record(1, &[1; LARGE_BYTES]), record(2, b"small"), record(3, &[3; LARGE_BYTES])];
+        let values = records.each_ref().map(|record| StoredValue::encode(&key, record));
+        for (lsn, value) in (1..).zip(&values) {
+            history.push(Lsn(lsn), Slot::of_key(&key), &key, None, Some(Encoded::of(value)));
+        }
+        history.link_entries();
+        let page = history.page(Some(Lsn(0)), Lsn(3), b"", 9);
+        assert_eq!(Vec::from_iter(page.changes.into_iter().map(|(_, _, value)| value)), values);
+        for (position, record) in (1..).zip(&records[..2]) {
+            let replaced = history.replaced_since(Lsn(position), std::slice::from_ref(&key)).unwrap();
+            assert_eq!(&replaced[&key[..]], record);
+        }
+        assert_eq!(history.bytes / LARGE_BYTES as u64, 3, "two new values and one old record are large");
     }
 
     #[test]

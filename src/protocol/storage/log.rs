@@ -36,7 +36,7 @@
 
 mod coalescing;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 use starling_core::causality::RecordHash;
 use starling_core::codec;
@@ -46,6 +46,7 @@ use starling_core::stored_value::StoredValue;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::encoded::Encoded;
 use super::history::ChangeHistory;
 use super::op::MetaKey;
 use super::sums::SlotSum;
@@ -119,16 +120,19 @@ pub struct Group {
     first: Lsn,
     count: u32,
     synced: Lsn,
+    /// The body, without the large values.
     bytes: Vec<u8>,
+    /// Each [large](Encoded::Large) value, and the position in `bytes` at which it belongs.
+    large: Vec<(usize, Bytes)>,
+    large_bytes: usize,
 }
 
 impl Group {
     /// An empty group whose first entry will be `first`.
     #[must_use]
     pub fn new(first: Lsn) -> Group {
-        let mut bytes = Vec::with_capacity(GROUP_BYTES);
-        bytes.resize(HEADER, 0);
-        Group { first, count: 0, synced: Lsn(0), bytes }
+        let bytes = Vec::with_capacity(GROUP_BYTES);
+        Group { first, count: 0, synced: Lsn(0), bytes, large: Vec::new(), large_bytes: 0 }
     }
 
     /// An end marker: an empty group recording that the log is complete and synced up to `synced`.
@@ -141,21 +145,31 @@ impl Group {
 
     /// Appends an entry and returns its LSN.
     pub fn push(&mut self, entry: &Entry) -> Lsn {
-        self.push_encoded(entry)
+        self.push_encoded(entry, 0)
     }
 
     /// Appends an [`Entry::Put`] built from borrowed parts.
-    pub(super) fn push_put(&mut self, slot: Slot, key: &[u8], old: RecordHash, value: &[u8]) -> Lsn {
-        let (variant, key, value) = (0_u32, serde_bytes::Bytes::new(key), serde_bytes::Bytes::new(value));
-        self.push_encoded(&(variant, slot, key, old, value))
+    pub(super) fn push_put(&mut self, slot: Slot, key: &[u8], old: RecordHash, value: Encoded<'_>) -> Lsn {
+        let (variant, key, length) = (0_u32, serde_bytes::Bytes::new(key), value.bytes().len());
+        let lsn = self.push_encoded(&(variant, slot, key, old, length as u64), length);
+        match value {
+            Encoded::Small(bytes) => self.bytes.extend_from_slice(bytes),
+            Encoded::Large(bytes) => {
+                self.large.push((self.bytes.len(), bytes.clone()));
+                self.large_bytes += length;
+            }
+        }
+        lsn
     }
 
-    fn push_encoded(&mut self, entry: &impl Serialize) -> Lsn {
+    /// Appends an entry except for its last `missing_bytes`, which the caller must add.
+    fn push_encoded(&mut self, entry: &impl Serialize, missing_bytes: usize) -> Lsn {
         let at = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         codec::encode_into(entry, &mut self.bytes);
-        // The codec refuses to encode more than 32 MiB, so the length fits.
-        let length = (self.bytes.len() - at - 4) as u32;
+        let length = self.bytes.len() - at - 4 + missing_bytes;
+        assert!(length as u64 <= codec::DECODED_BYTES_MAX, "the log entry exceeds the size limit");
+        let length = length as u32;
         self.bytes[at..at + 4].copy_from_slice(&length.to_le_bytes());
         self.count += 1;
         Lsn(self.first.0 + u64::from(self.count) - 1)
@@ -170,7 +184,7 @@ impl Group {
     /// The group's size in the log, including padding.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.bytes.len().next_multiple_of(ALIGNMENT)
+        (HEADER + self.bytes.len() + self.large_bytes).next_multiple_of(ALIGNMENT)
     }
 
     /// Whether the group has no entries.
@@ -184,13 +198,29 @@ impl Group {
         self.synced = synced;
     }
 
-    /// Finishes the group: fills in its header for `segment` and returns the bytes to write.
+    /// Returns the bytes to write to `segment`.
     #[must_use]
-    pub fn finish(mut self, segment: SegmentName) -> Vec<u8> {
-        let seed = segment.log.0;
-        let length = self.bytes.len() - HEADER;
-        let body = xxh3_64_with_seed(&self.bytes[HEADER..], seed);
-        let header = &mut self.bytes[..HEADER];
+    pub fn finish(self, segment: SegmentName) -> Vec<u8> {
+        let mut bytes = vec![0; self.len()];
+        self.finish_into(segment, &mut bytes);
+        bytes
+    }
+
+    /// Like [`finish`](Group::finish), but overwrites `out`, which must have the group's [length](Group::len).
+    pub fn finish_into(self, segment: SegmentName, out: &mut [u8]) {
+        let (seed, length) = (segment.log.0, self.bytes.len() + self.large_bytes);
+        let (header, rest) = out.split_at_mut(HEADER);
+        let (body, padding) = rest.split_at_mut(length);
+        let (mut unwritten, mut copied) = (&mut *body, 0);
+        for (position, value) in &self.large {
+            unwritten.put_slice(&self.bytes[copied..*position]);
+            unwritten.put_slice(value);
+            copied = *position;
+        }
+        unwritten.put_slice(&self.bytes[copied..]);
+        padding.fill(0);
+        let body = xxh3_64_with_seed(body, seed);
+        header.fill(0);
         header[0..4].copy_from_slice(&MAGIC);
         header[4..6].copy_from_slice(&VERSION.to_le_bytes());
         header[8..16].copy_from_slice(&segment.generation.to_le_bytes());
@@ -202,8 +232,6 @@ impl Group {
         header[40..48].copy_from_slice(&body.to_le_bytes());
         let checksum = xxh3_64_with_seed(&header[..48], seed);
         header[48..56].copy_from_slice(&checksum.to_le_bytes());
-        self.bytes.resize(self.bytes.len().next_multiple_of(ALIGNMENT), 0);
-        self.bytes
     }
 }
 

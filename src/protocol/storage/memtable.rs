@@ -14,6 +14,7 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
 
+use super::encoded::Encoded;
 use super::flush_batch::FlushBatch;
 use super::record_map::{KeyValue, Location, RecordMap, first_by_key};
 use super::store::Replacement;
@@ -93,7 +94,7 @@ impl Memtable {
     }
 
     /// Returns the LSN of a key's latest entry, and its encoded value unless the key was removed.
-    pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<&[u8]>)> {
+    pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<Encoded<'_>>)> {
         let (record, version) =
             self.active.records.get(slot, key).or_else(|| self.frozen.records.get(slot, key))?;
         Some((version.lsn, value_of(record)))
@@ -124,7 +125,7 @@ impl Memtable {
         let behind = newest.filter(|(record, _)| after.is_none_or(|after| record.key() > &after[..]));
         first_by_key(behind, keys_max)
             .into_iter()
-            .map(|(record, _)| (record.key(), value_of(record).map(claimed_hash)))
+            .map(|(record, _)| (record.key(), value_of(record).map(|value| claimed_hash(value.bytes()))))
     }
 
     /// The pending key index updates, in key order starting at `from`.
@@ -149,7 +150,7 @@ impl Memtable {
         &mut self,
         slot: Slot,
         key: &[u8],
-        value: Option<&[u8]>,
+        value: Option<Encoded<'_>>,
         state: Option<KeyState>,
         new: Version,
         take_cached: impl FnOnce() -> Option<KeyValue>,
@@ -161,7 +162,7 @@ impl Memtable {
         {
             *unindexed_bytes += key.len() as u64 + INDEX_ENTRY_OVERHEAD;
         }
-        let bytes = value.unwrap_or_default();
+        let bytes = value.unwrap_or(Encoded::Small(&[]));
         // Overwrite in place: the previous version will never reach the store.
         let is_replaced = records.update(slot, key, |record, version| {
             record.set_value(bytes);
@@ -198,17 +199,23 @@ impl Memtable {
             first.into_iter().map(move |(record, _)| (slot, record))
         };
         let mut rest = records.slots(..).flat_map(of_slot);
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut bytes, mut shared_bytes) = (Vec::new(), 0, 0);
         while batch.len() < entries_max
             && bytes < BATCH_BYTES_MAX
             && let Some(next @ (_, record)) = rest.next()
         {
-            bytes += record.key().len() + record.value().len();
+            bytes += record.key().len() + record.value().bytes().len();
+            if let Encoded::Large(value) = record.value() {
+                shared_bytes += value.len();
+            }
             batch.push(next);
         }
-        let mut buffer = BytesMut::with_capacity(bytes);
+        let mut buffer = BytesMut::with_capacity(bytes - shared_bytes);
         let batch = Vec::from_iter(batch.into_iter().map(|(slot, record)| {
-            let value = value_of(record).map(|value| copy_into(&mut buffer, value).into());
+            let value = value_of(record).map(|value| match value {
+                Encoded::Small(bytes) => copy_into(&mut buffer, bytes).into(),
+                Encoded::Large(_) => value.to_value(),
+            });
             Replacement { slot, key: copy_into(&mut buffer, record.key()), value }
         }));
         if rest.next().is_some() {
@@ -258,7 +265,7 @@ impl Memtable {
         for Generation { records, .. } in [&self.active, &self.frozen] {
             for slot in records.slots(first..).take_while(|slot| *slot <= last) {
                 for (record, version) in records.unordered(slot) {
-                    sums.change(slot, claimed_hash(record.value()), version.old);
+                    sums.change(slot, claimed_hash(record.value().bytes()), version.old);
                 }
             }
         }
@@ -278,8 +285,8 @@ impl Memtable {
 }
 
 /// `None` if the key was removed.
-fn value_of(record: &KeyValue) -> Option<&[u8]> {
-    Some(record.value()).filter(|value| !value.is_empty())
+fn value_of(record: &KeyValue) -> Option<Encoded<'_>> {
+    Some(record.value()).filter(|value| !value.bytes().is_empty())
 }
 
 fn copy_into(buffer: &mut BytesMut, bytes: &[u8]) -> Bytes {

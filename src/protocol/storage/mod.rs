@@ -9,6 +9,7 @@
 //! ```
 
 mod cache;
+mod encoded;
 pub mod engine;
 mod flush_batch;
 pub mod history;

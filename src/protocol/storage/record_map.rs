@@ -9,9 +9,11 @@ use std::hint::black_box;
 use std::ops::RangeBounds;
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use hashbrown::HashTable;
 use starling_core::ring::slot::Slot;
 
+use super::encoded::Encoded;
 use super::slot_map::SlotMap;
 
 /// The size of a CPU cache line.
@@ -48,33 +50,57 @@ impl Location {
     }
 }
 
-/// A key and its encoded value in one allocation, so that comparing the key also pulls the value into the CPU
-/// cache.
+/// A key and its encoded value.
 #[derive(Debug)]
 pub(super) struct KeyValue {
-    bytes: Box<[u8]>,
+    layout: Layout,
     key_len: u32,
     /// Stored so that resizing a table need not read the keys.
     key_hash: u32,
 }
 
+#[derive(Debug)]
+enum Layout {
+    /// The key and a small value in one allocation, so that comparing the key also pulls the value into the CPU
+    /// cache.
+    Joined(Box<[u8]>),
+    /// The key and a [large](Encoded::Large) value.
+    Separate(Box<(Box<[u8]>, Bytes)>),
+}
+
+impl Layout {
+    fn new(key: &[u8], value: Encoded<'_>) -> Layout {
+        match value {
+            Encoded::Small(value) => Layout::Joined([key, value].concat().into()),
+            Encoded::Large(value) => Layout::Separate(Box::new((key.into(), value.clone()))),
+        }
+    }
+}
+
 impl KeyValue {
-    pub(super) fn new(key: &[u8], value: &[u8]) -> KeyValue {
+    pub(super) fn new(key: &[u8], value: Encoded<'_>) -> KeyValue {
         // A key fits in a frame, so its length fits in 32 bits.
-        KeyValue { bytes: [key, value].concat().into(), key_len: key.len() as u32, key_hash: hash_of(key) }
+        KeyValue { layout: Layout::new(key, value), key_len: key.len() as u32, key_hash: hash_of(key) }
     }
 
     pub(super) fn key(&self) -> &[u8] {
-        &self.bytes[..self.key_len as usize]
+        self.head(self.key_len as usize)
     }
 
-    pub(super) fn value(&self) -> &[u8] {
-        &self.bytes[self.key_len as usize..]
+    pub(super) fn value(&self) -> Encoded<'_> {
+        match &self.layout {
+            Layout::Joined(bytes) => Encoded::Small(&bytes[self.key_len as usize..]),
+            Layout::Separate(parts) => Encoded::Large(&parts.1),
+        }
     }
 
-    /// The first `bytes_max` bytes of the key and value.
+    /// At most `bytes_max` bytes of the allocation that starts with the key.
     fn head(&self, bytes_max: usize) -> &[u8] {
-        self.bytes.get(..bytes_max).unwrap_or(&self.bytes)
+        let bytes = match &self.layout {
+            Layout::Joined(bytes) => bytes,
+            Layout::Separate(parts) => &parts.0,
+        };
+        bytes.get(..bytes_max).unwrap_or(bytes)
     }
 
     fn has_key_of(&self, other: &KeyValue) -> bool {
@@ -83,12 +109,16 @@ impl KeyValue {
 
     /// Replaces the value, reusing the allocation if possible. An update has just read that memory, so it is
     /// in the CPU cache, whereas a new allocation would not be.
-    pub(super) fn set_value(&mut self, value: &[u8]) {
-        let mut bytes = std::mem::take(&mut self.bytes).into_vec();
-        bytes.truncate(self.key_len as usize);
-        bytes.reserve_exact(value.len());
-        bytes.extend_from_slice(value);
-        self.bytes = bytes.into();
+    pub(super) fn set_value(&mut self, value: Encoded<'_>) {
+        if let (Layout::Joined(joined), Encoded::Small(value)) = (&mut self.layout, value) {
+            let mut bytes = std::mem::take(joined).into_vec();
+            bytes.truncate(self.key_len as usize);
+            bytes.reserve_exact(value.len());
+            bytes.extend_from_slice(value);
+            *joined = bytes.into();
+        } else {
+            self.layout = Layout::new(self.key(), value);
+        }
     }
 }
 
@@ -119,7 +149,8 @@ impl<T> RecordMap<T> {
     /// The approximate memory of one record in bytes, allowing for tables being half empty.
     pub(super) fn bytes_of(record: &KeyValue) -> u64 {
         let entry_bytes = KEY_VALUE_BYTES + size_of::<T>().next_multiple_of(8);
-        (record.bytes.len() + ALLOCATION_OVERHEAD_BYTES + 2 * entry_bytes) as u64
+        let bytes = record.key_len as usize + record.value().bytes().len();
+        (bytes + ALLOCATION_OVERHEAD_BYTES + 2 * entry_bytes) as u64
     }
 
     pub(super) fn get(&self, slot: Slot, key: &[u8]) -> Option<&(KeyValue, T)> {

@@ -70,17 +70,18 @@ impl SegmentFile {
         self.capacity - self.position
     }
 
-    /// Appends bytes without syncing. There must be [room](SegmentFile::room) for them.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        while self.fill_ahead(bytes.len() as u64, FILL_BYTES)? {}
-        let (tail, length) = (self.tail.len(), self.tail.len() + bytes.len());
+    /// Appends `count` bytes without syncing. `fill` must overwrite its argument with them, and there must be
+    /// [room](SegmentFile::room) for them.
+    pub(crate) fn append(&mut self, count: usize, fill: impl FnOnce(&mut [u8])) -> io::Result<()> {
+        while self.fill_ahead(count as u64, FILL_BYTES)? {}
+        let (tail, length) = (self.tail.len(), self.tail.len() + count);
         let blocks = aligned(&mut self.buffer, length.next_multiple_of(BLOCK_BYTES));
         blocks[..tail].copy_from_slice(&self.tail);
-        blocks[tail..length].copy_from_slice(bytes);
+        fill(&mut blocks[tail..length]);
         blocks[length..].fill(0);
         write(&self.file, &mut self.is_direct, blocks, self.position - tail as u64)?;
         blocks[length - length % BLOCK_BYTES..length].clone_into(&mut self.tail);
-        self.position += bytes.len() as u64;
+        self.position += count as u64;
         Ok(())
     }
 
@@ -101,7 +102,7 @@ impl SegmentFile {
 /// Returns a block-aligned slice of `length` bytes from the buffer, growing it if necessary.
 fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + BLOCK_BYTES {
-        *buffer = vec![0; length + BLOCK_BYTES];
+        *buffer = vec![0; length.next_power_of_two() + BLOCK_BYTES];
     }
     let skipped = before_first_block(buffer);
     &mut buffer[skipped..skipped + length]
@@ -140,7 +141,7 @@ mod tests {
         while file.room() > 0 {
             let length = *rng.pick(&[1, 8, 4_095, 4_096, 9_000]).unwrap();
             let piece: Vec<u8> = (0..file.room().min(length)).map(|_| rng.bits() as u8).collect();
-            file.append(&piece).unwrap();
+            file.append(piece.len(), |bytes| bytes.copy_from_slice(&piece)).unwrap();
             expected.extend(piece);
             assert!(std::fs::read(&recycled).unwrap().starts_with(&expected));
         }

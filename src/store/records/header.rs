@@ -25,12 +25,13 @@ pub(crate) struct Header<'a> {
 }
 
 impl<'a> Header<'a> {
-    /// Splits a record, and appends its body to `bodies`. The caller must set the body's segment and offset.
-    pub(crate) fn split_from(record: &'a StoredValue, bodies: &mut Vec<u8>) -> Header<'a> {
-        let start = bodies.len();
-        let Ok(version_vector) = record.split(bodies) else { return Header::default() };
+    /// Splits a record, and appends the parts of its body to `bodies`. The caller must set the body's segment
+    /// and offset.
+    pub(crate) fn split_from(record: &'a StoredValue, bodies: &mut Vec<&'a [u8]>) -> Header<'a> {
+        let Ok((version_vector, parts)) = record.split() else { return Header::default() };
+        bodies.extend(parts);
         // A record fits in a log entry, so its length fits in 32 bits.
-        let body = Location { length: (bodies.len() - start) as u32, ..Location::default() };
+        let body = Location { length: (parts[0].len() + parts[1].len()) as u32, ..Location::default() };
         Header { hash: record.hash(), body, version_vector }
     }
 

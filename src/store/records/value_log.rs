@@ -9,14 +9,17 @@
 //! Each run of the node starts a new segment, so a torn or failed write only leaves unreferenced bytes.
 //! Adjacent bodies share sectors. We assume that a torn write preserves the bytes that it does not change.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::directory::files::{files_in, if_exists, read_range, sync_folder};
+use starling_core::wire::frame::LARGE_BYTES;
+
+use crate::directory::files::{files_in, if_exists, sync_folder};
 use crate::directory::os;
 
 /// The name of the value log's directory within a store.
@@ -94,10 +97,22 @@ impl ValueLog {
     }
 
     /// Reads a body, without verifying it. Returns `None` if its segment is missing or truncated.
-    pub(crate) fn read(&self, Location { segment, offset, length }: Location) -> io::Result<Option<Vec<u8>>> {
-        let read =
-            self.open_segment(segment).and_then(|file| read_range(&file, offset.into(), length as usize));
-        if_exists(read).map(Option::flatten).map_err(|error| self.describe("read", segment, &error))
+    pub(crate) fn read(&self, location: Location) -> io::Result<Option<Vec<u8>>> {
+        let mut body = vec![0; location.length as usize];
+        Ok(self.read_into(location, &mut body)?.then_some(body))
+    }
+
+    /// Like [`read`](ValueLog::read), but into a buffer of the body's length. Returns whether the body was found.
+    pub(crate) fn read_into(
+        &self,
+        Location { segment, offset, .. }: Location,
+        body: &mut [u8],
+    ) -> io::Result<bool> {
+        match self.open_segment(segment).and_then(|file| file.read_exact_at(body, offset.into())) {
+            Ok(()) => Ok(true),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(false),
+            Err(error) => Err(self.describe("read", segment, &error)),
+        }
     }
 
     /// Starts reading a body into the page cache, without waiting for it.
@@ -107,16 +122,16 @@ impl ValueLog {
         }
     }
 
-    /// Appends bytes to one segment and syncs them.
-    pub(crate) fn append(&self, bytes: &[u8]) -> io::Result<Location> {
-        if bytes.is_empty() {
+    /// Appends the concatenation of `parts` to one segment, and syncs it.
+    pub(crate) fn append(&self, parts: &[&[u8]]) -> io::Result<Location> {
+        if parts.iter().all(|part| part.is_empty()) {
             return Ok(Location::default());
         }
         let mut writer = lock(&self.writer);
-        self.write(&mut writer, bytes).map_err(|error| self.describe("write to", writer.newest, &error))
+        self.write(&mut writer, parts).map_err(|error| self.describe("write to", writer.newest, &error))
     }
 
-    fn write(&self, writer: &mut Writer, bytes: &[u8]) -> io::Result<Location> {
+    fn write(&self, writer: &mut Writer, parts: &[&[u8]]) -> io::Result<Location> {
         let file = match writer.file.take() {
             Some(file) => file,
             None => {
@@ -127,13 +142,14 @@ impl ValueLog {
             }
         };
         let length = writer.lengths.entry(writer.newest).or_default();
-        let (offset, end) = (*length, *length + bytes.len() as u64);
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        let (offset, end) = (*length, *length + bytes as u64);
         u32::try_from(end).map_err(io::Error::other)?;
-        file.write_all_at(bytes, offset)?;
+        write_parts(&file, parts, offset)?;
         file.sync_data()?;
         *length = end;
         writer.file = (end < self.segment_bytes).then_some(file);
-        Ok(Location { segment: writer.newest, offset: offset as u32, length: bytes.len() as u32 })
+        Ok(Location { segment: writer.newest, offset: offset as u32, length: bytes as u32 })
     }
 
     /// The length of each segment.
@@ -178,6 +194,16 @@ impl ValueLog {
     }
 }
 
+/// Writes each run of small parts with one call, and large parts without copying them first.
+fn write_parts(file: &File, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+    for run in parts.chunk_by(|first, second| first.len().max(second.len()) <= LARGE_BYTES) {
+        let bytes = if let [part] = run { Cow::Borrowed(*part) } else { Cow::Owned(run.concat()) };
+        file.write_all_at(&bytes, offset)?;
+        offset += bytes.len() as u64;
+    }
+    Ok(())
+}
+
 /// Gives the store in `to` the segments of the store in `from`, through hard links. The source store must
 /// not append to them afterwards.
 pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
@@ -214,7 +240,7 @@ mod tests {
     fn more_segments_than_open_files_can_be_read() {
         let folder = tempfile::tempdir().unwrap();
         let log = ValueLog::open(folder.path(), 10).unwrap();
-        let locations = Vec::from_iter((0..140).map(|byte| log.append(&[byte; 7]).unwrap()));
+        let locations = Vec::from_iter((0..140).map(|byte| log.append(&[&[byte; 7]]).unwrap()));
         assert_eq!(log.lengths().len(), 70);
         for (byte, location) in (0..140).zip(&locations).cycle().take(200) {
             assert_eq!(log.read(*location).unwrap(), Some(vec![byte; 7]));
@@ -225,13 +251,21 @@ mod tests {
     }
 
     #[test]
+    fn small_and_large_parts_are_contiguous() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = ValueLog::open(folder.path(), 1 << 20).unwrap();
+        let parts = [&b"a"[..], b"", b"bc", &[1; LARGE_BYTES + 1], &[2; LARGE_BYTES + 1], b"d"];
+        assert_eq!(log.read(log.append(&parts).unwrap()).unwrap(), Some(parts.concat()));
+    }
+
+    #[test]
     fn closed_segments_and_those_of_earlier_runs_never_grow() {
         let folder = tempfile::tempdir().unwrap();
         for first in [1, 3] {
             let log = ValueLog::open(folder.path(), 1_000).unwrap();
-            assert_eq!(log.append(b"a").unwrap().segment, first);
+            assert_eq!(log.append(&[b"a"]).unwrap().segment, first);
             log.close_segment(first);
-            assert_eq!(log.append(b"b").unwrap().segment, first + 1);
+            assert_eq!(log.append(&[b"b"]).unwrap().segment, first + 1);
         }
     }
 }

@@ -18,6 +18,7 @@ use super::register::{Register, ballot_of, dot_of};
 use super::{FieldTag, Parts, Record, Sibling};
 use crate::causality::short_list::ShortList;
 use crate::causality::{Dot, Operations, VersionVector};
+use crate::codec::SharedBytes;
 use crate::id::GcEpoch;
 use crate::time::{Timestamp, WallTime};
 
@@ -191,7 +192,7 @@ impl<'de> Visitor<'de> for ElementVisitor {
         let value: Option<Bytes> = match kind {
             0 => None,
             1 | EXPIRING | PARTIAL_SUM | ENTRY | EXPIRING_ENTRY => {
-                Some(fields.next_element()?.ok_or_else(cut_off)?)
+                Some(fields.next_element::<SharedBytes>()?.ok_or_else(cut_off)?.0)
             }
             _ => return Err(A::Error::custom("a sibling has an unknown kind")),
         };

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extension::{Annotations, Extension, MapFields};
 use crate::causality::{ContextToken, OperationId};
+use crate::codec::SharedBytes;
 use crate::wire::client::{Code, Level, MapEdit, Mutation, Problem, Replace, Request, Write};
 
 /// The fields of a version 1 write.
@@ -15,6 +16,7 @@ use crate::wire::client::{Code, Level, MapEdit, Mutation, Problem, Replace, Requ
 pub(super) struct WriteV1 {
     key: Bytes,
     /// `None` is a delete.
+    #[serde(deserialize_with = "SharedBytes::optional")]
     value: Option<Bytes>,
     context: Option<ContextToken>,
     operation: OperationId,

@@ -7,6 +7,7 @@ use starling_core::causality::RecordHash;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 
+use super::super::encoded::Encoded;
 use super::super::key_filter::fingerprint;
 use super::super::log::Entry;
 use super::super::op::CorruptionKind;
@@ -104,7 +105,7 @@ impl<S: Store> Engine<S> {
                 };
                 contents.add(key, hash);
                 if self.cache.bytes() < cache_bytes_max {
-                    self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
+                    self.cache.insert(slot, KeyValue::new(key, Encoded::of(value)));
                 }
             })?,
         }

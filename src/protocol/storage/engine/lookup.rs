@@ -10,6 +10,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::stored_value::{Corrupt, PREFIX, StoredValue, claimed_hash};
 
 use super::super::cache::RecordCache;
+use super::super::encoded::Encoded;
 use super::super::op::{DiskRequest, HashedRecord, Stored};
 use super::super::record_map::{KeyValue, Location};
 use super::super::store::{Store, StoreError};
@@ -144,17 +145,22 @@ impl<S: Store> Engine<S> {
     }
 
     pub(super) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (Slot, &'a Bytes)>) {
-        let missing =
-            keys.filter(|(slot, key)| self.value_in_memory(*slot, key, Expectation::Present).is_none());
+        let missing = keys.filter(|(slot, key)| self.needs_store(*slot, key));
         // The first one is about to be read anyway.
         missing.skip(1).for_each(|(slot, key)| self.store.prefetch(slot, key));
+    }
+
+    /// Whether a request for this key would have to read the store.
+    #[must_use]
+    pub fn needs_store(&self, slot: Slot, key: &[u8]) -> bool {
+        self.value_in_memory(slot, key, Expectation::Present).is_none()
     }
 
     /// Returns a key's latest record, durable or not, for inspection. Bypasses the cache and does not react
     /// to corruption.
     pub fn peek(&self, slot: Slot, key: &Bytes) -> Result<Option<StoredValue>, StoreError> {
         match self.memtable.get(slot, key) {
-            Some((_, value)) => Ok(value.map(|value| Bytes::copy_from_slice(value).into())),
+            Some((_, value)) => Ok(value.map(Encoded::to_value)),
             None => self.store.get(slot, key),
         }
     }
@@ -176,7 +182,7 @@ impl<S: Store> Engine<S> {
         let value = self.store.get(slot, key)?;
         let current = Current::from_store(key, value.as_ref());
         if let (Some(value), Stored::Present(_)) = (value, &current.stored) {
-            self.cache.insert(slot, KeyValue::new(key, value.as_bytes()));
+            self.cache.insert(slot, KeyValue::new(key, Encoded::of(&value)));
             self.cache.shrink_to(self.cache_bytes_max());
         }
         Ok(current)
@@ -191,7 +197,7 @@ impl<S: Store> Engine<S> {
         expected: Expectation,
     ) -> Result<(Lsn, Option<RecordHash>), StoreError> {
         if let Some((lsn, value)) = self.value_in_memory(slot, key, expected) {
-            return Ok((lsn, Some(value.map_or(RecordHash::ABSENT, claimed_hash))));
+            return Ok((lsn, Some(value.map_or(RecordHash::ABSENT, |value| claimed_hash(value.bytes())))));
         }
         let hash = match self.store.hash(slot, key)? {
             None => Some(RecordHash::ABSENT),
@@ -222,12 +228,17 @@ impl<S: Store> Engine<S> {
 
     fn in_memory(&self, slot: Slot, key: &Bytes, expected: Expectation) -> Option<Current> {
         let (lsn, value) = self.value_in_memory(slot, key, expected)?;
-        Some(Current::new(lsn, value.map(StoredValue::open_trusted)))
+        Some(Current::new(lsn, value.map(Encoded::open_trusted)))
     }
 
     /// Returns the LSN that the key's state depends on, and its encoded value unless it is absent. Returns
     /// `None` if the store has to be read.
-    fn value_in_memory(&self, slot: Slot, key: &[u8], expected: Expectation) -> Option<(Lsn, Option<&[u8]>)> {
+    fn value_in_memory(
+        &self,
+        slot: Slot,
+        key: &[u8],
+        expected: Expectation,
+    ) -> Option<(Lsn, Option<Encoded<'_>>)> {
         let in_tables =
             || self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))));
         let excluded = || self.key_filter.excludes(slot, key).then_some((Lsn(0), None));

@@ -186,11 +186,16 @@ fn arbitrary_bytes_never_panic() {
 }
 
 #[test]
-fn borrowed_put_encodes_like_the_owned_entry() {
-    let (key, value, old) =
-        (Bytes::from_static(b"k"), StoredValue::encode(b"k", &record(1, b"v")), RecordHash(7));
+fn borrowed_puts_encode_like_owned_entries() {
     let (mut borrowed, mut owned) = (Group::new(Lsn(1)), Group::new(Lsn(1)));
-    borrowed.push_put(slot(258), &key, old, value.as_bytes());
-    owned.push(&Entry::Put { slot: slot(258), key, old, value });
+    for size in [1, 40_000, 50_001, 3] {
+        let (key, old) = (Bytes::from_static(b"k"), RecordHash(7));
+        let value = StoredValue::encode(b"k", &record(1, &vec![size as u8; size]));
+        borrowed.push_put(slot(258), &key, old, Encoded::of(&value));
+        owned.push(&Entry::Put { slot: slot(258), key, old, value });
+    }
+    let mut reused = vec![0xff; borrowed.len()];
+    borrowed.clone().finish_into(segment(1), &mut reused);
+    assert_eq!(reused, owned.clone().finish(segment(1)));
     assert_eq!(borrowed.finish(segment(1)), owned.finish(segment(1)));
 }

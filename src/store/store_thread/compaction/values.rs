@@ -95,7 +95,7 @@ impl ValueCompaction {
                 headers.push((&store_key[..], Some(header)));
             }
         }
-        store.write_split(&headers, &bodies, usage)?;
+        store.write_split(&headers, &[&bodies], usage)?;
         Ok(if self.cursor.is_some() { Progress::Continues(bodies.len() as u64) } else { Progress::Emptied })
     }
 }
