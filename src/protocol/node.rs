@@ -201,6 +201,15 @@ impl Node {
         self.pause_detector.on_idle(now.monotonic, self.next_deadline);
     }
 
+    /// Whether the process has just been paused. Requests that arrive now must be handled without delay, because
+    /// only then does the node deduct the pause from their deadlines.
+    #[must_use]
+    pub fn was_just_paused(&self, now: Moment) -> bool {
+        let mut detector = self.pause_detector;
+        detector.on_input(now);
+        detector.is_backlog(now)
+    }
+
     /// The latest time at which to call [`handle`](Node::handle) with [`Input::Deadline`].
     #[must_use]
     pub fn next_deadline(&self) -> Moment {

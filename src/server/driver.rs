@@ -33,6 +33,7 @@ use super::lab_tap::LabTap;
 use super::metrics::{self, RequestMetrics};
 use super::peers::Peers;
 use super::process_status;
+use super::waiting_inputs::WaitingInputs;
 
 /// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.
 const PREFETCH_GROUP: usize = 64;
@@ -70,6 +71,7 @@ struct DriverState {
     faulty_replies: BTreeMap<(SessionId, u64), ClientFault>,
     /// The number of the latest session.
     last_session: u64,
+    waiting: WaitingInputs,
     /// Outputs that have not been executed yet.
     outputs: Vec<Output>,
     /// An empty buffer, reused by [`Driver::execute_outputs`].
@@ -100,6 +102,7 @@ impl Driver {
             sessions: BTreeMap::new(),
             faulty_replies: BTreeMap::new(),
             last_session: 0,
+            waiting: WaitingInputs::default(),
             outputs,
             spare_outputs: Vec::new(),
             replies: Vec::new(),
@@ -123,30 +126,42 @@ impl Driver {
         driver
     }
 
-    /// Passes inputs to the node, in order.
+    /// Passes inputs to the node, in order, except that some may [wait for the disk](WaitingInputs).
     pub(super) fn handle(&self, inputs: impl IntoIterator<Item = Input>) {
         let Some(mut state) = self.lock_unless_poisoned() else { return };
         let _panic_reporter = PanicReporter(self);
         // Read the clock once for the whole batch, which takes well under a millisecond.
         let now = self.clock.now();
+        let may_wait = !state.node.was_just_paused(now.monotonic);
         for input in inputs {
-            let DriverState { node, outputs, requests, tap, .. } = &mut *state;
-            if let Some(tap) = tap {
-                tap.observe(|tap| tap.input(node, &input));
-            }
+            let DriverState { disk, requests, waiting, .. } = &mut *state;
             if let Input::Client { session, id, request, .. } = &input {
                 requests.begin((*session, *id), request, now.monotonic);
             }
-            node.handle_in_batch(now, input, outputs);
-            // Execute these inputs' outputs while their data is still in the CPU cache.
-            if outputs.len() >= PREFETCH_GROUP {
-                self.execute_outputs(&mut state, now);
+            let admitted = match disk {
+                Some(disk) if may_wait => waiting.admit(input, disk, now.monotonic),
+                _ => Some(input),
+            };
+            if let Some(input) = admitted {
+                self.pass_to_node(&mut state, input, now);
             }
         }
         self.process_outputs(&mut state, now);
     }
 
-    /// Passes a peer's messages to the node, in order.
+    fn pass_to_node(&self, state: &mut DriverState, input: Input, now: Now) {
+        let DriverState { node, outputs, tap, .. } = state;
+        if let Some(tap) = tap {
+            tap.observe(|tap| tap.input(node, &input));
+        }
+        node.handle_in_batch(now, input, outputs);
+        // Execute these inputs' outputs while their data is still in the CPU cache.
+        if outputs.len() >= PREFETCH_GROUP {
+            self.execute_outputs(state, now);
+        }
+    }
+
+    /// Passes a peer's messages to the node.
     pub(super) fn handle_peer_messages(&self, from: NodeId, messages: impl IntoIterator<Item = PeerMessage>) {
         self.handle(messages.into_iter().map(|message| Input::Peer { from, message }));
     }
@@ -305,8 +320,11 @@ impl Driver {
         let Some(disk) = state.disk.as_mut() else { return };
         match disk.poll(&mut state.replies) {
             Ok(()) => {
-                let (now, space) = (self.clock.now(), disk.space());
+                let (now, space, loaded) = (self.clock.now(), disk.space(), disk.take_loaded());
                 handle_disk_replies(state, now);
+                for input in state.waiting.release(&loaded, now.monotonic) {
+                    self.pass_to_node(state, input, now);
+                }
                 // The size of the data changes with every write, so it is passed on only in steps of 1 MiB.
                 let coarse = |space: DiskSpace| DiskSpace { data_bytes: space.data_bytes >> 20, ..space };
                 if coarse(space) != coarse(state.disk_space) {
@@ -321,7 +339,13 @@ impl Driver {
 
     /// Asks the node to stop, and waits up to `timeout` for requests in flight to finish.
     pub(super) async fn stop(&self, timeout: Duration) {
-        self.handle([Input::Stop]);
+        if let Some(mut state) = self.lock_unless_poisoned() {
+            let (_panic_reporter, now) = (PanicReporter(self), self.clock.now());
+            for input in std::iter::once(Input::Stop).chain(state.waiting.close(now.monotonic)) {
+                self.pass_to_node(&mut state, input, now);
+            }
+            self.process_outputs(&mut state, now);
+        }
         let finished = async {
             let _ = self.stopped.1.recv().await;
             true
@@ -383,6 +407,13 @@ impl Driver {
 
     /// Ends a batch: executes the remaining outputs, dispatches jobs to the disk threads, and sets the timer.
     fn process_outputs(&self, state: &mut DriverState, now: Now) {
+        for input in state.waiting.take_shed(now.monotonic) {
+            // A peer resends its request, as after a loss in the network.
+            if let Input::Client { session, id, .. } = input {
+                let problem = Problem::new(Code::Overloaded, "the node's disk is too slow to read the key");
+                state.outputs.push(Output::Respond { session, id, answer: Answer::Refused(problem) });
+            }
+        }
         self.execute_outputs(state, now);
         pace_scrub(state, now);
         if let Some(disk) = state.disk.as_mut() {

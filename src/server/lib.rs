@@ -55,6 +55,7 @@ mod reset_secret;
 mod self_checks;
 mod sessions;
 pub mod signals;
+mod waiting_inputs;
 
 use starling_store::{Disk, DiskOptions, OpenError, Poisoned};
 

@@ -1,4 +1,4 @@
-//! A node's disk: a write-ahead log and a store (sled and a value log), each with its own thread.
+//! A node's disk: a write-ahead log and a store (sled and a value log), each written by its own thread.
 //!
 //! ```text
 //!  driver ──submit──▶ Disk ── Engine (protocol::storage)         one owner, no locks
@@ -25,12 +25,14 @@
 //! | `directory` | the data directory: its lock, format, stores and free space |
 //! | `log` | the write-ahead log |
 //! | `records` | the store: each record's header in sled, and its values in the value log |
+//! | `loader` | reads records on a pool of threads, ahead of the requests that need them |
 //! | `sled` | everything that depends on sled, including a reader for its files |
 //! | `store_thread` | flushes, checkpoints, scrub and compaction |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 mod directory;
+mod loader;
 mod log;
 mod options;
 mod records;
@@ -41,7 +43,7 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -61,8 +63,10 @@ use self::directory::files::disk_usage;
 use self::directory::space::FreeSpace;
 use self::directory::{Directory, Failure};
 pub use self::directory::{LOST_FOLDER_PREFIX, OpenError, is_node_file};
+use self::loader::Loader;
 pub use self::options::DiskOptions;
 use self::records::SledStore;
+pub use self::records::loading::Wanted;
 use self::records::usage::StoreSize;
 use self::store_thread::checkpoint_schedule::CheckpointSchedule;
 use self::store_thread::compaction::schedule::CompactionSchedule;
@@ -93,6 +97,7 @@ pub struct Disk {
     // Drop order matters: first the threads, then sled, then the directory lock.
     writer: Worker<WriterJob>,
     store_thread: Worker<StoreJob>,
+    loader: Loader,
     engine: Engine<SledStore>,
     events: Receiver<Event>,
     directory: Directory,
@@ -206,6 +211,7 @@ impl Disk {
             && let Some((ticket, slot)) = self.pending_drops.pop_front()
         {
             self.suspect_slots.corrupt_dropped(slot);
+            self.invalidate_loads();
             let request = DiskRequest::DropCorrupt { slot };
             self.engine.submit(ticket, request, replies).map_err(|StoreError(reason)| self.poison(reason))?;
         }
@@ -226,6 +232,7 @@ impl Disk {
             self.writer_busy_since = Some(Instant::now());
             self.writer.send(WriterJob::Write(group));
         }
+        self.loader.dispatch(self.engine.store());
         if self.store_busy_since.is_none() {
             let now = Instant::now();
             match self.next_store_job() {
@@ -262,12 +269,8 @@ impl Disk {
     pub fn wait(&mut self, timeout: Duration, replies: &mut Vec<DiskReply>) -> Result<(), Poisoned> {
         self.check_poison()?;
         self.dispatch_jobs();
-        match self.events.recv_timeout(timeout) {
-            Ok(event) => self.on_event(event, replies),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => {
-                return Err(self.poison("the disk threads have exited".to_owned()));
-            }
+        if let Ok(event) = self.events.recv_timeout(timeout) {
+            self.on_event(event, replies);
         }
         self.poll(replies)
     }
@@ -279,6 +282,10 @@ impl Disk {
         self.is_closing = true;
         let mut replies = Vec::new();
         let step = Duration::from_secs(1);
+        self.loader.clear_queues();
+        while self.loader.busy_since().is_some() {
+            self.wait(step, &mut replies)?;
+        }
         let is_drained = |disk: &Disk| {
             let engine = &disk.engine;
             engine.synced_through() == engine.last() && engine.flushed_through() == engine.last()
@@ -421,6 +428,7 @@ impl Disk {
                 self.store_size = size;
                 self.on_store_job_done(result);
             }
+            Event::Loaded(report) => self.loader.on_report(report),
             Event::Idle => self.store_sleeps_until = None,
             Event::Failed(reason) => {
                 self.poison(reason);
@@ -496,7 +504,12 @@ impl Disk {
     }
 
     fn check_stall(&mut self) -> Result<(), Poisoned> {
-        for (thread, since) in [("log", self.writer_busy_since), ("store", self.store_busy_since)] {
+        let threads = [
+            ("log", self.writer_busy_since),
+            ("store", self.store_busy_since),
+            ("load", self.loader.busy_since()),
+        ];
+        for (thread, since) in threads {
             if since.is_some_and(|since| since.elapsed() > self.options.stall_limit) {
                 return Err(self.poison(format!(
                     "the {thread} thread has not responded for {:?}",
@@ -516,6 +529,7 @@ impl Disk {
         self.engine.store().database.abandon(&reason);
         self.writer.abandon();
         self.store_thread.abandon();
+        self.loader.abandon();
         if self.poisoned.is_none() {
             tracing::error!(reason, "the disk has failed");
             let is_corrupt = self.engine.store().database.is_corrupt();

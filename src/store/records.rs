@@ -11,15 +11,16 @@
 
 pub(crate) mod header;
 pub(crate) mod key_index;
-mod prefetched;
+pub(crate) mod loading;
 pub(crate) mod usage;
 pub(crate) mod value_log;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_core::causality::{KeyState, RecordHash};
@@ -29,9 +30,9 @@ use starling_core::stored_value::StoredValue;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 
 use self::header::Header;
-use self::prefetched::PrefetchedHeaders;
+use self::loading::{Loaded, LoadedRecords};
 use self::usage::Usage;
-use self::value_log::{ValueLog, lock};
+use self::value_log::ValueLog;
 use super::sled::Database;
 use super::{DiskOptions, OpenError};
 
@@ -47,7 +48,10 @@ pub(crate) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 pub(crate) struct SledStore {
     pub(crate) database: Arc<Database>,
     pub(crate) values: Arc<ValueLog>,
-    prefetched: Arc<Mutex<PrefetchedHeaders>>,
+    /// `get` and `hash` use these instead of reading. The handle's owner discards them before a flush.
+    pub(crate) loaded: LoadedRecords,
+    /// Set whenever `get` or `hash` has had to read.
+    pub(crate) has_read: Cell<bool>,
 }
 
 impl SledStore {
@@ -61,7 +65,16 @@ impl SledStore {
     }
 
     pub(crate) fn new(database: Database, values: ValueLog) -> SledStore {
-        SledStore { database: database.into(), values: values.into(), prefetched: Arc::default() }
+        SledStore::sharing(database.into(), values.into())
+    }
+
+    /// Another handle to the same store, without this one's loaded records.
+    pub(crate) fn new_handle(&self) -> SledStore {
+        SledStore::sharing(Arc::clone(&self.database), Arc::clone(&self.values))
+    }
+
+    fn sharing(database: Arc<Database>, values: Arc<ValueLog>) -> SledStore {
+        SledStore { database, values, loaded: LoadedRecords::new(), has_read: Cell::new(false) }
     }
 
     /// Replaces or removes records, and updates `usage`. Leaves the applied LSN unchanged.
@@ -130,22 +143,31 @@ impl SledStore {
 
 impl Store for SledStore {
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
-        let store_key = store_key(slot, key);
-        let prefetched = lock(&self.prefetched).take(self.database.version(), &store_key);
-        let header = prefetched.map_or_else(|| self.database.get(&store_key), |header| Ok(Some(header)))?;
+        match self.loaded.get(key) {
+            Some(Loaded::Absent) => return Ok(None),
+            Some(Loaded::Record(record)) => return Ok(Some(record.clone())),
+            Some(Loaded::Hash(_)) | None => self.has_read.set(true),
+        }
+        let header = self.database.get(&store_key(slot, key))?;
         header.map(|header| self.record(Header::decode(&header)).map_err(value_log_failed)).transpose()
     }
 
     /// Ignores errors, which the read itself will report.
     fn prefetch(&self, slot: Slot, key: &[u8]) {
-        let (version, store_key) = (self.database.version(), store_key(slot, key));
-        if let Ok(Some(header)) = self.database.get(&store_key) {
+        if !self.loaded.contains_key(key)
+            && let Ok(Some(header)) = self.database.get(&store_key(slot, key))
+        {
             self.values.prefetch(Header::decode(&header).body);
-            lock(&self.prefetched).insert(version, store_key, header);
         }
     }
 
     fn hash(&self, slot: Slot, key: &[u8]) -> Result<Option<RecordHash>, StoreError> {
+        match self.loaded.get(key) {
+            Some(Loaded::Absent) => return Ok(None),
+            Some(Loaded::Hash(hash)) => return Ok(Some(*hash)),
+            Some(Loaded::Record(record)) => return Ok(Some(record.hash())),
+            None => self.has_read.set(true),
+        }
         Ok(self.database.get(&store_key(slot, key))?.map(|header| Header::decode(&header).hash))
     }
 

@@ -20,6 +20,7 @@ use self::opening::Opening;
 use super::directory::space::FreeSpace;
 use super::directory::stores::Stores;
 use super::directory::{Directory, OpenError};
+use super::loader::Loader;
 use super::log::FoundLog;
 use super::records::usage::{StoreSize, Usage};
 use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
@@ -101,11 +102,13 @@ impl Disk {
         usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
         let idle = options.checkpoint_interval.min(QUIET_SPAN);
         let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
+        let loader = Loader::new(reporter.clone());
         let store_thread =
             store_thread::start(opened.store, usage, compactor, idle, reporter).map_err(no_thread)?;
         let mut disk = Disk {
             writer,
             store_thread,
+            loader,
             engine,
             events,
             directory,

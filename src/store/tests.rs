@@ -17,6 +17,7 @@ use super::*;
 mod checkpoints;
 mod compaction;
 mod database_compaction;
+mod loader;
 mod migration;
 mod suspect_slots;
 

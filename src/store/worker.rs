@@ -1,5 +1,5 @@
-//! Code shared by the two disk threads, the log writer and the [store thread](super::store_thread). The log
-//! writer itself is also defined here.
+//! Code shared by the disk threads: the log writer, the [store thread](super::store_thread) and the
+//! [loaders](super::loader). The log writer itself is also defined here.
 //!
 //! Each thread runs its jobs in order and reports each result. A failure or panic is reported and stops the
 //! thread. Nothing is retried, because the state after a failed write or sync is unknown.
@@ -14,6 +14,7 @@ use std::time::Duration;
 use starling_core::id::Lsn;
 use starling_protocol::storage::log::Group;
 
+use super::loader::LoadReport;
 use super::log::SegmentedLog;
 use super::records::usage::StoreSize;
 use super::sled::panic_message;
@@ -42,6 +43,8 @@ pub(super) enum Event {
     StoreJobDone(JobResult, StoreSize),
     /// The store thread has been idle for a while, so a checkpoint or maintenance may be due.
     Idle,
+    /// A loader has finished a job.
+    Loaded(LoadReport),
     /// A job failed, and the thread has exited.
     Failed(String),
 }

@@ -2,6 +2,7 @@
 
    BAD_FILE, BAD_PLACE   reading the byte at this offset of the file whose path ends with BAD_FILE fails with EIO
    FAILED_SYNC_TRIGGER   once this file exists, writing back BAD_FILE fails once
+   SLOW_READS_FILE       while this file exists, each pread takes the number of microseconds in it longer
    FREE_INODES_FILE      the file system reports the number in this file as its free inodes
    FREE_BYTES_FILE       the same for its free bytes */
 #define _GNU_SOURCE
@@ -33,8 +34,19 @@ static int is_bad(int file, off64_t begin, size_t length) {
     return bad >= begin && bad < begin + (off64_t)length && is_bad_file(file);
 }
 
+/* Reads a number from the file that an environment variable names. Returns whether there is one. */
+static int read_number(const char *variable, unsigned long *number) {
+    FILE *file = getenv(variable) ? fopen(getenv(variable), "r") : NULL;
+    if (!file) return 0;
+    int found = fscanf(file, "%lu", number) == 1;
+    fclose(file);
+    return found;
+}
+
 ssize_t pread64(int file, void *buffer, size_t length, off64_t begin) {
+    unsigned long delay;
     if (is_bad(file, begin, length)) return errno = EIO, -1;
+    if (read_number("SLOW_READS_FILE", &delay)) usleep(delay);
     ssize_t (*next)(int, void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pread64");
     return next(file, buffer, length, begin);
 }
@@ -64,15 +76,6 @@ static int sync_or_fail(int file, long call) {
 
 int fsync(int file) { return sync_or_fail(file, SYS_fsync); }
 int fdatasync(int file) { return sync_or_fail(file, SYS_fdatasync); }
-
-/* Reads a number from the file that an environment variable names. Returns whether there is one. */
-static int read_number(const char *variable, unsigned long *number) {
-    FILE *file = getenv(variable) ? fopen(getenv(variable), "r") : NULL;
-    if (!file) return 0;
-    int found = fscanf(file, "%lu", number) == 1;
-    fclose(file);
-    return found;
-}
 
 int statvfs(const char *path, struct statvfs *space) {
     int (*next)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");

@@ -1,4 +1,4 @@
-//! A real node on a disk that is full, fails a sync, or corrupts data.
+//! A real node on a disk that is full or slow, fails a sync, or corrupts data.
 
 use std::fs;
 use std::path::Path;
@@ -55,6 +55,7 @@ impl FaultyNode {
             .envs(self.bad_offset.map(|offset| ("BAD_PLACE", offset.to_string())));
         command
             .env("FAILED_SYNC_TRIGGER", self.place.path("fail"))
+            .env("SLOW_READS_FILE", self.place.path("slow"))
             .env("FREE_BYTES_FILE", self.place.path("free"))
             .env("FREE_INODES_FILE", self.place.path("inodes"));
         self.node = Some(Node::spawn(command));
@@ -265,4 +266,28 @@ fn data_directory_refuses_to_open_in_a_shared_library() {
         assert!(String::from_utf8_lossy(&ran.stdout).contains("from a shared library"), "{ran:?}");
         assert!(!place.path("data").exists());
     }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+fn hung_read_does_not_delay_requests_for_cached_keys() {
+    let mut target = FaultyNode::new("cache_bytes = 1048576");
+    // The record cache cannot hold this value.
+    let value = target.place.write("value", &vec![b'v'; 1_000_000]);
+    target.run(&["put", "cold", "--file", &value]).ok();
+    target.stop();
+    target.start(&[]);
+    target.await_log("verified the store");
+    assert_eq!(target.run(&["get", "cold"]).ok().out.trim().len(), 1_000_000);
+    target.run(&["put", "cached", "1"]).ok();
+    assert_eq!(target.run(&["get", "cached"]).ok().out.trim(), "1");
+
+    target.place.write("slow", b"3000000000");
+    let refused = target.run(&["get", "cold", "--deadline", "1s"]);
+    assert_ne!(refused.code, Some(0));
+    eventually("the waiting requests are shed", || {
+        target.run(&["get", "cold", "--deadline", "3s"]).err.contains("too slow")
+    });
+    target.run(&["put", "cached", "2"]).ok();
+    assert_eq!(target.run(&["get", "cached"]).ok().out.trim(), "1\n2");
 }

@@ -44,8 +44,12 @@ impl PauseDetector {
     /// The time remaining for a request that was sent with this timeout.
     pub(super) fn time_left(&self, now: Moment, deadline_ms: u32) -> Duration {
         let time_left = Duration::from_millis(u64::from(deadline_ms));
-        let is_backlog = !self.lasted.is_zero() && now < self.ended_at + BACKLOG;
-        if is_backlog { time_left.saturating_sub(self.lasted) } else { time_left }
+        if self.is_backlog(now) { time_left.saturating_sub(self.lasted) } else { time_left }
+    }
+
+    /// Whether a request that arrives now may have been queued during a pause.
+    pub(super) fn is_backlog(&self, now: Moment) -> bool {
+        !self.lasted.is_zero() && now < self.ended_at + BACKLOG
     }
 }
 

@@ -104,18 +104,3 @@ fn invalid_key_index_is_rebuilt_even_if_the_first_attempt_is_interrupted() {
     store.index_slots(slot(0), slot(SLOTS - 1)).unwrap();
     assert_eq!(listed(&store), [b"a", b"b"]);
 }
-
-#[test]
-fn prefetched_header_is_not_used_after_a_write() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut store = open(folder.path());
-    store.replace(&[replacement(b"a"), replacement(b"b")], Lsn(1)).unwrap();
-    for key in [b"a", b"b"] {
-        store.prefetch(slot(1), key);
-    }
-    assert_eq!(store.get(slot(1), b"b").unwrap(), replacement(b"b").value);
-    store.clone().replace(&[Replacement::new(slot(1), "a".into(), None)], Lsn(2)).unwrap();
-    assert_eq!(store.get(slot(1), b"a").unwrap(), None);
-    store.prefetch(slot(1), b"b");
-    assert_eq!(store.get(slot(1), b"a").unwrap(), None);
-}

@@ -228,7 +228,7 @@ fn share_with(from: &Path, to: &Path, share: impl Fn(&Path, &Path) -> io::Result
 }
 
 /// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

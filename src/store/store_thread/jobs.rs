@@ -50,11 +50,14 @@ impl Disk {
             return Some(job);
         }
         let records_max = if is_urgent { URGENT_FLUSH_BATCH_RECORDS } else { FLUSH_BATCH_RECORDS };
-        if self.is_flush_due()
-            && let Some(flush_batch) = self.engine.take_flush_batch(records_max)
-        {
-            self.checkpoints.is_flushed_since = true;
-            return Some(StoreJob::FlushBatch(flush_batch));
+        if self.is_flush_due() {
+            if !self.engine.is_flushing() {
+                self.invalidate_loads();
+            }
+            if let Some(flush_batch) = self.engine.take_flush_batch(records_max) {
+                self.checkpoints.is_flushed_since = true;
+                return Some(StoreJob::FlushBatch(flush_batch));
+            }
         }
         self.maintenance_job()
     }

@@ -1,0 +1,150 @@
+//! Holds back requests whose records must first be loaded from the disk.
+//!
+//! The node executes disk requests in order, so one cache miss would stall every other request and the
+//! heartbeats. Instead the request waits here, before the node has seen it. To the protocol that is the same as
+//! a delay in the network.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::time::Moment;
+use starling_core::wire::client::Request;
+use starling_core::wire::peer::PeerMessage;
+use starling_protocol::input::Input;
+use starling_store::{Disk, Wanted};
+
+/// An input is shed if it would exceed this total size.
+const WAITING_BYTES_MAX: usize = 256 << 20;
+
+/// Each input counts as this size plus that of its values, so at most 16,384 inputs wait.
+const INPUT_BYTES: usize = 16 << 10;
+
+/// An input is shed once it has waited this long. Its load continues, and may serve a retry.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How often to look for inputs that have waited too long.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct WaitingInputs {
+    /// The inputs for each load in progress, in order of arrival.
+    by_load: BTreeMap<(Bytes, Wanted), Vec<Waiting>>,
+    bytes: usize,
+    shed: Vec<Input>,
+    swept_at: Moment,
+    /// Set once the node is stopping.
+    is_closed: bool,
+}
+
+struct Waiting {
+    input: Input,
+    since: Moment,
+    bytes: usize,
+}
+
+impl WaitingInputs {
+    /// Returns the input unless it has to wait for a load.
+    pub(super) fn admit(&mut self, input: Input, disk: &mut Disk, now: Moment) -> Option<Input> {
+        let Some((key, wanted)) = needed_record(&input).filter(|_| !self.is_closed) else {
+            return Some(input);
+        };
+        let is_loading = !self.by_load.is_empty() && self.by_load.contains_key(&(key.clone(), wanted));
+        if !is_loading && !disk.needs_load(key) {
+            return Some(input);
+        }
+        let bytes = INPUT_BYTES + value_bytes(&input);
+        // A load counts even after its inputs have been shed, which limits the disk's queue.
+        if self.bytes.max(self.by_load.len() * INPUT_BYTES) + bytes > WAITING_BYTES_MAX {
+            self.shed.push(input);
+            return None;
+        }
+        if !is_loading {
+            disk.start_load(key.clone(), wanted);
+        }
+        self.bytes += bytes;
+        self.by_load.entry((key.clone(), wanted)).or_default().push(Waiting { input, since: now, bytes });
+        None
+    }
+
+    /// Returns the inputs that waited for these loads.
+    pub(super) fn release(&mut self, loads: &[(Bytes, Wanted)], now: Moment) -> Vec<Input> {
+        let mut inputs = Vec::with_capacity(loads.len());
+        for Waiting { mut input, since, bytes } in
+            loads.iter().filter_map(|load| self.by_load.remove(load)).flatten()
+        {
+            self.bytes -= bytes;
+            account_for_wait(&mut input, now.since(since));
+            inputs.push(input);
+        }
+        inputs
+    }
+
+    /// Returns the inputs that found no room or have waited too long. The node must not see them.
+    pub(super) fn take_shed(&mut self, now: Moment) -> Vec<Input> {
+        if !self.by_load.is_empty() && now.since(self.swept_at) >= SWEEP_INTERVAL {
+            self.swept_at = now;
+            for inputs in self.by_load.values_mut() {
+                for Waiting { input, bytes, .. } in
+                    inputs.extract_if(.., |waiting| now.since(waiting.since) >= WAIT_MAX)
+                {
+                    self.bytes -= bytes;
+                    self.shed.push(input);
+                }
+            }
+        }
+        std::mem::take(&mut self.shed)
+    }
+
+    /// Releases all inputs and holds no more, so that a stopping node can refuse each of them.
+    pub(super) fn close(&mut self, now: Moment) -> Vec<Input> {
+        self.is_closed = true;
+        self.release(&Vec::from_iter(self.by_load.keys().cloned()), now)
+    }
+}
+
+/// Shortens a request's deadline, and keeps the wait from looking like an error in the client's clock.
+fn account_for_wait(input: &mut Input, waited: Duration) {
+    if let Input::Client { deadline_ms, request, .. }
+    | Input::Peer { message: PeerMessage::Forward { deadline_ms, ask: request, .. }, .. } = input
+    {
+        *deadline_ms = deadline_ms.saturating_sub(waited.as_millis().try_into().unwrap_or(u32::MAX));
+        if let Request::Write(write) = request {
+            write.sent = write.sent.map(|sent| sent.plus(waited));
+        }
+    }
+}
+
+/// The record that the node will read for a request about one key.
+fn needed_record(input: &Input) -> Option<(&Bytes, Wanted)> {
+    match input {
+        Input::Client { request, .. }
+        | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => match request {
+            Request::Write(write) => Some((&write.key, Wanted::Record)),
+            Request::Read(read) => Some((&read.key, Wanted::Record)),
+            Request::DirectRead(read) if read.wants_values => Some((&read.key, Wanted::Record)),
+            Request::DirectRead(read) => Some((&read.key, Wanted::Hash)),
+            _ => None,
+        },
+        Input::Peer { message, .. } => match message {
+            PeerMessage::Fetch { key, known: Some(_), .. } => Some((key, Wanted::Hash)),
+            PeerMessage::Fetch { key, .. }
+            | PeerMessage::Replicate { key, .. }
+            | PeerMessage::Hint { key, .. } => Some((key, Wanted::Record)),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn value_bytes(input: &Input) -> usize {
+    match input {
+        Input::Client { request, .. }
+        | Input::Peer { message: PeerMessage::Forward { ask: request, .. }, .. } => request.field_lengths().1,
+        Input::Peer {
+            message: PeerMessage::Replicate { record, .. } | PeerMessage::Hint { record, .. },
+            ..
+        } => record.encoded_len() as usize,
+        _ => 0,
+    }
+}

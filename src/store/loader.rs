@@ -1,0 +1,179 @@
+//! Loads records from the store on a pool of threads, so that the node need not wait for the disk.
+//!
+//! ```text
+//! start_load(key) ──▶ queue ──▶ starling-load threads ──▶ take_loaded() ──▶ submit(request for the key)
+//! ```
+//!
+//! Loading is only an optimisation: [`Disk::submit`] reads whatever has not been loaded. The engine asks the
+//! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
+//! Loads therefore become invalid whenever a flush begins.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::Receiver;
+use std::time::Instant;
+
+use bytes::Bytes;
+use starling_core::ring::slot::Slot;
+
+use crate::Disk;
+use crate::records::SledStore;
+use crate::records::loading::{Loaded, Wanted};
+use crate::worker::{Event, Reporter, Worker};
+
+/// The maximum number of load threads. One is started only when all others are busy.
+const THREADS_MAX: usize = 32;
+
+/// One job loads at most this many keys. Larger jobs need fewer wake-ups, but a thread reads sled's pages one at a
+/// time.
+const JOB_KEYS_MAX: usize = 8;
+
+/// After this many consecutive cache hits, requests are no longer checked, which saves a lookup for each. The next
+/// miss is then read by [`Disk::submit`], and the checks resume.
+const CHECKS_AFTER_MISS: u32 = 100_000;
+
+struct Load {
+    key: Bytes,
+    /// The loader's generation when the key was found missing from memory.
+    generation: u64,
+}
+
+/// A job has loads of one kind, so that a hash does not wait for other keys' values.
+struct LoadJob {
+    wanted: Wanted,
+    loads: Vec<Load>,
+}
+
+pub(super) struct LoadReport {
+    thread: usize,
+    job: LoadJob,
+    /// One result per load, for a prefix of the job. The other loads must be queued again.
+    results: Vec<Option<Loaded>>,
+}
+
+struct LoadThread {
+    worker: Worker<(SledStore, LoadJob)>,
+    busy_since: Option<Instant>,
+}
+
+pub(super) struct Loader {
+    threads: Vec<LoadThread>,
+    reporter: Reporter,
+    /// Indexed by [`Wanted`].
+    queues: [VecDeque<Load>; 2],
+    finished: Vec<(Load, Wanted, Option<Loaded>)>,
+    /// Incremented whenever the loads so far become invalid.
+    generation: u64,
+    checks_left: u32,
+}
+
+impl Loader {
+    pub(super) fn new(reporter: Reporter) -> Loader {
+        let (threads, queues, finished) = Default::default();
+        Loader { threads, reporter, queues, finished, generation: 0, checks_left: CHECKS_AFTER_MISS }
+    }
+
+    /// Gives the queued loads to idle threads.
+    pub(super) fn dispatch(&mut self, store: &SledStore) {
+        for wanted in [Wanted::Hash, Wanted::Record] {
+            while !self.queues[wanted as usize].is_empty()
+                && let Some(thread) = self.idle_thread()
+            {
+                let queue = &mut self.queues[wanted as usize];
+                let loads = queue.drain(..queue.len().min(JOB_KEYS_MAX)).collect();
+                self.threads[thread].busy_since = Some(Instant::now());
+                self.threads[thread].worker.send((store.new_handle(), LoadJob { wanted, loads }));
+            }
+            let queue = &mut self.queues[wanted as usize];
+            if self.threads.is_empty() && !queue.is_empty() {
+                // No thread can be started, so the requests must read their keys themselves.
+                self.finished.extend(queue.drain(..).map(|load| (load, wanted, None)));
+                (self.reporter.wake)();
+            }
+        }
+    }
+
+    fn idle_thread(&mut self) -> Option<usize> {
+        let thread = self.threads.iter().take_while(|thread| thread.busy_since.is_some()).count();
+        if thread == self.threads.len() && thread < THREADS_MAX {
+            let run = move |jobs: &Receiver<_>, reporter: &Reporter| run_jobs(thread, jobs, reporter);
+            let worker = Worker::spawn("starling-load", self.reporter.clone(), run).ok()?;
+            self.threads.push(LoadThread { worker, busy_since: None });
+        }
+        (thread < self.threads.len()).then_some(thread)
+    }
+
+    pub(super) fn on_report(&mut self, LoadReport { thread, job, results }: LoadReport) {
+        let LoadJob { wanted, mut loads } = job;
+        self.threads[thread].busy_since = None;
+        loads.drain(results.len()..).rev().for_each(|load| self.queues[wanted as usize].push_front(load));
+        self.finished.extend(loads.into_iter().zip(results).map(|(load, result)| (load, wanted, result)));
+    }
+
+    /// Drops the loads that have not started.
+    pub(super) fn clear_queues(&mut self) {
+        self.queues = Default::default();
+    }
+
+    /// When the oldest running job started.
+    pub(super) fn busy_since(&self) -> Option<Instant> {
+        self.threads.iter().filter_map(|thread| thread.busy_since).min()
+    }
+
+    /// See [`Worker::abandon`].
+    pub(super) fn abandon(&mut self) {
+        self.threads.iter_mut().for_each(|thread| thread.worker.abandon());
+    }
+}
+
+fn run_jobs(thread: usize, jobs: &Receiver<(SledStore, LoadJob)>, reporter: &Reporter) -> Result<(), String> {
+    for (store, job) in jobs {
+        let results = store.load(job.loads.iter().map(|load| &load.key), job.wanted);
+        let results = results.map_err(|error| error.to_string())?;
+        reporter.report(Event::Loaded(LoadReport { thread, job, results }));
+    }
+    Ok(())
+}
+
+impl Disk {
+    /// Whether a request for this key should wait for a load, because it would have to read the store.
+    pub fn needs_load(&mut self, key: &[u8]) -> bool {
+        let Disk { loader, engine, .. } = self;
+        if engine.store().has_read.take() {
+            loader.checks_left = CHECKS_AFTER_MISS;
+        }
+        let Some(checks_left) = loader.checks_left.checked_sub(1) else { return false };
+        let slot = Slot::of_key(key);
+        let is_miss = engine.sums().get(slot).count > 0 && engine.needs_store(slot, key);
+        loader.checks_left = if is_miss { CHECKS_AFTER_MISS } else { checks_left };
+        is_miss
+    }
+
+    /// Queues the load of a key that [needs](Disk::needs_load) one now. [`take_loaded`](Disk::take_loaded) will
+    /// return it exactly once. Call [`dispatch_jobs`](Disk::dispatch_jobs) after a batch of calls.
+    pub fn start_load(&mut self, key: Bytes, wanted: Wanted) {
+        self.loader.queues[wanted as usize].push_back(Load { key, generation: self.loader.generation });
+    }
+
+    /// Returns the keys whose loads a [`poll`](Disk::poll) has found finished. Requests for them use the loaded
+    /// records until the next call.
+    pub fn take_loaded(&mut self) -> Vec<(Bytes, Wanted)> {
+        let (loader, records) = (&mut self.loader, &mut self.engine.store_mut().loaded);
+        records.clear();
+        let mut keys = Vec::with_capacity(loader.finished.len());
+        for (Load { key, generation }, wanted, loaded) in loader.finished.drain(..) {
+            if let Some(loaded) = loaded.filter(|_| generation == loader.generation)
+                && (wanted == Wanted::Record || !records.contains_key(&key))
+            {
+                records.insert(key.clone(), loaded);
+            }
+            keys.push((key, wanted));
+        }
+        keys
+    }
+
+    /// Discards the results of all loads so far, because the store may be about to change for their keys.
+    pub(crate) fn invalidate_loads(&mut self) {
+        self.loader.generation += 1;
+        self.engine.store_mut().loaded.clear();
+    }
+}

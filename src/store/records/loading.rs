@@ -1,0 +1,73 @@
+//! Reads several records ahead of the requests that need them; see [`crate::loader`].
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::ring::slot::Slot;
+use starling_core::stored_value::StoredValue;
+
+use super::header::Header;
+use super::{SledStore, store_key};
+
+/// One call reads no more records once they add up to this size.
+const LOADED_BYTES_MAX: u64 = 1 << 20;
+
+/// The part of a record that a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wanted {
+    /// The hash, which is in the header.
+    Hash,
+    Record,
+}
+
+/// What the store held for a key.
+#[derive(Clone, Debug)]
+pub(crate) enum Loaded {
+    Absent,
+    Hash(RecordHash),
+    Record(StoredValue),
+}
+
+/// The results of loads, by key.
+pub(crate) type LoadedRecords = BTreeMap<Bytes, Loaded>;
+
+impl SledStore {
+    /// Reads at least the first of the keys, and returns one result for each key read.
+    ///
+    /// A result is `None` if sled has failed, which the database reports itself. It is also `None` if the body is
+    /// missing, because a compaction may have moved it since its header was read. The request then reads the key
+    /// itself, and notices any corruption.
+    pub(crate) fn load<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a Bytes>,
+        wanted: Wanted,
+    ) -> io::Result<Vec<Option<Loaded>>> {
+        let (mut headers, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            let header = self.database.get(&store_key(Slot::of_key(key), key));
+            if let (Ok(Some(header)), Wanted::Record) = (&header, wanted) {
+                let header = Header::decode(header);
+                // The disk fetches the other bodies while this thread waits for the first.
+                if bytes > 0 {
+                    self.values.prefetch(header.body);
+                }
+                bytes += header.record_bytes();
+            }
+            headers.push(header);
+            if bytes >= LOADED_BYTES_MAX {
+                break;
+            }
+        }
+        let read = |header: Result<Option<Bytes>, _>| match (header, wanted) {
+            (Err(_), _) => Ok(None),
+            (Ok(None), _) => Ok(Some(Loaded::Absent)),
+            (Ok(Some(header)), Wanted::Hash) => Ok(Some(Loaded::Hash(Header::decode(&header).hash))),
+            (Ok(Some(header)), Wanted::Record) => {
+                Ok(self.record_unless_missing(Header::decode(&header))?.map(Loaded::Record))
+            }
+        };
+        headers.into_iter().map(read).collect()
+    }
+}

@@ -1,0 +1,89 @@
+//! Loads ahead of requests.
+
+use super::*;
+
+/// A disk whose store holds `values` under the first keys, none of which is in memory.
+fn cold_disk(path: &Path, values: &[Vec<u8>]) -> Disk {
+    let mut disk = open(path);
+    for (number, value) in (0..).zip(values) {
+        update(&mut disk, key(number), put(1, Some(value)));
+    }
+    flush_and_evict(&mut disk);
+    disk
+}
+
+fn flush_and_evict(disk: &mut Disk) {
+    wait_until(disk, |disk| disk.engine.unflushed_bytes() == 0);
+    disk.engine.clear_cache();
+}
+
+fn start_load(disk: &mut Disk, key: Bytes, wanted: Wanted) {
+    assert!(disk.needs_load(&key));
+    disk.start_load(key, wanted);
+}
+
+fn next_loaded(disk: &mut Disk) -> Vec<Bytes> {
+    let started = Instant::now();
+    loop {
+        disk.wait(Duration::from_millis(50), &mut Vec::new()).unwrap();
+        match disk.take_loaded() {
+            keys if keys.is_empty() => assert!(started.elapsed() < TIMEOUT, "timed out"),
+            keys => return keys.into_iter().map(|(key, _)| key).collect(),
+        }
+    }
+}
+
+#[test]
+fn each_key_is_loaded_once_and_then_read_without_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    // Some jobs reach their size limit, and leave keys for later.
+    let values = Vec::from_iter((0..40).map(|number| vec![number as u8; number * 6_000]));
+    let mut disk = cold_disk(folder.path(), &values);
+    let mut waiting = BTreeMap::from_iter((0..).map(key).zip(&values));
+    waiting.keys().for_each(|key| start_load(&mut disk, key.clone(), Wanted::Record));
+    while !waiting.is_empty() {
+        for key in next_loaded(&mut disk) {
+            let value = waiting.remove(&key).unwrap();
+            assert_eq!(read(&mut disk, key.clone()), Stored::Present(record(1, value)));
+            assert!(!disk.engine.store().has_read.get());
+            assert!(!disk.needs_load(&key), "the read has cached the record");
+        }
+    }
+    assert!(!disk.needs_load(&key(99)), "the key does not exist");
+}
+
+#[test]
+fn loaded_hash_does_not_stand_in_for_the_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = cold_disk(folder.path(), &[value(1)]);
+    start_load(&mut disk, key(0), Wanted::Hash);
+    assert_eq!(next_loaded(&mut disk), [key(0)]);
+    let hash = disk.engine.store().hash(Slot::of_key(&key(0)), &key(0)).unwrap();
+    assert!(!disk.engine.store().has_read.get());
+    assert_eq!(
+        hash,
+        Some(starling_core::stored_value::StoredValue::encode(&key(0), &record(1, &value(1))).hash())
+    );
+    assert_eq!(read(&mut disk, key(0)), Stored::Present(record(1, &value(1))));
+}
+
+#[test]
+fn load_does_not_hide_a_later_write_that_has_been_flushed() {
+    for is_taken_before_the_write in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = cold_disk(folder.path(), &[value(1)]);
+        start_load(&mut disk, key(0), Wanted::Record);
+        disk.dispatch_jobs();
+        wait_until(&mut disk, |disk| disk.loader.busy_since().is_none());
+        if is_taken_before_the_write {
+            assert_eq!(disk.take_loaded(), [(key(0), Wanted::Record)]);
+        }
+        overwrite(&mut disk, key(0), 2, &value(2));
+        flush_and_evict(&mut disk);
+        if !is_taken_before_the_write {
+            assert_eq!(disk.take_loaded(), [(key(0), Wanted::Record)]);
+        }
+        let Stored::Present(record) = read(&mut disk, key(0)) else { panic!("the key is gone") };
+        assert_eq!(record.values(), [value(2)]);
+    }
+}
