@@ -8,6 +8,7 @@ pub mod batches;
 pub mod export;
 pub mod files;
 pub mod import;
+mod inserts;
 pub mod leases;
 
 use std::fmt::Display;

@@ -10,12 +10,14 @@ use starling_client::Client;
 use super::directory::Chain;
 use super::file::Record;
 use crate::Error;
-use crate::batches::{BYTES_MAX, KEYS_MAX};
+use crate::batches::BYTES_MAX;
 
 /// A key that is in the backup, in the cluster, or in both.
 pub(super) struct Pair {
     pub(super) key: Bytes,
     pub(super) saved: Option<Record>,
+    /// Whether the cluster listed the key.
+    pub(super) is_listed: bool,
 }
 
 /// Iterates in key order over all keys that are in the backup, in the cluster, or in both.
@@ -46,12 +48,13 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns the next batch of keys, or `None` when both sides are exhausted.
-    pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Pair>>, Error> {
+    pub(super) fn next_batch(&mut self, keys_max: usize) -> Result<Option<Vec<Pair>>, Error> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
-        while pairs.len() < KEYS_MAX
+        while pairs.len() < keys_max
             && bytes < BYTES_MAX
             && let Some(pair) = self.next()?
         {
+            bytes += pair.key.len();
             bytes += pair.saved.iter().flat_map(|saved| &saved.values).map(|item| item.size()).sum::<usize>();
             pairs.push(pair);
         }
@@ -75,8 +78,8 @@ impl<'a> Comparison<'a> {
         }
         let first = self.saved.iter().map(|record| &record.key).chain(self.listed.front()).min().cloned();
         Ok(first.map(|key| {
-            self.listed.pop_front_if(|listed| *listed == key);
-            Pair { saved: self.saved.take_if(|record| record.key == key), key }
+            let is_listed = self.listed.pop_front_if(|listed| *listed == key).is_some();
+            Pair { saved: self.saved.take_if(|record| record.key == key), key, is_listed }
         }))
     }
 }

@@ -3,6 +3,7 @@
 mod comparison;
 mod directory;
 mod file;
+mod new_keys;
 mod restore;
 
 use std::fs::{self, File, TryLockError};
@@ -18,7 +19,7 @@ use self::directory::{Chain, Directory};
 use self::file::{FORMAT, Reader, Record, Writer};
 pub use self::file::{Header, Summary};
 pub use self::restore::{RestoreOptions, Restored, Verdict};
-use crate::batches::{Batches, sized};
+use crate::batches::{Batches, KEYS_MAX, sized};
 use crate::files;
 use crate::leases::is_marked;
 use crate::{Error, Progress};
@@ -117,7 +118,7 @@ impl BackupOptions {
         let mut writer = Writer::create(path, header).map_err(failed)?;
         let mut comparison = Comparison::new(client, &self.prefix, self.patience, base);
         let (mut batches, mut keys) = (Batches::new(client), 0);
-        while let Some(pairs) = comparison.next_batch()? {
+        while let Some(pairs) = comparison.next_batch(KEYS_MAX)? {
             for (pair, reading) in
                 batches.results(&pairs, |pair| sized(client.get(&pair.key).deadline(self.patience)))
             {

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::mpsc::sync_channel;
+use std::thread;
 use std::time::{Duration, SystemTime};
 
 use futures_lite::future::block_on;
@@ -13,12 +15,16 @@ use starling_text as text;
 use super::comparison::{Comparison, Pair};
 use super::directory::{Chain, Directory};
 use super::file::{Header, Record};
+use super::new_keys::{self, Inserted};
 use crate::batches::{Batches, sized};
 use crate::leases::{HELD, is_saved_lease};
 use crate::{Error, Progress};
 
 /// How many keys are reported by name for each kind of problem.
 const NAMED_KEYS_MAX: u64 = 10;
+
+/// The backup is read in batches of this many keys, which is enough for several rounds of bulk inserts.
+const BATCH_KEYS_MAX: usize = 8_192;
 
 /// The restore's action for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,19 +113,57 @@ impl RestoreOptions {
                 "the backup is of a different cluster; to prune this cluster anyway, add --other-cluster",
             ));
         }
-        let (mut all, mut done) = (0, 0);
+        let mut all = 0;
         while let Some(record) = chain.next()? {
             all += u64::from(record.key.starts_with(prefix.as_bytes()));
-            progress.status(format!("verifying the backup: {all} keys"));
+            if all % 100 == 1 {
+                progress.status(format!("verifying the backup: {all} keys"));
+            }
         }
         if all == 0 && !self.prefix.is_empty() {
             return Err(Error::Failed(format!("the backup has no keys with the prefix {prefix:?}")));
         }
         let mut comparison = Comparison::new(client, prefix, self.patience, Some(directory.chain(number)?));
-        let mut counts: BTreeMap<Verdict, u64> = BTreeMap::new();
-        let mut batches = Batches::new(client);
-        while let Some(pairs) = comparison.next_batch()? {
-            for (pair, result) in batches.results(&pairs, |pair| self.read_and_restore(client, pair)) {
+        let counts = thread::scope(|scope| {
+            // Read the next batch while the previous one is written.
+            let (sender, receiver) = sync_channel(0);
+            scope.spawn(move || {
+                while let Some(batch) = comparison.next_batch(BATCH_KEYS_MAX).transpose() {
+                    let has_failed = batch.is_err();
+                    if sender.send(batch).is_err() || has_failed {
+                        break;
+                    }
+                }
+            });
+            self.restore_batches(client, receiver.into_iter(), all, progress)
+        })?;
+        Ok(Restored { number, header, counts })
+    }
+
+    /// Returns how many keys got each verdict. `all` is the number of keys in the backup.
+    fn restore_batches(
+        &self,
+        client: &Client,
+        input: impl Iterator<Item = Result<Vec<Pair>, Error>>,
+        all: u64,
+        progress: &dyn Progress,
+    ) -> Result<BTreeMap<Verdict, u64>, Error> {
+        let (mut counts, mut done, mut batches) = (BTreeMap::<Verdict, u64>::new(), 0, Batches::new(client));
+        for pairs in input {
+            let pairs = pairs?;
+            let inserted =
+                if self.dry_run { vec![Inserted::No; pairs.len()] } else { new_keys::insert(client, &pairs) };
+            let mut rest =
+                Vec::from_iter(pairs.iter().zip(inserted).filter(|(_, inserted)| *inserted != Inserted::Yes));
+            // An insert can be repeated only for a limited time.
+            rest.sort_by_key(|(_, inserted)| *inserted == Inserted::No);
+            let added = (pairs.len() - rest.len()) as u64;
+            *counts.entry(Verdict::Added).or_default() += added;
+            done += added;
+            progress.status(format!("{done} of {all} keys"));
+            for ((pair, _), result) in
+                batches.results(&rest, |&(pair, inserted)| self.read_and_restore(client, pair, inserted))
+            {
                 let key = || text::shown(&pair.key, false);
                 let (verdict, note) = match result {
                     Ok(Verdict::Differing) => {
@@ -141,21 +185,38 @@ impl RestoreOptions {
                 if let Some(note) = note.filter(|_| counts[&verdict] <= NAMED_KEYS_MAX) {
                     progress.note(&format!("{}: {note}", key()));
                 }
+                progress.status(format!("{done} of {all} keys"));
             }
-            progress.status(format!("{done} of {all} keys"));
         }
-        Ok(Restored { number, header, counts })
+        Ok(counts)
     }
 
     /// Reads a key from the cluster and restores it. Also returns the size of the values that were read.
-    async fn read_and_restore(&self, client: &Client, pair: &Pair) -> (Result<Verdict, Problem>, usize) {
-        match sized(client.get(&pair.key).deadline(self.patience)).await {
-            (Ok(reading), size) => (self.restore_key(client, pair, &reading).await, size),
+    async fn read_and_restore(
+        &self,
+        client: &Client,
+        pair: &Pair,
+        inserted: Inserted,
+    ) -> (Result<Verdict, Problem>, usize) {
+        let attempt = async |inserted| match sized(client.get(&pair.key).deadline(self.patience)).await {
+            (Ok(reading), size) => (self.restore_key(client, pair, inserted, &reading).await, size),
             (Err(error), size) => (Err(error.problem().clone()), size),
+        };
+        match attempt(inserted).await {
+            (Err(problem), _) if problem.code == Code::OperationExpired && inserted != Inserted::No => {
+                attempt(Inserted::No).await
+            }
+            result => result,
         }
     }
 
-    async fn restore_key(&self, client: &Client, pair: &Pair, reading: &Reading) -> Result<Verdict, Problem> {
+    async fn restore_key(
+        &self,
+        client: &Client,
+        pair: &Pair,
+        inserted: Inserted,
+        reading: &Reading,
+    ) -> Result<Verdict, Problem> {
         let saved = pair.saved.clone().map(without_expired);
         let saved_values = saved.as_ref().map_or(&[][..], |saved| &saved.values);
         // A backup may contain leases: 0.2.0 saved all of them, and later releases still save the leases of
@@ -167,7 +228,17 @@ impl RestoreOptions {
             return Ok(Verdict::Lease);
         }
         let has_saved_value = !saved_values.is_empty();
-        let (verdict, writes) = self.plan(client, reading, saved);
+        let repetition = match (inserted, saved_values) {
+            (Inserted::Maybe(operation), [item]) => {
+                Some(client.put_with(reading.context(), item.value.clone()).repeating(operation))
+            }
+            _ => None,
+        };
+        let (verdict, writes) = match (self.plan(client, reading, saved), repetition) {
+            // Even if the read has found the inserted value, a majority may not have it yet.
+            ((Verdict::Added | Verdict::Equal, _), Some(repetition)) => (Verdict::Added, vec![repetition]),
+            (plan, _) => plan,
+        };
         // Leave a held lease alone. A lease that someone acquires after our read is safe too: acquiring it
         // makes the key a register (a CAS key), which rejects our write because its context is stale.
         if verdict != Verdict::Equal && reading.may_be_held_lease() {

@@ -12,18 +12,7 @@ use starling_core::wire::insert::{INSERT_ENTRIES_MAX, Insertion};
 
 use super::load::{Doubt, Event, Job, Loaded};
 use super::queue::JobQueue;
-use crate::leases::is_marked;
-
-/// The number of batches in flight, so that the nodes can process some while others are being synced.
-const BATCHES: usize = 4;
-
-/// The largest record that is inserted in bulk. Larger records gain little from batching, and would be sent
-/// twice if the key already exists.
-const RECORD_BYTES_MAX: u64 = 4 << 10;
-
-/// No more records are added to a batch once it reaches this size, because other clients' requests have to
-/// wait while a node handles the batch.
-const BATCH_BYTES_MAX: u64 = 256 << 10;
+use crate::inserts::{INSERT_BYTES_MAX, INSERTS_IN_FLIGHT, is_insertable};
 
 /// After a batch that inserted nothing, the next records bypass the bulk path. Their number is the number of
 /// records in that batch times this factor.
@@ -66,8 +55,8 @@ pub(super) struct BulkWorker {
 impl BulkWorker {
     /// Starts workers that together have at most `in_flight` records in flight.
     pub(super) fn start(self, ready: &Receiver<Job>, in_flight: usize) {
-        for _ in 0..BATCHES.min(in_flight) {
-            let records_max = (in_flight / BATCHES).clamp(1, INSERT_ENTRIES_MAX);
+        for _ in 0..INSERTS_IN_FLIGHT.min(in_flight) {
+            let records_max = (in_flight / INSERTS_IN_FLIGHT).clamp(1, INSERT_ENTRIES_MAX);
             async_std::task::spawn(self.clone().run(ready.clone(), records_max));
         }
     }
@@ -77,17 +66,16 @@ impl BulkWorker {
             let (mut batch, mut bytes) = (Vec::with_capacity(records_max), 0);
             let others = std::iter::from_fn(|| ready.try_recv().ok());
             for job in std::iter::once(first).chain(others).take(records_max) {
-                if job.bytes() > RECORD_BYTES_MAX
-                    || job.pair.expires.is_some()
+                if job.pair.expires.is_some()
                     || !job.pair.fields.is_empty()
-                    || is_marked(&job.pair.value)
+                    || !is_insertable(&job.pair.key, &job.pair.value)
                 {
                     self.pass_on(job);
                     continue;
                 }
                 bytes += job.bytes();
                 batch.push(job);
-                if bytes >= BATCH_BYTES_MAX {
+                if bytes >= INSERT_BYTES_MAX as u64 {
                     break;
                 }
             }

@@ -1,4 +1,4 @@
-//! [Bulk inserts](starling_core::wire::insert), which `starling import` uses for new keys.
+//! [Bulk inserts](starling_core::wire::insert), which `starling import` and `starling restore` use for new keys.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -156,6 +156,23 @@ fn concurrent_values_keep_their_expiries_and_do_not_undo_a_merge() {
 }
 
 #[test]
+fn new_keys_are_restored_in_bulk_next_to_existing_and_deleted_ones() {
+    let (source, target) = (Cluster::start(1, ""), Cluster::start(1, ""));
+    source.write("keys.tsv", &String::from_iter((0..10_000).map(|number| format!("k{number}\t{number}\n"))));
+    source.run("import @keys.tsv").ok();
+    source.run("backup @b").ok();
+    for line in ["put k1 1", "put k2 other", "put k3 gone", "delete k3"] {
+        target.run(line).ok();
+    }
+    let ran = target.run(&format!("restore {}", source.place.text("b"))).failed(1, "k2: differs");
+    assert!(ran.out.contains("1 equal, 9998 added"), "{}", ran.out);
+    // Only the deleted key needs a put.
+    target.http(0).get("/metrics").is(200, "starling_requests_total{operation=\"put\",result=\"ok\"} 4\n");
+    wait(target.client().update("k2", |_| "2")).unwrap();
+    assert!(contents(&target.client()) == contents(&source.client()));
+}
+
+#[test]
 fn backup_of_format_1_is_restored() {
     let cluster = Cluster::start(1, "");
     cluster.run("restore tests/golden/backup-format-1").ok();
