@@ -229,15 +229,38 @@ impl<'a> Checker<'a> {
             return Some("had expired".into());
         }
         // Until a write has ended, another attempt of it may still take effect.
-        let has_replaced = |(_, by): &(usize, &SharedOperation)| {
+        let has_replaced = |(index, by): &(usize, &SharedOperation)| {
             let covers = match replaces(by) {
                 Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
                 Replaces::Everything | Replaces::IfUnchanged(_) => true,
-                Replaces::Context(read) => self.returned[read].contains(&write),
+                Replaces::Context(read) => {
+                    self.returned[read].contains(&write)
+                        && !self.may_have_read_a_withdrawal(read, write, *index)
+                }
             };
             covers && operation.ended < by.started && by.ended < observation.started
         };
         self.committed().find(has_replaced).map(|(by, _)| format!("#{by} had replaced"))
+    }
+
+    /// Whether `read` may have counted an attempt of this increment that was then withdrawn, because a write other
+    /// than `except` deleted its partial sum. The read's context does not cover the retry.
+    fn may_have_read_a_withdrawal(&self, read: usize, increment: usize, except: usize) -> bool {
+        let (read_started, increment_ended) =
+            (self.operations[read].started, self.operations[increment].ended);
+        let deletes_the_sum = |(index, by): (usize, &SharedOperation)| {
+            let covers_a_sum = match replaces(by) {
+                Replaces::Everything => true,
+                Replaces::Context(seen) => self.returned[seen].iter().any(|write| self.is_increment(*write)),
+                _ => false,
+            };
+            // The read would have seen a write that had ended before it.
+            let is_racing = by.started <= increment_ended && read_started <= by.ended;
+            index != except && covers_a_sum && is_racing && by.outcome != Outcome::NotApplied
+        };
+        self.is_increment(increment)
+            && read_started <= increment_ended
+            && self.operations.iter().enumerate().any(deletes_the_sum)
     }
 }
 

@@ -99,6 +99,19 @@ fn delete_does_not_remove_later_increments() {
 }
 
 #[test]
+fn context_may_miss_the_retry_of_an_increment_only_if_it_raced_with_an_overwrite() {
+    let (overwrite, later) = (put(Replaces::Context(1)), put(Replaces::Context(3)));
+    let actions = [INCREMENT, READ, INCREMENT, READ, READ, overwrite, later, READ];
+    // The second read starts at 30 s, and the first overwrite at 50 s.
+    let replaced = Some("#6 had replaced");
+    for (increment_ended, expected) in [(21, replaced), (31, replaced), (51, None)] {
+        let mut key = key(&actions, &[&[&[0]], &[&[0, 2]], &[&[0, 2]], &[&[5, 2], &[6, 2]]]);
+        key.operations[2].ended = second(increment_ended);
+        assert_reports(key, Vec::new(), expected);
+    }
+}
+
+#[test]
 fn compare_and_set_sees_every_committed_write() {
     let swap = put(Replaces::IfUnchanged(1));
     for other in [BLIND, INCREMENT] {
