@@ -1,0 +1,177 @@
+#!/usr/bin/env python3
+"""Measures Starling binaries side by side, each on a fresh lab of three nodes. Needs Linux.
+
+memory: puts and gets of cached keys, at full load and one at a time.
+large-values: puts of 256 KiB.
+large-data: puts of --keys keys, against the rate for keys that fit in the cache.
+slow-disk: gets of cached keys next to gets of uncached ones, while each disk read takes 2 ms longer. Needs cc.
+restore: a restore of 200,000 keys into an empty cluster, against their import.
+"""
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import tempfile
+import time
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+CACHED_KEYS = 30_000
+RESTORED_KEYS = 200_000
+
+
+class Lab:
+    def __init__(self, binary, directory, environment):
+        self.binary, self.directory, self.environment = binary, directory, environment
+
+    def run(self, words):
+        command = [self.binary, *words.split()]
+        environment = os.environ | self.environment
+        ran = subprocess.run(command, cwd=self.directory, env=environment, stdout=subprocess.PIPE, check=True)
+        return ran.stdout
+
+    def timed(self, words):
+        started = time.monotonic()
+        self.run(f"{words} --lab lab")
+        return time.monotonic() - started
+
+    def bench(self, flags):
+        result = json.loads(self.run(f"bench --lab lab --json {flags}"))
+        if result["failed"]:
+            raise SystemExit(f"{result['failed']} operations failed: {result['last_failure']}")
+        return result
+
+    def peak_memory_mib(self):
+        pids = [json.loads(line)["pid"] for line in self.run("lab --dir lab --json status").splitlines()[:3]]
+        words = [Path(f"/proc/{pid}/status").read_text().split() for pid in pids]
+        return max(int(status[status.index("VmHWM:") + 1]) for status in words) >> 10
+
+
+@contextmanager
+def start_lab(binary, options, **environment):
+    with tempfile.TemporaryDirectory(dir=options.scratch) as directory:
+        lab = Lab(binary, Path(directory), environment)
+        lab.run("lab --dir lab --nodes 3 --detach")
+        try:
+            yield lab
+        finally:
+            lab.run("lab --dir lab kill all")
+            lab.run("lab --dir lab stop")
+
+
+def memory(binary, options):
+    with start_lab(binary, options) as lab:
+        flags = f"--keys {CACHED_KEYS} --seconds {options.seconds}"
+        put, get = lab.bench(f"--mix put {flags}"), lab.bench(f"--mix get --no-preload {flags}")
+        alone = lab.bench(f"--mix half --in-flight 1 --keys 1000 --seconds {options.seconds}")
+        return {
+            "puts/s": put["per_second"],
+            "gets/s": get["per_second"],
+            "unloaded put p50, µs": alone["put"]["p50_us"],
+            "unloaded get p50, µs": alone["get"]["p50_us"],
+            "peak memory, MiB": lab.peak_memory_mib(),
+        }
+
+
+def large_values(binary, options):
+    with start_lab(binary, options) as lab:
+        put = lab.bench(f"--mix put --value-size 262144 --keys 2000 --seconds {options.seconds}")
+        return {
+            "puts/s": put["per_second"],
+            "CPU per put, µs": put["nodes_cpu_us_per_operation"],
+            "peak memory, MiB": lab.peak_memory_mib(),
+        }
+
+
+def large_data(binary, options):
+    def rate(keys):
+        with start_lab(binary, options) as lab:
+            return lab.bench(f"--mix put --keys {keys} --seconds {options.seconds}")["per_second"]
+
+    cached, uncached = rate(CACHED_KEYS), rate(options.keys)
+    return {"puts/s": uncached, "share of the cached rate": uncached / cached}
+
+
+def slow_disk(binary, options):
+    library, delay = options.scratch / "faulty_disk.so", options.scratch / "delay"
+    source = REPOSITORY / "tests/support/faulty_disk.c"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+    with start_lab(binary, options, LD_PRELOAD=str(library), SLOW_READS_FILE=str(delay)) as lab:
+        # The values are 2.3 times the size of the cache, and the first five are read often enough to stay in it.
+        gets = "--mix get --value-size 16384"
+        lab.bench(f"{gets} --keys 30000 --seconds 1")
+        delay.write_text("2000")
+        gets += f" --no-preload --seconds {options.seconds}"
+        with ThreadPoolExecutor() as pool:
+            cached, mixed = pool.map(lab.bench, [f"{gets} --keys 5 --rate 200", f"{gets} --keys 30000"])
+        delay.unlink()
+        return {
+            "cached get p50, µs": cached["get"]["p50_us"],
+            "cached get p99, µs": cached["get"]["p99_us"],
+            "random gets/s": mixed["per_second"],
+        }
+
+
+def restore(binary, options):
+    records = options.scratch / "records.tsv"
+    rows = (f"key:{number:08}\t{os.urandom(50).hex()}\n" for number in range(RESTORED_KEYS))
+    records.write_text("key\tvalue\n" + "".join(rows))
+    with start_lab(binary, options) as source:
+        imported = source.timed("import ../records.tsv")
+        source.timed("backup backups")
+        with start_lab(binary, options) as target:
+            restored = target.timed(f"restore ../{source.directory.name}/backups")
+    return {"import, s": imported, "restore, s": restored, "restore / import": restored / imported}
+
+
+EXPERIMENTS = {
+    f.__name__.replace("_", "-"): f for f in [memory, large_values, large_data, slow_disk, restore]
+}
+
+
+def summary(values):
+    digits = 0 if min(values) >= 100 else 2
+    return f"{statistics.median(values):,.{digits}f} ({min(values):,.{digits}f} to {max(values):,.{digits}f})"
+
+
+def compare(name, binaries, options):
+    """Alternates between the binaries, because the machine's speed drifts."""
+    figures = defaultdict(lambda: [[] for _ in binaries])
+    for _ in range(options.rounds):
+        for column, binary in enumerate(binaries):
+            for figure, value in EXPERIMENTS[name](binary, options).items():
+                figures[figure][column].append(value)
+    for figure, columns in figures.items():
+        ratios = [[first / other for first, other in zip(columns[0], c, strict=True)] for c in columns[1:]]
+        print(f"| {name}: {figure} |", " | ".join(map(summary, columns + ratios)), "|", flush=True)
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("experiments", nargs="+", choices=EXPERIMENTS)
+    parser.add_argument("--starling", default="target/release/starling", help="the binary to measure")
+    parser.add_argument("--beside", action="append", default=[], help="another binary, such as a release")
+    parser.add_argument("--seconds", type=int, default=60, help="the length of each benchmark")
+    parser.add_argument("--rounds", type=int, default=3, help="runs per binary and experiment")
+    parser.add_argument("--keys", type=int, default=1_000_000, help="large-data: the number of keys")
+    options = parser.parse_args()
+    binaries = [Path(binary).resolve() for binary in [options.starling, *options.beside]]
+    ratios = [f"against {binary.name}" for binary in binaries[1:]]
+    print("| median (range) |", " | ".join([binary.name for binary in binaries] + ratios), "|")
+    # The system's temporary directory may be in memory, where syncs are free.
+    (REPOSITORY / "target").mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=REPOSITORY / "target") as scratch:
+        options.scratch = Path(scratch)
+        for name in options.experiments:
+            compare(name, binaries, options)
+
+
+if __name__ == "__main__":
+    main()
