@@ -23,20 +23,33 @@ pub(crate) enum Work {
     Get,
     /// As many puts as gets
     Half,
-    /// A get followed by a put of the same key, at a fixed rate
+    /// Read-modify-write: a get followed by a put of the same key
+    Modify,
+    /// The same at a fixed rate
     Update,
-    /// Compare-and-set on the key's version; always runs last, and not on Valkey
+    /// Compare-and-set on the key's version; always runs last, and not on Garage or Valkey
     Cas,
 }
 
 impl Work {
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Work::Put => "puts",
+            Work::Get => "gets",
+            Work::Half => "puts and gets",
+            Work::Modify => "read-modify-writes",
+            Work::Update => "read-modify-writes at a fixed rate",
+            Work::Cas => "compare-and-sets",
+        }
+    }
+
     /// The requests that make up a worker's operation number `turn`.
     fn steps(self, turn: u32) -> &'static [Operation] {
         match self {
             Work::Put => &[Operation::Put],
             Work::Half if turn.is_multiple_of(2) => &[Operation::Put],
             Work::Get | Work::Half => &[Operation::Get],
-            Work::Update => &[Operation::Get, Operation::Put],
+            Work::Modify | Work::Update => &[Operation::Get, Operation::Put],
             Work::Cas => &[Operation::Cas],
         }
     }
@@ -89,7 +102,9 @@ impl Load {
     pub(crate) async fn run(self, work: Work, store: &Connection, data: Dataset) -> Result<Window, Error> {
         let workers = match (store, work) {
             (Connection::Valkey(_), Work::Get) => self.valkey_readers.min(self.in_flight),
-            (Connection::Valkey(_), Work::Put | Work::Half) => self.valkey_writers.min(self.in_flight),
+            (Connection::Valkey(_), Work::Put | Work::Half | Work::Modify) => {
+                self.valkey_writers.min(self.in_flight)
+            }
             _ => self.in_flight,
         };
         let mut total = Window::empty()?;

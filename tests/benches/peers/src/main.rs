@@ -1,4 +1,4 @@
-//! Benchmarks Starling against etcd and Valkey: three local nodes of each, the same workload from one
+//! Benchmarks Starling against etcd, Garage and Valkey: three local nodes of each, the same workload from one
 //! generator, one store at a time. See `docs/operations/performance.md` for how to run it and read the results.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
@@ -11,6 +11,7 @@ mod load;
 mod servers;
 mod steal;
 mod stores;
+mod summary;
 mod table;
 mod usage;
 
@@ -24,18 +25,22 @@ use load::{Load, Work};
 use servers::{Cluster, Elections, Program};
 use steal::StealMeter;
 use stores::Dataset;
+use summary::Summary;
 use table::{Row, Table};
 use usage::Usage;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// With its metadata synced, Garage writes only a few hundred keys a second.
+const GARAGE_KEYS_MAX: u32 = 100_000;
+
 /// The colours of a chart's lines.
 const COLOURS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
 
-/// Benchmarks Starling against etcd and Valkey, with three local nodes of each
+/// Benchmarks Starling against etcd, Garage and Valkey, with three local nodes of each
 #[derive(Debug, Parser)]
 #[command(after_help = "\
-etcd and valkey-server must be on PATH; a missing store is skipped. Starling is built from this directory.
+etcd, garage and valkey-server must be on PATH; a missing store is skipped. Starling is built from this directory.
 
 Columns:
   CPU/op      CPU time of all nodes per operation
@@ -44,7 +49,7 @@ Columns:
   first/this  the throughput of the workload's first row, divided by this row's")]
 struct Arguments {
     /// The stores to measure
-    #[arg(long, value_delimiter = ',', default_value = "starling,etcd,valkey")]
+    #[arg(long, value_delimiter = ',', default_value = "starling,etcd,garage,valkey")]
     stores: Vec<Program>,
     /// The Starling binary, for example an earlier release [default: built from this directory]
     #[arg(long, value_name = "FILE", global = true)]
@@ -53,7 +58,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     beside: Vec<PathBuf>,
     /// The workloads to run
-    #[arg(long, value_delimiter = ',', default_value = "put,get,update,cas")]
+    #[arg(long, value_delimiter = ',', default_value = "put,get,modify,cas")]
     work: Vec<Work>,
     /// The numbers of keys; each gets fresh clusters and its own table
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
@@ -61,6 +66,12 @@ struct Arguments {
     /// Value size in bytes
     #[arg(long, default_value_t = 1024)]
     value_size: usize,
+    /// How often each store is measured; the stores take turns
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Draw the median throughputs to this SVG file
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
     #[command(flatten)]
     load: Load,
     #[command(subcommand)]
@@ -101,18 +112,26 @@ async fn main() -> Result<(), Error> {
     for store in &stores {
         println!("{}: {}", store.name, servers::version(&store.path)?);
     }
-    let mut result = Ok(());
-    for &keys in &arguments.keys {
+    let (mut result, mut summary) = (Ok(()), Summary::default());
+    for &keys in arguments.keys.iter().flat_map(|keys| std::iter::repeat_n(keys, arguments.rounds as usize)) {
         let data = Dataset { keys, value_size: arguments.value_size };
         let mut table = Table::start(data);
         for store in &stores {
-            if let Err(error) = measure(store, data, &arguments, &mut table).await {
+            if store.program == Program::Garage && keys > GARAGE_KEYS_MAX {
+                eprintln!("skipping Garage, which would take too long to load {keys} keys");
+                continue;
+            }
+            let report = |row: Row| {
+                summary.add(keys, row.work, &store.name, store.program, table.print(&store.name, row))
+            };
+            if let Err(error) = measure(store, data, &arguments, report).await {
                 eprintln!("{}: {error}; skipping its remaining workloads", store.name);
                 result = Err("the results are incomplete".into());
             }
         }
     }
-    result
+    summary.print();
+    arguments.plot.map_or(Ok(()), |file| summary.draw(&file)).and(result)
 }
 
 struct Store {
@@ -141,16 +160,15 @@ fn find_stores(arguments: &Arguments) -> Result<Vec<Store>, Error> {
     Ok(stores)
 }
 
-/// Runs all workloads on a fresh cluster, and prints a row after each.
+/// Runs all workloads on a fresh cluster, and reports a row after each.
 async fn measure(
     store: &Store,
     data: Dataset,
     arguments: &Arguments,
-    table: &mut Table,
+    mut report: impl FnMut(Row),
 ) -> Result<(), Error> {
     let mut workloads = arguments.work.clone();
-    // Valkey's conditional writes involve no consensus, so they are not comparable.
-    workloads.retain(|work| (store.program, *work) != (Program::Valkey, Work::Cas));
+    workloads.retain(|work| store.program.supports(*work));
     if workloads.is_empty() {
         return Ok(());
     }
@@ -167,7 +185,7 @@ async fn measure(
         let steal_percent = steal.percent()?;
         usage::wait_until_idle(&nodes).await?;
         let (used, peak_memory) = (Usage::of(&nodes)?.since(before), usage::peak_memory(&nodes)?);
-        table.print(&store.name, Row { work, window, used, peak_memory, steal_percent });
+        report(Row { work, window, used, peak_memory, steal_percent });
     }
     Ok(())
 }

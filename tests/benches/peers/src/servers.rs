@@ -1,5 +1,7 @@
 //! Starts and stops a three-node cluster of a store, as processes on loopback.
 
+mod garage;
+
 use std::fmt;
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -11,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::Error;
+use crate::load::Work;
 use crate::stores::{Connection, Dataset};
 use crate::usage::children;
 
@@ -24,6 +27,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) enum Program {
     Starling,
     Etcd,
+    Garage,
     #[value(alias = "redis")]
     Valkey,
 }
@@ -33,6 +37,7 @@ impl fmt::Display for Program {
         f.pad(match self {
             Program::Starling => "Starling",
             Program::Etcd => "etcd",
+            Program::Garage => "Garage",
             Program::Valkey => "Valkey",
         })
     }
@@ -44,8 +49,30 @@ impl Program {
         match self {
             Program::Starling => "starling",
             Program::Etcd => "etcd",
+            Program::Garage => "garage",
             Program::Valkey => "valkey-server",
         }
+    }
+
+    /// What the store guarantees for a workload, as configured here.
+    pub(crate) fn guarantee(self, work: Work) -> &'static str {
+        match (self, work) {
+            (Program::Starling | Program::Garage, Work::Get) => "reads two copies",
+            (Program::Etcd, Work::Get) => "linearizable",
+            (Program::Valkey, Work::Get) => "reads only the primary",
+            (Program::Etcd, _) | (_, Work::Cas) => "two synced copies, linearizable",
+            (Program::Starling | Program::Garage, _) => "two synced copies, keeps concurrent writes",
+            (Program::Valkey, _) => "two synced copies, a failover can lose writes",
+        }
+    }
+
+    /// Valkey's conditional writes involve no consensus, so they are not comparable. Garage has none, and cannot
+    /// overwrite a key without reading it.
+    pub(crate) fn supports(self, work: Work) -> bool {
+        !matches!(
+            (self, work),
+            (Program::Valkey, Work::Cas) | (Program::Garage, Work::Put | Work::Half | Work::Cas)
+        )
     }
 
     /// The path of the store's executable, or `None` if it is not installed. Starling is built from source.
@@ -98,6 +125,7 @@ impl Cluster {
             match program {
                 Program::Starling => starling(&mut command, node, &ports),
                 Program::Etcd => etcd(&mut command, node, &ports, &peer_ports),
+                Program::Garage => garage::node(&mut command, &folder, ports[node], peer_ports[node])?,
                 Program::Valkey => valkey(&mut command, node, &ports),
             }
             if program == Program::Etcd && elections == Elections::Patient {
@@ -106,6 +134,9 @@ impl Cluster {
             let log = File::create(folder.join("output"))?;
             command.current_dir(&folder).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
             cluster.nodes.push(command.spawn()?);
+        }
+        if program == Program::Garage {
+            garage::form_cluster(path, cluster._data.path())?;
         }
         Ok(cluster)
     }

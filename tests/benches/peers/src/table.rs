@@ -1,4 +1,4 @@
-//! The results for one dataset, as a Markdown table that compares the first store with each of the others.
+//! One round's results for one dataset, as a Markdown table that compares the first store with each of the others.
 
 use crate::load::{Window, Work};
 use crate::servers::NODES;
@@ -19,7 +19,7 @@ pub(crate) struct Row {
 
 pub(crate) struct Table {
     data: Dataset,
-    /// The throughput of each row printed so far.
+    /// The throughput of each row printed so far in this round.
     rates: Vec<(Work, f64)>,
 }
 
@@ -32,7 +32,8 @@ impl Table {
         Table { data, rates: Vec::new() }
     }
 
-    pub(crate) fn print(&mut self, store: &str, row: Row) {
+    /// Returns the row's throughput.
+    pub(crate) fn print(&mut self, store: &str, row: Row) -> f64 {
         let Row { work, window, used, peak_memory, steal_percent } = row;
         let operations = window.latencies.len() as f64;
         let rate = operations / window.elapsed.as_secs_f64();
@@ -53,6 +54,7 @@ impl Table {
             first.map(|(_, first)| format!("{:.2}", first / rate)).unwrap_or_default(),
         ]);
         self.rates.push((work, rate));
+        rate
     }
 }
 

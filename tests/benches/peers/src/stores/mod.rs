@@ -1,11 +1,13 @@
 //! The operations being measured, with a client for each store.
 
 mod etcd;
+pub(crate) mod garage;
 mod starling;
 mod valkey;
 
 use bytes::Bytes;
 
+use self::garage::Garage;
 use self::valkey::Valkey;
 pub(crate) use self::{etcd::Etcd, starling::Starling};
 use crate::Error;
@@ -30,7 +32,8 @@ fn key_name(key: u32) -> Bytes {
     format!("bench:{key:08}").into()
 }
 
-/// Only `Insert` is used for new keys. Clients remember each key's version, so a write needs no read.
+/// Only `Insert` is used for new keys. Clients remember each key's version, so a write needs no read,
+/// except in Garage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Insert,
@@ -43,6 +46,7 @@ pub(crate) enum Operation {
 pub(crate) enum Connection {
     Starling(Starling),
     Etcd(Etcd),
+    Garage(Garage),
     Valkey(Valkey),
 }
 
@@ -52,15 +56,17 @@ impl Connection {
         Ok(match program {
             Program::Starling => Connection::Starling(Starling::open(&ports, data).await?),
             Program::Etcd => Connection::Etcd(Etcd::open(ports, data).await?),
+            Program::Garage => Connection::Garage(Garage::open(ports, data).await?),
             Program::Valkey => Connection::Valkey(Valkey::open(ports[0], data).await?),
         })
     }
 
-    /// Starling and etcd multiplex all workers over shared sockets. A Valkey worker gets its own.
+    /// Starling and etcd multiplex all workers over shared sockets. A Garage or Valkey worker gets its own.
     pub(crate) async fn for_worker(&self) -> Result<Connection, Error> {
         Ok(match self {
             Connection::Starling(client) => Connection::Starling(client.clone()),
             Connection::Etcd(client) => Connection::Etcd(client.clone()),
+            Connection::Garage(client) => Connection::Garage(client.connect_again().await?),
             Connection::Valkey(client) => Connection::Valkey(client.connect_again().await?),
         })
     }
@@ -77,6 +83,9 @@ impl Connection {
             (Connection::Etcd(client), Put, &[key]) => client.put(key).await,
             (Connection::Etcd(client), Get, &[key]) => client.get(key).await,
             (Connection::Etcd(client), Cas, &[key]) => client.cas(key).await,
+            (Connection::Garage(client), Insert, _) => client.insert(keys).await,
+            (Connection::Garage(client), Put, &[key]) => client.put(key).await,
+            (Connection::Garage(client), Get, &[key]) => client.get(key).await,
             (Connection::Valkey(client), Insert | Put, _) => client.set(keys).await,
             (Connection::Valkey(client), Get, _) => client.get(keys).await,
             _ => Err(format!("this client does not support {operation:?} of {} keys", keys.len()).into()),

@@ -1,8 +1,8 @@
 //! A minimal pipelining client for Valkey. Like `valkey-benchmark -P`, it sends a batch of commands with one
 //! write and then reads all replies.
 //!
-//! A write is acknowledged once the primary alone has synced it. Replication is asynchronous, so a failover
-//! can lose acknowledged writes. A get reads only the primary.
+//! Each batch of writes ends with `WAITAOF`, so it counts once the primary and one replica have synced it. A get
+//! reads only the primary.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -23,13 +23,20 @@ pub(crate) struct Valkey {
     replies: Vec<u8>,
 }
 
+/// A run of expected replies, each of which is `header` followed by `body_size` more bytes.
+struct Replies<'a> {
+    count: usize,
+    header: &'a [u8],
+    body_size: usize,
+}
+
 impl Valkey {
     pub(super) async fn open(port: u16, data: Dataset) -> Result<Valkey, Error> {
         let mut client = Valkey::connect(port, data).await?;
         client.set(&[0]).await?;
         // Both replicas must have synced the write to their logs.
         client.queue(&[b"WAITAOF", b"1", b"2", b"1000"])?;
-        client.send(1, b"*2\r\n:1\r\n:2\r\n", 0).await?;
+        client.send(&[Replies { count: 1, header: b"*2\r\n:1\r\n:2\r\n", body_size: 0 }]).await?;
         Ok(client)
     }
 
@@ -47,7 +54,10 @@ impl Valkey {
         for key in keys {
             self.queue(&[b"SET", &key_name(*key), &self.data.random_value()])?;
         }
-        self.send(keys.len(), b"+OK\r\n", 0).await
+        // Without a timeout, the reply means that at least one replica has synced the writes.
+        self.queue(&[b"WAITAOF", b"1", b"1", b"0"])?;
+        let written = Replies { count: keys.len(), header: b"+OK\r\n", body_size: 0 };
+        self.send(&[written, Replies { count: 1, header: b"*2\r\n:1\r\n:", body_size: "1\r\n".len() }]).await
     }
 
     pub(super) async fn get(&mut self, keys: &[u32]) -> Result<(), Error> {
@@ -55,7 +65,9 @@ impl Valkey {
             self.queue(&[b"GET", &key_name(*key)])?;
         }
         let size = self.data.value_size;
-        self.send(keys.len(), format!("${size}\r\n").as_bytes(), size + "\r\n".len()).await
+        let header = format!("${size}\r\n");
+        self.send(&[Replies { count: keys.len(), header: header.as_bytes(), body_size: size + "\r\n".len() }])
+            .await
     }
 
     fn queue(&mut self, command: &[&[u8]]) -> Result<(), Error> {
@@ -68,22 +80,29 @@ impl Valkey {
         Ok(())
     }
 
-    /// Sends the `count` queued commands. Each reply must be `header` followed by `body_size` more bytes.
-    async fn send(&mut self, count: usize, header: &[u8], body_size: usize) -> Result<(), Error> {
+    /// Sends the queued commands, and reads their replies.
+    async fn send(&mut self, expected: &[Replies<'_>]) -> Result<(), Error> {
         tokio::time::timeout(TIMEOUT, self.primary.write_all(&self.commands)).await??;
         self.commands.clear();
         self.replies.clear();
-        let size = header.len() + body_size;
-        while self.replies.len() < count * size {
-            if tokio::time::timeout(TIMEOUT, self.primary.read_buf(&mut self.replies)).await?? == 0 {
-                return Err("the primary closed the connection".into());
+        let mut start = 0;
+        for Replies { header, body_size, .. } in
+            expected.iter().flat_map(|run| std::iter::repeat_n(run, run.count))
+        {
+            loop {
+                // Check partial replies too: after a short one, such as a nil, the expected bytes never arrive.
+                let reply = &self.replies[start..];
+                if !reply.starts_with(header) && !header.starts_with(reply) {
+                    return Err(format!("unexpected reply: {:.200}", reply.escape_ascii().to_string()).into());
+                }
+                if reply.len() >= header.len() + body_size {
+                    break;
+                }
+                if tokio::time::timeout(TIMEOUT, self.primary.read_buf(&mut self.replies)).await?? == 0 {
+                    return Err("the primary closed the connection".into());
+                }
             }
-            // Check partial replies too: after a short one, such as a nil, the expected bytes never arrive.
-            let is_wrong = |reply: &[u8]| !reply.starts_with(header) && !header.starts_with(reply);
-            if let Some(wrong) = self.replies.chunks(size).position(is_wrong) {
-                let rest = self.replies[wrong * size..].escape_ascii().to_string();
-                return Err(format!("unexpected reply: {rest:.200}").into());
-            }
+            start += header.len() + body_size;
         }
         Ok(())
     }
