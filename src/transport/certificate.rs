@@ -330,6 +330,16 @@ mod tests {
     }
 
     #[test]
+    fn certificate_that_has_just_expired_does_not_inherit_the_lifetime_of_its_ca() {
+        let issued = Authority::create("test").unwrap().issue_client("b", Role::Admin).unwrap();
+        let Credentials { authorities, chain, lifetime, .. } = &issued.credentials().unwrap();
+        let at = |seconds| authorities.lifetime(&chain[0], &chain[1..], validity::unix_time(seconds));
+        assert!(!lifetime.ends_with_authority());
+        assert_eq!(at(lifetime.validity.end), Ok(*lifetime));
+        assert!(at(lifetime.validity.end + 1).is_err());
+    }
+
+    #[test]
     fn load_errors_name_the_file_and_the_problem() {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create("test").unwrap();

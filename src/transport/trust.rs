@@ -71,15 +71,18 @@ impl Authorities {
         })
     }
 
-    /// How long a currently trusted certificate stays trusted. Goes through the expiry dates of the
-    /// certificate, its intermediates and the CAs in order, and picks the first date after which verification
-    /// fails. Trusted CAs that did not sign the certificate have no effect on this.
+    /// How long a certificate stays trusted; an error if it is not trusted at `now`. Goes through the expiry
+    /// dates of the certificate, its intermediates and the CAs in order, and picks the first date after which
+    /// verification fails. Trusted CAs that did not sign the certificate have no effect on this.
     pub(super) fn lifetime(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<Lifetime, String> {
+        // The certificate may have expired since the caller verified it. Its date would then be skipped below,
+        // and it would last as long as its CA.
+        self.check_dialler(end_entity, intermediates, now).map_err(|error| Error::from(error).to_string())?;
         let own = Validity::of(end_entity)?;
         let mut ends: Vec<i64> = self.validities.iter().map(|validity| validity.end).collect();
         ends.push(own.end);
