@@ -247,14 +247,17 @@ fn push_fails_for_long_frames_and_for_a_full_queue() {
         let max = CLIENT_REQUEST_BYTES_MAX;
         assert_eq!(long, Err(PushError::TooLong { bytes: max + 1, max }));
         // The other side does not read, so first the windows and then the queue fill up.
-        let mut pushed = 0;
-        while dialled.sender.push(|out| out.resize(out.len() + (64 << 10), 0)).is_ok() {
-            pushed += 1;
-            assert!(pushed < 10_000, "the queue has no bound");
+        for attempt in 0.. {
+            assert!(attempt < 10_000, "the queue has no bound");
+            if let Err(error) = dialled.sender.push(|out| out.resize(out.len() + (64 << 10), 0)) {
+                assert_eq!(error, PushError::Full);
+                // Until the windows are full, the writer may have made room again since the push.
+                if dialled.sender.queued_bytes() >= 1 << 20 {
+                    break;
+                }
+            }
             futures_lite::future::yield_now().await;
         }
-        assert_eq!(dialled.sender.push(|_| ()), Err(PushError::Full));
-        assert!(dialled.sender.queued_bytes() >= 1 << 20);
     });
 }
 
