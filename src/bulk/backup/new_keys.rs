@@ -15,7 +15,7 @@ use crate::inserts::{INSERT_BYTES_MAX, INSERTS_IN_FLIGHT, is_insertable};
 
 const INSERT_KEYS_MAX: usize = 512;
 
-/// What the bulk inserts did with a key.
+/// Whether a bulk insert wrote the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Inserted {
     Yes,

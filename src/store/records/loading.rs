@@ -22,7 +22,7 @@ pub enum Wanted {
     Record,
 }
 
-/// What the store held for a key.
+/// The result of loading one key.
 #[derive(Clone, Debug)]
 pub(crate) enum Loaded {
     Absent,

@@ -54,7 +54,7 @@ impl Program {
         }
     }
 
-    /// What the store guarantees for a workload, as configured here.
+    /// The store's guarantee for a workload, as configured here.
     pub(crate) fn guarantee(self, work: Work) -> &'static str {
         match (self, work) {
             (Program::Starling | Program::Garage, Work::Get) => "reads two copies",
