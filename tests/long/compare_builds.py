@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
-"""Measures Starling binaries side by side, each on a fresh lab of three nodes. Needs Linux.
+"""Measures Starling binaries side by side, each on fresh labs. Needs Linux.
 
 memory: puts and gets of cached keys, at full load and one at a time.
 large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
 slow-disk: gets of cached keys next to gets of uncached ones, while each disk read takes 2 ms longer. Needs cc.
 restore: a restore of 200,000 keys into an empty cluster, against their import.
+gateway: Redis SET and GET on 64 connections. Needs valkey-benchmark.
+cluster-size: CPU per put on 3 nodes, on 12, and on four clusters of 3 that share the machine.
 """
 
 import argparse
@@ -17,12 +19,15 @@ import tempfile
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import redis_load
+
 REPOSITORY = Path(__file__).resolve().parents[2]
-CACHED_KEYS = 30_000
+CACHED_KEYS = 100_000
 RESTORED_KEYS = 200_000
+REDIS_KEYS = 20_000
 
 
 class Lab:
@@ -53,10 +58,10 @@ class Lab:
 
 
 @contextmanager
-def start_lab(binary, options, **environment):
+def start_lab(binary, options, nodes=3, **environment):
     with tempfile.TemporaryDirectory(dir=options.scratch) as directory:
         lab = Lab(binary, Path(directory), environment)
-        lab.run("lab --dir lab --nodes 3 --detach")
+        lab.run(f"lab --dir lab --nodes {nodes} --detach")
         try:
             yield lab
         finally:
@@ -129,8 +134,39 @@ def restore(binary, options):
     return {"import, s": imported, "restore, s": restored, "restore / import": restored / imported}
 
 
+def gateway(binary, options):
+    with start_lab(binary, options) as lab, ExitStack() as cleanup:
+        flags = ["--lab", lab.directory / "lab", "--redis", "127.0.0.1:0", "--log", "error"]
+        process = redis_load.spawn(cleanup, binary, "gateway", *flags)
+        port = int(process.stdout.readline().rsplit(":", 1)[1])
+
+        def rate(command, flags):
+            return redis_load.measure(port, f"-c 64 -r {REDIS_KEYS} -d 1024 -t {command} {flags}")[0]
+
+        rate("set", f"--sequential -n {REDIS_KEYS}")
+        return {f"{name}/s": rate(name, f"--duration {options.seconds}") for name in ["SET", "GET"]}
+
+
+def cluster_size(binary, options):
+    def cpu_per_put(clusters, nodes):
+        # The number of keys per node is the same in all cases, and so is the number of puts in flight.
+        flags = f"--mix put --keys {2_000 * nodes} --in-flight {64 * nodes} --seconds {options.seconds}"
+        with ExitStack() as cleanup, ThreadPoolExecutor() as pool:
+            labs = [cleanup.enter_context(start_lab(binary, options, nodes)) for _ in range(clusters)]
+            results = pool.map(lambda lab: lab.bench(flags), labs)
+            return statistics.mean(result["nodes_cpu_us_per_operation"] for result in results)
+
+    small, shared, large = cpu_per_put(1, 3), cpu_per_put(4, 3), cpu_per_put(1, 12)
+    return {
+        "CPU per put on 3 nodes, µs": small,
+        "4 clusters of 3 against 1": shared / small,
+        "12 nodes against 3": large / small,
+    }
+
+
 EXPERIMENTS = {
-    f.__name__.replace("_", "-"): f for f in [memory, large_values, large_data, slow_disk, restore]
+    f.__name__.replace("_", "-"): f
+    for f in [memory, large_values, large_data, slow_disk, restore, gateway, cluster_size]
 }
 
 
