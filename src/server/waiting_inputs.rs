@@ -50,7 +50,7 @@ impl WaitingInputs {
             return Some(input);
         };
         let is_loading = !self.by_load.is_empty() && self.by_load.contains_key(&(key.clone(), wanted));
-        if !is_loading && !disk.needs_load(key) {
+        if !is_loading && !disk.needs_load(key, wanted) {
             return Some(input);
         }
         let bytes = INPUT_BYTES + value_bytes(&input);
@@ -146,5 +146,47 @@ fn value_bytes(input: &Input) -> usize {
             ..
         } => record.encoded_len() as usize,
         _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::id::SessionId;
+    use starling_core::wire::client::DirectRead;
+    use starling_store::DiskOptions;
+
+    use super::*;
+
+    const LOAD: (Bytes, Wanted) = (Bytes::from_static(b"key"), Wanted::Record);
+    const START: Moment = Moment(0);
+
+    fn read(id: u64, deadline_ms: u32) -> Input {
+        let request = Request::DirectRead(DirectRead { key: LOAD.0, wants_values: true });
+        Input::Client { session: SessionId(1), id, deadline_ms, request }
+    }
+
+    /// Runs a test while the key is being loaded.
+    fn during_load(test: impl FnOnce(WaitingInputs, &mut Disk)) {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = Disk::open(folder.path(), DiskOptions::default(), || ()).unwrap();
+        test(WaitingInputs { by_load: [(LOAD, Vec::new())].into(), ..WaitingInputs::default() }, &mut disk);
+    }
+
+    #[test]
+    fn inputs_beyond_the_limit_are_shed_and_the_others_are_released_in_order() {
+        during_load(|mut waiting, disk| {
+            (0..=16_384).for_each(|id| assert_eq!(waiting.admit(read(id, 1_000), disk, START), None));
+            assert_eq!(waiting.take_shed(START), [read(16_384, 1_000)]);
+            assert!(waiting.release(&[LOAD], START).into_iter().eq((0..16_384).map(|id| read(id, 1_000))));
+            assert_eq!(waiting.bytes, 0);
+        });
+    }
+
+    #[test]
+    fn closing_releases_inputs_with_the_rest_of_their_deadline() {
+        during_load(|mut waiting, disk| {
+            assert_eq!(waiting.admit(read(1, 1_000), disk, START), None);
+            assert_eq!(waiting.close(START + Duration::from_millis(300)), [read(1, 700)]);
+        });
     }
 }

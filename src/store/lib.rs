@@ -225,8 +225,9 @@ impl Disk {
         self.engine.remove(slot, key, certified).map_err(|StoreError(reason)| self.poison(reason))
     }
 
-    /// Gives pending jobs to the idle threads.
+    /// Ends a batch of requests, and gives pending jobs to the idle threads.
     pub fn dispatch_jobs(&mut self) {
+        self.engine.store_mut().loaded.clear();
         if let Some(group) = self.engine.take_group() {
             self.checkpoints.logged_bytes += group.len() as u64;
             self.writer_busy_since = Some(Instant::now());

@@ -4,6 +4,9 @@
 //! start_load(key) ──▶ queue ──▶ starling-load threads ──▶ take_loaded() ──▶ submit(request for the key)
 //! ```
 //!
+//! A thread is only worth its cost if the read has to wait: handing a load over takes CPU time, and breaks up the
+//! node's batches. Records that are in sled's cache and the page cache are therefore read inline.
+//!
 //! Loading is only an optimisation: [`Disk::submit`] reads whatever has not been loaded. The engine asks the
 //! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
 //! Loads therefore become invalid whenever a flush begins.
@@ -26,6 +29,9 @@ const THREADS_MAX: usize = 32;
 /// One job loads at most this many keys. Larger jobs need fewer wake-ups, but a thread reads sled's pages one at a
 /// time.
 const JOB_KEYS_MAX: usize = 8;
+
+/// One batch of requests reads at most this many records inline, which limits its time and memory.
+const BATCH_RECORDS_MAX: usize = 512;
 
 /// After this many consecutive cache hits, requests are no longer checked, which saves a lookup for each. The next
 /// miss is then read by [`Disk::submit`], and the checks resume.
@@ -135,17 +141,35 @@ fn run_jobs(thread: usize, jobs: &Receiver<(SledStore, LoadJob)>, reporter: &Rep
 }
 
 impl Disk {
-    /// Whether a request for this key should wait for a load, because it would have to read the store.
-    pub fn needs_load(&mut self, key: &[u8]) -> bool {
+    /// Whether a request for this key should wait for a load, because it would have to read from the disk. If not,
+    /// submit it before the next [`dispatch_jobs`](Disk::dispatch_jobs).
+    pub fn needs_load(&mut self, key: &Bytes, wanted: Wanted) -> bool {
+        let Some(slot) = self.slot_if_missed(key) else { return false };
+        let store = self.engine.store();
+        let may_read = self.are_headers_cached() && store.loaded.len() < BATCH_RECORDS_MAX;
+        let cached = may_read.then(|| store.load_if_cached(slot, key, wanted));
+        let Some(loaded) = cached.flatten() else { return true };
+        self.engine.store_mut().keep_loaded(key.clone(), loaded);
+        false
+    }
+
+    /// The key's slot, if a request for the key would read the store.
+    fn slot_if_missed(&mut self, key: &[u8]) -> Option<Slot> {
         let Disk { loader, engine, .. } = self;
         if engine.store().has_read.take() {
             loader.checks_left = CHECKS_AFTER_MISS;
         }
-        let Some(checks_left) = loader.checks_left.checked_sub(1) else { return false };
+        let checks_left = loader.checks_left.checked_sub(1)?;
         let slot = Slot::of_key(key);
         let is_miss = engine.sums().get(slot).count > 0 && engine.needs_store(slot, key);
         loader.checks_left = if is_miss { CHECKS_AFTER_MISS } else { checks_left };
-        is_miss
+        is_miss.then_some(slot)
+    }
+
+    /// sled has no read that fails instead of waiting. But the verification has read every header, so sled still has
+    /// them all if they fit in its cache.
+    fn are_headers_cached(&self) -> bool {
+        self.is_verified() && self.store_size.headers() <= self.options.page_cache_bytes()
     }
 
     /// Queues the load of a key that [needs](Disk::needs_load) one now. [`take_loaded`](Disk::take_loaded) will
@@ -155,16 +179,13 @@ impl Disk {
     }
 
     /// Returns the keys whose loads a [`poll`](Disk::poll) has found finished. Requests for them use the loaded
-    /// records until the next call.
+    /// records until the next [`dispatch_jobs`](Disk::dispatch_jobs).
     pub fn take_loaded(&mut self) -> Vec<(Bytes, Wanted)> {
-        let (loader, records) = (&mut self.loader, &mut self.engine.store_mut().loaded);
-        records.clear();
+        let Disk { loader, engine, .. } = self;
         let mut keys = Vec::with_capacity(loader.finished.len());
         for (Load { key, generation }, wanted, loaded) in loader.finished.drain(..) {
-            if let Some(loaded) = loaded.filter(|_| generation == loader.generation)
-                && (wanted == Wanted::Record || !records.contains_key(&key))
-            {
-                records.insert(key.clone(), loaded);
+            if let Some(loaded) = loaded.filter(|_| generation == loader.generation) {
+                engine.store_mut().keep_loaded(key.clone(), loaded);
             }
             keys.push((key, wanted));
         }

@@ -48,7 +48,7 @@ pub(crate) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 pub(crate) struct SledStore {
     pub(crate) database: Arc<Database>,
     pub(crate) values: Arc<ValueLog>,
-    /// `get` and `hash` use these instead of reading. The handle's owner discards them before a flush.
+    /// `get` and `hash` use these instead of reading. The handle's owner discards them after each batch of requests.
     pub(crate) loaded: LoadedRecords,
     /// Set whenever `get` or `hash` has had to read.
     pub(crate) has_read: Cell<bool>,
@@ -133,11 +133,7 @@ impl SledStore {
     }
 
     fn record_unless_missing(&self, header: Header<'_>) -> io::Result<Option<StoredValue>> {
-        let mut is_found = false;
-        let read = |body: &mut [u8]| self.values.read_into(header.body, body).map(|found| is_found = found);
-        let record =
-            StoredValue::join(header.hash, header.version_vector, header.body.length as usize, read)?;
-        Ok(is_found.then_some(record))
+        header.join(|body| self.values.read_into(header.body, body))
     }
 }
 

@@ -111,6 +111,9 @@ def slow_disk(binary, options):
         gets = "--mix get --value-size 16384"
         lab.bench(f"{gets} --keys 30000 --seconds 1")
         delay.write_text("2000")
+        for segment in lab.directory.glob("lab/*/data/*/values/*"):
+            with segment.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         gets += f" --no-preload --seconds {options.seconds}"
         with ThreadPoolExecutor() as pool:
             cached, mixed = pool.map(lab.bench, [f"{gets} --keys 5 --rate 200", f"{gets} --keys 30000"])

@@ -2,12 +2,14 @@
 
    BAD_FILE, BAD_PLACE   reading the byte at this offset of the file whose path ends with BAD_FILE fails with EIO
    FAILED_SYNC_TRIGGER   once this file exists, writing back BAD_FILE fails once
-   SLOW_READS_FILE       while this file exists, each pread takes the number of microseconds in it longer
+   SLOW_READS_FILE       while this file exists, each pread takes the number of microseconds in it longer, and
+                         then evicts its file from the page cache
    FREE_INODES_FILE      the file system reports the number in this file as its free inodes
    FREE_BYTES_FILE       the same for its free bytes */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -46,9 +48,13 @@ static int read_number(const char *variable, unsigned long *number) {
 ssize_t pread64(int file, void *buffer, size_t length, off64_t begin) {
     unsigned long delay;
     if (is_bad(file, begin, length)) return errno = EIO, -1;
-    if (read_number("SLOW_READS_FILE", &delay)) usleep(delay);
+    int is_slow = read_number("SLOW_READS_FILE", &delay);
+    if (is_slow) usleep(delay);
     ssize_t (*next)(int, void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pread64");
-    return next(file, buffer, length, begin);
+    ssize_t result = next(file, buffer, length, begin);
+    /* A read with RWF_NOWAIT bypasses this library, so it must find nothing. */
+    if (is_slow && result > 0) posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED);
+    return result;
 }
 
 ssize_t read(int file, void *buffer, size_t length) {

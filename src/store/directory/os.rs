@@ -22,12 +22,13 @@ impl Available {
 #[cfg(target_os = "linux")]
 mod imp {
     use std::fs::File;
-    use std::io;
+    use std::io::{self, IoSliceMut};
     use std::path::Path;
 
     use nix::errno::Errno;
     use nix::fcntl::{FcntlArg, OFlag, PosixFadviseAdvice, fcntl, posix_fadvise};
     use nix::sys::statvfs::statvfs;
+    use rustix::io::{ReadWriteFlags, preadv2};
 
     use super::Available;
 
@@ -43,6 +44,13 @@ mod imp {
     /// Starts reading a range into the page cache, without waiting for it.
     pub(crate) fn start_reading(file: &File, offset: u32, length: u32) {
         let _ = posix_fadvise(file, offset.into(), length.into(), PosixFadviseAdvice::POSIX_FADV_WILLNEED);
+    }
+
+    /// Fills the buffer if that needs no wait for the disk. Returns `false` otherwise, after any error, and on file
+    /// systems that cannot tell.
+    pub(crate) fn read_if_cached(file: &File, buffer: &mut [u8], offset: u32) -> bool {
+        let length = buffer.len();
+        preadv2(file, &mut [IoSliceMut::new(buffer)], offset.into(), ReadWriteFlags::NOWAIT) == Ok(length)
     }
 
     /// Turns direct I/O on or off. Fails if the file system does not support it.
@@ -74,6 +82,11 @@ mod imp {
 
     /// Does nothing, because macOS has no `posix_fadvise`.
     pub(crate) fn start_reading(_: &File, _offset: u32, _length: u32) {}
+
+    /// Always fails, because macOS has no `RWF_NOWAIT`.
+    pub(crate) fn read_if_cached(_: &File, _buffer: &mut [u8], _offset: u32) -> bool {
+        false
+    }
 
     /// macOS has no `O_DIRECT`, so the log goes through the page cache.
     pub(crate) fn set_direct(_: &File, _: bool) -> io::Result<()> {

@@ -5,6 +5,8 @@
 //! version vector: actor (8) · timestamp (8), for each actor in order; all numbers are little-endian
 //! ```
 
+use std::io;
+
 use starling_core::causality::RecordHash;
 use starling_core::codec::DECODED_BYTES_MAX;
 use starling_core::stored_value::StoredValue;
@@ -33,6 +35,17 @@ impl<'a> Header<'a> {
         // A record fits in a log entry, so its length fits in 32 bits.
         let body = Location { length: (parts[0].len() + parts[1].len()) as u32, ..Location::default() };
         Header { hash: record.hash(), body, version_vector }
+    }
+
+    /// The inverse of [`split_from`](Header::split_from). `read` fills in the body, or returns `false` if it cannot.
+    pub(crate) fn join(
+        &self,
+        read: impl FnOnce(&mut [u8]) -> io::Result<bool>,
+    ) -> io::Result<Option<StoredValue>> {
+        let mut is_found = false;
+        let read = |body: &mut [u8]| read(body).map(|found| is_found = found);
+        let record = StoredValue::join(self.hash, self.version_vector, self.body.length as usize, read)?;
+        Ok(is_found.then_some(record))
     }
 
     /// Malformed bytes give the default header.

@@ -1,4 +1,4 @@
-//! Reads several records ahead of the requests that need them; see [`crate::loader`].
+//! Reads records ahead of the requests that need them; see [`crate::loader`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
+use starling_core::wire::frame::LARGE_BYTES;
 
 use super::header::Header;
 use super::{SledStore, store_key};
@@ -34,6 +35,27 @@ pub(crate) enum Loaded {
 pub(crate) type LoadedRecords = BTreeMap<Bytes, Loaded>;
 
 impl SledStore {
+    /// Lets `get` and `hash` use the result of a load.
+    pub(crate) fn keep_loaded(&mut self, key: Bytes, loaded: Loaded) {
+        if !matches!(self.loaded.get(&key), Some(Loaded::Record(_))) {
+            self.loaded.insert(key, loaded);
+        }
+    }
+
+    /// Reads one key, unless the wanted body is large or not in the page cache. sled must have cached the header.
+    pub(crate) fn load_if_cached(&self, slot: Slot, key: &[u8], wanted: Wanted) -> Option<Loaded> {
+        let header = self.database.get(&store_key(slot, key)).ok()?;
+        match (header.as_deref().map(Header::decode), wanted) {
+            (None, _) => Some(Loaded::Absent),
+            (Some(header), Wanted::Hash) => Some(Loaded::Hash(header.hash)),
+            (Some(header), Wanted::Record) if header.body.length as usize > LARGE_BYTES => None,
+            (Some(header), Wanted::Record) => header
+                .join(|body| Ok(self.values.read_if_cached(header.body, body)))
+                .ok()?
+                .map(Loaded::Record),
+        }
+    }
+
     /// Reads at least the first of the keys, and returns one result for each key read.
     ///
     /// A result is `None` if sled has failed, which the database reports itself. It is also `None` if the body is

@@ -115,6 +115,11 @@ impl ValueLog {
         }
     }
 
+    /// Like [`read_into`](ValueLog::read_into), but finds the body only if it is in the page cache.
+    pub(crate) fn read_if_cached(&self, Location { segment, offset, .. }: Location, body: &mut [u8]) -> bool {
+        self.open_segment(segment).is_ok_and(|file| os::read_if_cached(&file, body, offset))
+    }
+
     /// Starts reading a body into the page cache, without waiting for it.
     pub(crate) fn prefetch(&self, Location { segment, offset, length }: Location) {
         if let Ok(file) = self.open_segment(segment) {

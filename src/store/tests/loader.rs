@@ -4,7 +4,7 @@ use super::*;
 
 /// A disk whose store holds `values` under the first keys, none of which is in memory.
 fn cold_disk(path: &Path, values: &[Vec<u8>]) -> Disk {
-    let mut disk = open(path);
+    let mut disk = open_verified(path);
     for (number, value) in (0..).zip(values) {
         update(&mut disk, key(number), put(1, Some(value)));
     }
@@ -17,8 +17,12 @@ fn flush_and_evict(disk: &mut Disk) {
     disk.engine.clear_cache();
 }
 
+fn is_in_memory(disk: &Disk, key: &[u8]) -> bool {
+    !disk.engine.needs_store(Slot::of_key(key), key)
+}
+
 fn start_load(disk: &mut Disk, key: Bytes, wanted: Wanted) {
-    assert!(disk.needs_load(&key));
+    assert!(!is_in_memory(disk, &key));
     disk.start_load(key, wanted);
 }
 
@@ -46,10 +50,49 @@ fn each_key_is_loaded_once_and_then_read_without_the_store() {
             let value = waiting.remove(&key).unwrap();
             assert_eq!(read(&mut disk, key.clone()), Stored::Present(record(1, value)));
             assert!(!disk.engine.store().has_read.get());
-            assert!(!disk.needs_load(&key), "the read has cached the record");
+            assert!(is_in_memory(&disk, &key), "the read has cached the record");
         }
     }
-    assert!(!disk.needs_load(&key(99)), "the key does not exist");
+    assert!(!disk.needs_load(&key(99), Wanted::Record), "the key does not exist");
+}
+
+#[test]
+fn large_record_needs_a_load_but_its_hash_does_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = cold_disk(folder.path(), &[vec![1; 40_000]]);
+    assert!(!disk.needs_load(&key(0), Wanted::Hash));
+    assert!(disk.needs_load(&key(0), Wanted::Record));
+}
+
+#[test]
+fn hash_needs_a_load_if_the_headers_exceed_sleds_cache() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = cold_disk(folder.path(), &[value(1)]);
+    disk.store_size.live += disk.options.page_cache_bytes();
+    assert!(disk.needs_load(&key(0), Wanted::Hash));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn small_record_needs_a_load_only_if_it_is_not_in_the_page_cache() {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+    // The system's temporary directory may be in memory.
+    let folder = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let mut disk = cold_disk(folder.path(), &[value(1), value(2)]);
+    let values = folder.path().join(&store_folders(folder.path())[0]).join("values");
+    let segment = fs::File::open(values.join("0000000001")).unwrap();
+    if crate::directory::os::read_if_cached(&segment, &mut [0], 0) {
+        assert!(!disk.needs_load(&key(0), Wanted::Record));
+        assert_eq!(read(&mut disk, key(0)), Stored::Present(record(1, &value(1))));
+        assert!(!disk.engine.store().has_read.get());
+    }
+    // The kernel keeps pages that are in use, and a fast disk can finish a read before the kernel gives up on it.
+    let needs_load_after_eviction = |_| {
+        posix_fadvise(&segment, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+        disk.needs_load(&key(1), Wanted::Record)
+    };
+    assert!((0..1_000).any(needs_load_after_eviction));
 }
 
 #[test]
