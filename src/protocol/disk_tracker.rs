@@ -278,7 +278,7 @@ pub enum SyncWaiter {
 #[derive(Debug, Default)]
 pub struct DiskTracker {
     last_ticket: u64,
-    /// In ticket order. The disk replies in the same order, so a lookup usually hits the first entry.
+    /// In ticket order. The disk mostly replies in the same order, so a lookup hits one of the first entries.
     requests: VecDeque<(Ticket, DiskPurpose)>,
     /// In arrival order. A sync usually releases half of the waiters, so sorting them by position is not
     /// worthwhile.

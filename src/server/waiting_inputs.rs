@@ -1,6 +1,6 @@
 //! Holds back requests whose records must first be loaded from the disk.
 //!
-//! The node executes disk requests in order, so one cache miss would stall every other request and the
+//! The disk executes these requests in order, so one cache miss would stall every other request and the
 //! heartbeats. Instead the request waits here, before the node has seen it. To the protocol that is the same as
 //! a delay in the network.
 

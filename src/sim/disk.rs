@@ -202,7 +202,7 @@ impl Disk {
         self.queue.push((ticket, request));
     }
 
-    /// Executes the queued requests. The replies mean *applied*, not *durable*.
+    /// Executes the queued requests, with those that may wait last. The replies mean *applied*, not *durable*.
     pub(super) fn execute(&mut self) -> Result<Vec<DiskReply>, String> {
         let DiskSpace { free_bytes, floor_bytes, .. } = self.space();
         let Content::Open(engine) = &mut self.content else { return Ok(Vec::new()) };
@@ -210,6 +210,8 @@ impl Disk {
         engine.refuse_except_deletes(
             (free_bytes < floor_bytes).then_some(Refusal::DiskFull { free_bytes, floor_bytes }),
         );
+        self.queue
+            .sort_by_key(|(_, request)| matches!(request, DiskRequest::ReadMany { may_wait: true, .. }));
         for (ticket, request) in self.queue.drain(..) {
             self.suspect_slots.verify(&request, engine).map_err(|error| error.to_string())?;
             if matches!(request, DiskRequest::ListKeys { .. }) {

@@ -132,8 +132,8 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Executes a request immediately and pushes its reply. Call [`dispatch_jobs`](Disk::dispatch_jobs) after
-    /// a batch of requests.
+    /// Executes a request and pushes its reply, immediately unless the request allows it to wait. Call
+    /// [`dispatch_jobs`](Disk::dispatch_jobs) after a batch of requests.
     pub fn submit(
         &mut self,
         ticket: Ticket,
@@ -141,6 +141,7 @@ impl Disk {
         replies: &mut Vec<DiskReply>,
     ) -> Result<(), Poisoned> {
         self.check_poison()?;
+        let Some(request) = self.defer_scan(ticket, request) else { return Ok(()) };
         if self.space.is_due() {
             self.check_space();
             self.check_stall()?;
@@ -429,7 +430,7 @@ impl Disk {
                 self.store_size = size;
                 self.on_store_job_done(result);
             }
-            Event::Loaded(report) => self.loader.on_report(report),
+            Event::Loaded(report) => self.on_load_report(report, replies),
             Event::Idle => self.store_sleeps_until = None,
             Event::Failed(reason) => {
                 self.poison(reason);

@@ -11,13 +11,17 @@
 //! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
 //! Loads therefore become invalid whenever a flush begins.
 
+mod scans;
+
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;
+use starling_protocol::storage::op::DiskReply;
 
+use self::scans::Scan;
 use crate::Disk;
 use crate::records::SledStore;
 use crate::records::loading::{Loaded, Wanted};
@@ -47,12 +51,14 @@ struct Load {
 struct LoadJob {
     wanted: Wanted,
     loads: Vec<Load>,
+    /// The request that waits for this job, if the loads are not for separate requests.
+    scan: Option<Scan>,
 }
 
 pub(super) struct LoadReport {
     thread: usize,
     job: LoadJob,
-    /// One result per load, for a prefix of the job. The other loads must be queued again.
+    /// One result per load, for a prefix of the job.
     results: Vec<Option<Loaded>>,
 }
 
@@ -66,6 +72,7 @@ pub(super) struct Loader {
     reporter: Reporter,
     /// Indexed by [`Wanted`].
     queues: [VecDeque<Load>; 2],
+    scans: VecDeque<LoadJob>,
     finished: Vec<(Load, Wanted, Option<Loaded>)>,
     /// Incremented whenever the loads so far become invalid.
     generation: u64,
@@ -74,20 +81,26 @@ pub(super) struct Loader {
 
 impl Loader {
     pub(super) fn new(reporter: Reporter) -> Loader {
-        let (threads, queues, finished) = Default::default();
-        Loader { threads, reporter, queues, finished, generation: 0, checks_left: CHECKS_AFTER_MISS }
+        let (threads, queues, scans, finished) = Default::default();
+        Loader { threads, reporter, queues, scans, finished, generation: 0, checks_left: CHECKS_AFTER_MISS }
     }
 
     /// Gives the queued loads to idle threads.
     pub(super) fn dispatch(&mut self, store: &SledStore) {
+        // Scans are few, and would starve behind a steady stream of requests.
+        while !self.scans.is_empty()
+            && let Some(thread) = self.idle_thread()
+            && let Some(job) = self.scans.pop_front()
+        {
+            self.start_job(thread, store, job);
+        }
         for wanted in [Wanted::Hash, Wanted::Record] {
             while !self.queues[wanted as usize].is_empty()
                 && let Some(thread) = self.idle_thread()
             {
                 let queue = &mut self.queues[wanted as usize];
                 let loads = queue.drain(..queue.len().min(JOB_KEYS_MAX)).collect();
-                self.threads[thread].busy_since = Some(Instant::now());
-                self.threads[thread].worker.send((store.new_handle(), LoadJob { wanted, loads }));
+                self.start_job(thread, store, LoadJob { wanted, loads, scan: None });
             }
             let queue = &mut self.queues[wanted as usize];
             if self.threads.is_empty() && !queue.is_empty() {
@@ -108,16 +121,14 @@ impl Loader {
         (thread < self.threads.len()).then_some(thread)
     }
 
-    pub(super) fn on_report(&mut self, LoadReport { thread, job, results }: LoadReport) {
-        let LoadJob { wanted, mut loads } = job;
-        self.threads[thread].busy_since = None;
-        loads.drain(results.len()..).rev().for_each(|load| self.queues[wanted as usize].push_front(load));
-        self.finished.extend(loads.into_iter().zip(results).map(|(load, result)| (load, wanted, result)));
+    fn start_job(&mut self, thread: usize, store: &SledStore, job: LoadJob) {
+        self.threads[thread].busy_since = Some(Instant::now());
+        self.threads[thread].worker.send((store.new_handle(), job));
     }
 
     /// Drops the loads that have not started.
     pub(super) fn clear_queues(&mut self) {
-        self.queues = Default::default();
+        (self.queues, self.scans) = Default::default();
     }
 
     /// When the oldest running job started.
@@ -178,18 +189,35 @@ impl Disk {
         self.loader.queues[wanted as usize].push_back(Load { key, generation: self.loader.generation });
     }
 
+    pub(crate) fn on_load_report(&mut self, report: LoadReport, replies: &mut Vec<DiskReply>) {
+        let LoadReport { thread, job: LoadJob { wanted, mut loads, scan }, results } = report;
+        self.loader.threads[thread].busy_since = None;
+        let unread = loads.split_off(results.len());
+        let finished = loads.into_iter().zip(results);
+        if let Some(scan) = scan {
+            finished.for_each(|(load, result)| self.keep_if_valid(&load, result));
+            self.finish_scan(scan, unread.first().map(|load| &load.key), replies);
+        } else {
+            unread.into_iter().rev().for_each(|load| self.loader.queues[wanted as usize].push_front(load));
+            self.loader.finished.extend(finished.map(|(load, result)| (load, wanted, result)));
+        }
+    }
+
     /// Returns the keys whose loads a [`poll`](Disk::poll) has found finished. Requests for them use the loaded
     /// records until the next [`dispatch_jobs`](Disk::dispatch_jobs).
     pub fn take_loaded(&mut self) -> Vec<(Bytes, Wanted)> {
-        let Disk { loader, engine, .. } = self;
-        let mut keys = Vec::with_capacity(loader.finished.len());
-        for (Load { key, generation }, wanted, loaded) in loader.finished.drain(..) {
-            if let Some(loaded) = loaded.filter(|_| generation == loader.generation) {
-                engine.store_mut().keep_loaded(key.clone(), loaded);
-            }
-            keys.push((key, wanted));
+        let mut keys = Vec::with_capacity(self.loader.finished.len());
+        for (load, wanted, result) in std::mem::take(&mut self.loader.finished) {
+            self.keep_if_valid(&load, result);
+            keys.push((load.key, wanted));
         }
         keys
+    }
+
+    fn keep_if_valid(&mut self, load: &Load, result: Option<Loaded>) {
+        if let Some(loaded) = result.filter(|_| load.generation == self.loader.generation) {
+            self.engine.store_mut().keep_loaded(load.key.clone(), loaded);
+        }
     }
 
     /// Discards the results of all loads so far, because the store may be about to change for their keys.

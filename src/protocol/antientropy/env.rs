@@ -115,7 +115,7 @@ impl AntiEntropyEnv<'_> {
     /// Reads as many of these keys as fit in one message, starting from the first.
     pub(super) fn read<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> Token {
         let keys = keys.into_iter().take(RECORDS_PER_MESSAGE).cloned().collect();
-        self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE })
+        self.ask(DiskRequest::ReadMany { keys, bytes_max: RECORD_BYTES_PER_MESSAGE, may_wait: false })
     }
 
     /// Sends a message to another replica and charges the repair budget.

@@ -74,11 +74,6 @@ const SPARE_ENTRIES: usize = 8;
 /// Soft limit on the record bytes per disk request.
 const READ_BYTES: u64 = 1 << 20;
 
-/// Requests the records of these keys.
-fn read(keys: Vec<Bytes>) -> DiskRequest {
-    DiskRequest::ReadMany { keys, bytes_max: READ_BYTES }
-}
-
 /// The node state that tombstone GC can use while handling one input.
 pub struct GcEnv<'a> {
     /// The monotonic time.
@@ -290,7 +285,9 @@ impl Collector {
         let is_sooner = |known: &Candidate| {
             matches!(known.why, GcCause::Young) && (is_ahead || known.due > due + self.config.rest)
         };
-        if self.candidates.get(&slot).is_none_or(is_sooner) && !self.rounds.contains_key(&slot) {
+        if let Some(round) = self.rounds.get_mut(&slot) {
+            round.repeat_within(wait);
+        } else if self.candidates.get(&slot).is_none_or(is_sooner) {
             self.schedule(slot, env.now + wait, RETRY_MIN, GcCause::Young);
         }
     }
@@ -416,8 +413,7 @@ impl Collector {
                     env.out.push(Effect::Send { to: node, message: message.clone() });
                 }
             }
-            // The slot may hold more than fits in one round, and writes during the round did not schedule
-            // another, so start the next one immediately.
+            // The slot may hold more than fits in one round, so start the next one immediately.
             Step::Done(Some(Duration::ZERO)) => {
                 self.rounds.remove(&slot);
                 self.schedule(slot, env.now, RETRY_MIN, GcCause::Due);
@@ -456,12 +452,13 @@ impl Collector {
                 if let Some(why) = why {
                     return self.answer(from, GcMessage::Declined { slot, epoch, proposal, why }, env);
                 }
-                // The disk executes requests in order. These reads precede the epoch change, so they return
-                // what was stored under the old epoch.
+                // These reads must not wait: they precede the epoch change, so that they return what was stored
+                // under the old epoch.
                 let names = keys.iter().map(|(key, _)| key.clone()).collect();
+                let read = DiskRequest::ReadMany { keys: names, bytes_max: READ_BYTES, may_wait: false };
                 self.participants
                     .insert(slot, RoundParticipant::new(from, (epoch, proposal), keys, env.writing));
-                self.ask(RequestPurpose::Compare(slot), read(names), env.out);
+                self.ask(RequestPurpose::Compare(slot), read, env.out);
                 // This replica may miss the commit, and then coordinate a write on records that the others have
                 // already cleared. So it counts the round's operations as forgotten from now on.
                 let forgotten =
@@ -583,7 +580,7 @@ impl Collector {
             }
             (RequestPurpose::Read(slot), DiskReply::ReadMany { found, .. }) => {
                 let Some(round) = self.rounds.get_mut(&slot) else { return };
-                let step = round.on_read(found);
+                let step = round.on_read(found, env.node_time);
                 self.step(slot, step, env);
             }
             (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;
 
-use super::read;
+use super::READ_BYTES;
 use crate::storage::op::{DiskRequest, Page};
 
 /// The position in a slot.
@@ -27,7 +27,9 @@ impl SlotReader {
     /// The next disk request, or `None` at the end of the slot.
     pub(super) fn request(&mut self) -> Option<DiskRequest> {
         if !self.unread.is_empty() {
-            return Some(read(self.unread.iter().cloned().collect()));
+            // A scan only finds candidates, which are checked again before anything is removed.
+            let keys = self.unread.iter().cloned().collect();
+            return Some(DiskRequest::ReadMany { keys, bytes_max: READ_BYTES, may_wait: true });
         }
         Some(DiskRequest::List { slot: self.slot, after: self.next_page.take()?, keys_max: self.page_keys })
     }

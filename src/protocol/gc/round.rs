@@ -18,8 +18,8 @@ use crate::storage::op::{DiskRequest, Page, Stored};
 /// Keys per round, and per page of the slot.
 const KEYS_MAX: usize = 256;
 
-/// The timeout for reading the local store, and for the replicas' replies.
-const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for the replicas' replies. Reading has none: the local disk always replies, or the node exits.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of proposals per round. The driver proposes again if a replica already has a higher
 /// epoch.
@@ -127,7 +127,7 @@ impl Round {
             proposals: 0,
             highest_epoch: GcEpoch::default(),
             stage: Stage::Reading(SlotReader::new(slot, KEYS_MAX)),
-            due: env.now + STAGE_TIMEOUT,
+            due: Moment::NEVER,
         }
     }
 
@@ -165,12 +165,12 @@ impl Round {
         self.read_next()
     }
 
-    /// Handles the records read for the first unread keys.
-    pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>) -> Step {
+    /// Handles the records read for the first unread keys. They may have been written after the round began.
+    pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>, node_time: WallTime) -> Step {
         let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
         reader.on_read(found.len());
         for (key, stored) in found {
-            self.consider(key, &stored);
+            self.consider(key, &stored, node_time);
         }
         if self.keys.len() >= KEYS_MAX {
             self.has_more = true;
@@ -179,19 +179,19 @@ impl Round {
         self.read_next()
     }
 
-    fn consider(&mut self, key: Bytes, stored: &Stored) {
+    fn consider(&mut self, key: Bytes, stored: &Stored, node_time: WallTime) {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
         // Each replica may have one live actor, whose context entry must be kept.
         let spared = SPARE_ENTRIES + self.replicas.len();
         let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, self.started));
-        let kind = if has_marks_ahead(record, self.started) {
+        let kind = if has_marks_ahead(record, node_time) {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
             Kind::MarksAhead
         } else if wait == Some(Duration::ZERO) && record.is_register() && !record.is_settled() {
             // A delayed proposal could still be chosen at the promised ballot, and closing the register would
             // void it.
-            self.next_ready_in = self.next_ready_in.into_iter().chain([self.min_age]).min();
+            self.repeat_within(self.min_age);
             return self.unsettled.push(key);
         } else if wait == Some(Duration::ZERO) && record.is_register() {
             // A deleted register (a key written with CAS) takes two rounds. This round only closes the
@@ -210,6 +210,11 @@ impl Round {
             Kind::LongContext
         };
         self.keys.push(((key, hash), kind));
+    }
+
+    /// Asks for another round, at most `wait` after this one.
+    pub(super) fn repeat_within(&mut self, wait: Duration) {
+        self.next_ready_in = self.next_ready_in.into_iter().chain([wait]).min();
     }
 
     /// The registers found since the last call that need a ballot before they can be closed.
@@ -240,7 +245,7 @@ impl Round {
         let message = GcMessage::Propose { slot: self.slot, digest: self.digest, epoch, proposal, keys };
         self.stage =
             Stage::Proposed { message: message.clone(), is_sent: false, agreed: BTreeMap::new(), certified };
-        self.due = now + STAGE_TIMEOUT;
+        self.due = now + PROPOSAL_TIMEOUT;
         message
     }
 
@@ -360,7 +365,7 @@ impl Round {
     /// Handles a timeout of the current stage.
     pub(super) fn on_deadline(&mut self, now: Moment) -> Step {
         match &mut self.stage {
-            Stage::Reading(_) => Step::Failed(GcCause::Silent(self.replicas[0])),
+            Stage::Reading(_) => Step::Wait,
             Stage::Proposed { agreed, .. } => {
                 let silent = self.replicas.iter().find(|node| !agreed.contains_key(node));
                 Step::Failed(silent.map_or(GcCause::Unequal, |node| GcCause::Silent(*node)))

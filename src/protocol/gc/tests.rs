@@ -1,6 +1,7 @@
 //! Tests of what GC rounds remove and keep, with real storage engines and a simulated network.
 
 mod backlog;
+mod slow_scans;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -78,6 +79,8 @@ struct ReplicaGroup {
     deletes: Vec<(usize, Bytes, VersionVector)>,
     /// The registers that drivers have asked to settle.
     unsettled: Vec<Bytes>,
+    /// While this is set, reads that may wait are collected here with their tokens instead of being executed.
+    waiting_reads: Option<Vec<(u64, DiskRequest)>>,
 }
 
 fn view() -> RingView {
@@ -121,6 +124,7 @@ impl ReplicaGroup {
             clocks_agree: true,
             deletes: Vec::new(),
             unsettled: Vec::new(),
+            waiting_reads: None,
         }
     }
 
@@ -155,6 +159,11 @@ impl ReplicaGroup {
                 Effect::Send { to, message } => self.network.push_back((at, to.0 as usize - 1, message)),
                 Effect::Delete { key, context } => self.deletes.push((at, key, context)),
                 Effect::Settle { key } => self.unsettled.push(key),
+                Effect::Disk { token, request: request @ DiskRequest::ReadMany { may_wait: true, .. } }
+                    if let Some(reads) = &mut self.waiting_reads =>
+                {
+                    reads.push((token, request));
+                }
                 Effect::Disk { token, mut request } => {
                     // Small pages, so that a slot has several.
                     if let DiskRequest::List { keys_max, .. } = &mut request {

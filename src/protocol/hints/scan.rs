@@ -124,7 +124,9 @@ pub fn tick(env: &mut HintsEnv<'_>) {
                 DiskRequest::Sums { first, last }
             }
             Step::List(slot, after) => DiskRequest::List { slot, after, keys_max: KEYS_PER_REQUEST },
-            Step::Read(_, keys) => DiskRequest::ReadMany { keys, bytes_max: BYTES_PER_REQUEST },
+            Step::Read(_, keys) => {
+                DiskRequest::ReadMany { keys, bytes_max: BYTES_PER_REQUEST, may_wait: false }
+            }
         };
         env.store.scan.asked.push_back(step);
         env.node.ask_disk(DiskPurpose::HintScan, request);

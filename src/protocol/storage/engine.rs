@@ -221,7 +221,7 @@ impl<S: Store> Engine<S> {
                 DiskReply::KeysListed { ticket, lsn, page: Some(page) }
             }
             DiskRequest::History(query) => DiskReply::History { ticket, reply: self.query_history(query)? },
-            DiskRequest::ReadMany { keys, bytes_max } => {
+            DiskRequest::ReadMany { keys, bytes_max, .. } => {
                 DiskReply::ReadMany { ticket, found: self.read_many(keys, bytes_max)? }
             }
             DiskRequest::Compare { records, verifies_values } => {

@@ -109,6 +109,9 @@ pub enum DiskRequest {
         keys: Vec<Bytes>,
         /// Stop after this many bytes of records.
         bytes_max: u64,
+        /// Whether later requests may be executed first, while the records are loaded. The reply may then cover
+        /// fewer keys, but at least one.
+        may_wait: bool,
     },
     /// Checks whether each key has a record with the given hash, or no record if the hash is
     /// [`RecordHash::ABSENT`].

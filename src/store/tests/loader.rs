@@ -130,3 +130,43 @@ fn load_does_not_hide_a_later_write_that_has_been_flushed() {
         assert_eq!(record.values(), [value(2)]);
     }
 }
+
+/// Scans twenty records of 100 kB, and runs `meanwhile` before they are loaded.
+fn scan(meanwhile: impl FnOnce(&mut Disk), check: impl FnOnce(&Disk, Vec<(Bytes, Stored)>)) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = cold_disk(folder.path(), &Vec::from_iter((0..20).map(|number| vec![number; 100_000])));
+    let scan =
+        DiskRequest::ReadMany { keys: (0..20).map(key).collect(), bytes_max: u64::MAX, may_wait: true };
+    let (started, mut replies) = (Instant::now(), Vec::new());
+    disk.submit(Ticket(7), scan, &mut replies).unwrap();
+    assert_eq!(replies, []);
+    meanwhile(&mut disk);
+    loop {
+        match replies.pop() {
+            Some(DiskReply::ReadMany { ticket: Ticket(7), found }) => return check(&disk, found),
+            Some(_) => {}
+            None => disk.wait(Duration::from_millis(50), &mut replies).unwrap(),
+        }
+        assert!(started.elapsed() < TIMEOUT, "timed out");
+    }
+}
+
+#[test]
+fn scan_gets_the_records_that_one_job_has_loaded() {
+    scan(
+        |disk| disk.engine.store().has_read.set(false),
+        |disk, found| {
+            let expected = |n| (key(n), Stored::Present(record(1, &vec![n as u8; 100_000])));
+            assert!(found.into_iter().eq((0..11).map(expected)));
+            assert!(!disk.engine.store().has_read.get());
+        },
+    );
+}
+
+#[test]
+fn scan_sees_a_write_that_overtakes_it() {
+    scan(
+        |disk| _ = overwrite(disk, key(0), 2, b"new"),
+        |_, found| assert!(matches!(&found[0].1, Stored::Present(record) if record.values() == ["new"])),
+    );
+}
