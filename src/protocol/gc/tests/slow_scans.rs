@@ -40,3 +40,16 @@ fn delete_that_the_scan_has_missed_is_collected_without_a_sweep() {
     replicas.pass(LONG, |_, _, _| true);
     assert_eq!(replicas.held(&key()), [None, None, None]);
 }
+
+/// A later read could see a record that was written after the replica raised its epoch.
+#[test]
+fn comparison_of_the_proposed_records_never_waits() {
+    let mut replicas = ReplicaGroup::new();
+    replicas.waiting_reads = Some(Vec::new());
+    (0..3).for_each(|at| replicas.store(at, &key(), &tombstone(BEGIN - 100_000)));
+    replicas.pass(Duration::from_secs(1), |_, _, _| true);
+    finish_scan(&mut replicas, |replicas| replicas.waiting_reads = Some(Vec::new()));
+    replicas.pass(Duration::from_secs(1), |_, _, _| true);
+    assert_eq!(replicas.held(&key()), [None, None, None]);
+    assert_eq!(replicas.waiting_reads, Some(Vec::new()));
+}
