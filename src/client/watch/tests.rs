@@ -45,7 +45,7 @@ fn expiring(state: ReadAnswer, at: u64) -> ReadAnswer {
 
 fn page(now: u64) -> ChangePage {
     let (cluster, ring, logs) = (ClusterId(1), RingVersion::FIRST, Default::default());
-    let cursor = WatchCursor { cluster, ring, caught_up_at: WallTime(now), logs };
+    let cursor = WatchCursor { cluster, ring, caught_up_at: WallTime(now), logs, most_replicas: None };
     let (changes, undecided, collected) = Default::default();
     ChangePage { changes, undecided, collected, cursor, is_reset: false, has_more: false }
 }

@@ -118,6 +118,11 @@ pub struct WatchCursor {
     /// The node time at which the watch last caught up, meaning that it had seen every committed write.
     pub caught_up_at: WallTime,
     pub logs: BTreeMap<NodeId, LogCursor>,
+    /// The peak replica count that the watch has seen, if it is above three. Omitted otherwise, so that 0.3.0
+    /// can read the cursors of clusters with the default count. bincode cannot omit fields, so [`Checkpoint`]
+    /// encodes them one by one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub most_replicas: Option<u8>,
 }
 
 /// A watch's position in one member's log.
@@ -147,13 +152,19 @@ const CURSOR_ONLY: u8 = 1;
 /// The first byte of a stored checkpoint with undecided keys.
 const WITH_KEYS: u8 = 2;
 
+/// The first byte of a stored checkpoint whose cursor has `most_replicas`. 0.3.0 cannot read this format.
+const WITH_REPLICAS: u8 = 3;
+
 impl Checkpoint {
     /// Encodes the checkpoint for storage: a format byte, the fields and a checksum.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = match &self.undecided[..] {
-            [] => codec::encode(&(CURSOR_ONLY, &self.cursor)),
-            keys => codec::encode(&(WITH_KEYS, &self.cursor, keys)),
+        let WatchCursor { cluster, ring, caught_up_at, logs, most_replicas } = &self.cursor;
+        let positions = (cluster, ring, caught_up_at, logs);
+        let mut bytes = match (&self.undecided[..], most_replicas) {
+            ([], None) => codec::encode(&(CURSOR_ONLY, positions)),
+            (keys, None) => codec::encode(&(WITH_KEYS, positions, keys)),
+            (keys, Some(_)) => codec::encode(&(WITH_REPLICAS, positions, keys, most_replicas)),
         };
         bytes.extend(checksum(&bytes));
         bytes
@@ -163,12 +174,19 @@ impl Checkpoint {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Checkpoint> {
         let (body, _) = bytes.split_last_chunk().filter(|(body, sum)| checksum(body) == **sum)?;
-        let (cursor, undecided) = match body.split_first()? {
-            (&CURSOR_ONLY, fields) => (codec::decode(fields).ok()?, Vec::new()),
-            (&WITH_KEYS, fields) => codec::decode(fields).ok()?,
+        let ((cluster, ring, caught_up_at, logs), undecided, most_replicas) = match body.split_first()? {
+            (&CURSOR_ONLY, fields) => (codec::decode(fields).ok()?, Vec::new(), None),
+            (&WITH_KEYS, fields) => {
+                let (positions, keys) = codec::decode(fields).ok()?;
+                (positions, keys, None)
+            }
+            (&WITH_REPLICAS, fields) => codec::decode(fields).ok()?,
             _ => return None,
         };
-        Some(Checkpoint { cursor, undecided })
+        Some(Checkpoint {
+            cursor: WatchCursor { cluster, ring, caught_up_at, logs, most_replicas },
+            undecided,
+        })
     }
 }
 
@@ -200,19 +218,40 @@ pub enum HistoryMessage {
 mod tests {
     use super::*;
 
+    /// One checkpoint in each format, with its stored form.
+    fn samples() -> Vec<(Checkpoint, Vec<u8>)> {
+        let log = LogCursor { directory: Some(Incarnation(1)), position: Some(Lsn(9)), gap_at: None };
+        let checkpoint = |keys: &[&'static str], most_replicas| Checkpoint {
+            cursor: WatchCursor {
+                cluster: ClusterId(7),
+                ring: RingVersion::FIRST,
+                caught_up_at: WallTime(5),
+                logs: [(NodeId(3), log)].into(),
+                most_replicas,
+            },
+            undecided: keys.iter().copied().map(Bytes::from).collect(),
+        };
+        let from_hex = |line: &str| {
+            (0..line.len()).step_by(2).map(|at| u8::from_str_radix(&line[at..at + 2], 16).unwrap()).collect()
+        };
+        let stored = include_str!("../../../tests/golden/watch-cursors.hex").lines().map(from_hex);
+        let checkpoints = [checkpoint(&[], None), checkpoint(&["k"], None), checkpoint(&["k"], Some(5))];
+        checkpoints.into_iter().zip(stored).collect()
+    }
+
+    #[test]
+    fn stored_cursors_keep_their_formats() {
+        let formats = Vec::from_iter(samples().iter().map(|(_, bytes)| bytes[0]));
+        assert_eq!(formats, [CURSOR_ONLY, WITH_KEYS, WITH_REPLICAS]);
+        for (checkpoint, bytes) in samples() {
+            assert_eq!(checkpoint.to_bytes(), bytes);
+            assert_eq!(Checkpoint::from_bytes(&bytes), Some(checkpoint));
+        }
+    }
+
     #[test]
     fn every_bit_flip_and_truncation_of_a_stored_cursor_is_detected() {
-        let log = LogCursor { directory: Some(Incarnation(1)), position: Some(Lsn(9)), gap_at: None };
-        let cursor = WatchCursor {
-            cluster: ClusterId(7),
-            ring: RingVersion::FIRST,
-            caught_up_at: WallTime(5),
-            logs: [(NodeId(3), log)].into(),
-        };
-        for (format, undecided) in [(CURSOR_ONLY, Vec::new()), (WITH_KEYS, vec![Bytes::from("k")])] {
-            let checkpoint = Checkpoint { cursor: cursor.clone(), undecided };
-            let bytes = checkpoint.to_bytes();
-            assert_eq!((bytes[0], Checkpoint::from_bytes(&bytes)), (format, Some(checkpoint)));
+        for (_, bytes) in samples() {
             for bit in 0..8 * bytes.len() {
                 let mut corrupt = bytes.clone();
                 corrupt[bit / 8] ^= 1 << (bit % 8);

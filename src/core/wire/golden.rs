@@ -148,7 +148,8 @@ fn forwarded_requests() -> Vec<(&'static str, Request)> {
 }
 
 fn cursor() -> WatchCursor {
-    WatchCursor { cluster: CLUSTER, ring: RingVersion::FIRST, caught_up_at: WallTime(5), logs: [].into() }
+    let (cluster, ring) = (CLUSTER, RingVersion::FIRST);
+    WatchCursor { cluster, ring, caught_up_at: WallTime(5), logs: [].into(), most_replicas: None }
 }
 
 fn ring_with_replicas() -> VersionedRing {

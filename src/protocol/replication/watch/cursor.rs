@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use starling_core::causality::OPERATION_LIFETIME;
 use starling_core::id::{Incarnation, Lsn, NodeId};
 use starling_core::ring::replica_sets::RingQuorum;
+use starling_core::ring::replicas::Replicas;
 use starling_core::ring::view::RingView;
 use starling_core::time::WallTime;
 use starling_core::wire::changes::{LogCursor, WatchCursor};
@@ -32,7 +33,26 @@ pub(super) fn at_present(view: &RingView, pages: &Pages, now: WallTime) -> Watch
         None => LogCursor { directory: None, position: None, gap_at: Some(now) },
     };
     let logs = view.members().map(|member| (member, log(member))).collect();
-    WatchCursor { cluster: view.cluster(), ring: view.version(), caught_up_at: now, logs }
+    let most_replicas = above_default(replica_count(view));
+    WatchCursor { cluster: view.cluster(), ring: view.version(), caught_up_at: now, logs, most_replicas }
+}
+
+/// The number of replicas per slot. During a ring change, the old number.
+fn replica_count(view: &RingView) -> usize {
+    view.ring().replicas().get().min(view.ring().members().len())
+}
+
+/// An upper bound for the replica counts that the watch has seen. If the cursor states none, the bound is three,
+/// or the number of members if that is less.
+fn peak_replica_count(cursor: &WatchCursor, view: &RingView) -> usize {
+    let is_joining = |node| view.ring().member(node).is_none() && view.members().any(|member| member == node);
+    let members = cursor.logs.keys().filter(|node| !is_joining(**node));
+    cursor.most_replicas.map_or_else(|| members.take(Replicas::THREE.get()).count(), usize::from)
+}
+
+/// A replica count in the form of [`WatchCursor::most_replicas`].
+fn above_default(replicas: usize) -> Option<u8> {
+    u8::try_from(replicas).ok().filter(|_| replicas > Replicas::THREE.get())
 }
 
 /// Returns the cursor after these pages, which were requested at `now`, or `None` if changes may have been
@@ -70,8 +90,17 @@ pub(super) fn advance(
         return None;
     }
     let is_at_end = |member| pages.get(&member).is_some_and(|(_, page)| page.through == page.end);
+    // A poll that sees only a minority of the votes for a register's state does not report it; a later poll
+    // does. If the replica count has halved, that minority can be all of the current replicas, and only the logs
+    // of the former ones show that the state was chosen (`watch_after_a_voter_left`).
+    let (peak, replicas) = (peak_replica_count(old, view), replica_count(view));
+    let may_have_halved = old.ring != view.version() && 2 * replicas <= peak;
+    if may_have_halved && old.logs.iter().any(|log| is_unreadable(&log) || !is_at_end(*log.0)) {
+        return None;
+    }
     let is_caught_up = quorum.is_possible(|member| is_whole(member) && is_at_end(member));
-    let mut new = WatchCursor { ring: view.version(), logs, ..*old };
+    let most_replicas = above_default(if may_have_halved { replicas } else { peak.max(replicas) });
+    let mut new = WatchCursor { ring: view.version(), logs, most_replicas, ..*old };
     if is_caught_up {
         new.caught_up_at = now;
         // Forget old gaps: the writes in them have finished by now, and the watch has read the committed ones

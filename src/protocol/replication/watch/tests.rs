@@ -2,8 +2,11 @@ use starling_core::causality::{
     Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, Record,
 };
 use starling_core::consensus::Ballot;
-use starling_core::id::{Actor, GcEpoch, Incarnation, Lsn, NodeId};
+use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId};
+use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
+use starling_core::ring::version::RingVersion;
+use starling_core::ring::view::RingView;
 use starling_core::stored_value::StoredValue;
 use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::changes::{ChangePage, PollChanges, WatchCursor};
@@ -11,7 +14,8 @@ use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::history::{HistoryPage, HistoryReply};
 
 use super::super::coordinator::Event;
-use super::super::harness::{B, C, Harness, OWN, key};
+use super::super::harness::{B, C, Harness, OWN, entry, key};
+use super::cursor::{self, Pages};
 use super::versions::KeyVersions;
 use crate::output::Output;
 
@@ -165,4 +169,44 @@ fn votes_of_the_old_replicas_do_not_choose_a_state_while_its_slot_moves() {
         harness.view.slot(Slot::of_key(&key())).quorum_sets().any(|replicas| !replicas.contains(&C))
     };
     assert_eq!(reported(changing.find(replaces_c).unwrap()), (0, vec![key()]));
+}
+
+#[test]
+fn unread_log_resets_a_watch_after_the_replica_count_has_halved() {
+    let nodes = |count| Vec::from_iter([OWN, B, C].into_iter().chain((90..).map(NodeId)).take(count));
+    let none = &Record::default();
+    let states = [none; 2];
+    // Changes the number of members between two polls. Returns the cursor's new peak, or `None` after a reset.
+    let peak_after = |before, most_replicas, after| {
+        let start = poll(&mut Harness::with_members(&nodes(before)), None, &[], states).cursor;
+        let mut harness = Harness::after_ring_change(&nodes(before), &nodes(after));
+        let page = poll(&mut harness, Some(WatchCursor { most_replicas, ..start }), &[], states);
+        (!page.is_reset).then_some(page.cursor.most_replicas)
+    };
+    assert_eq!(peak_after(3, None, 1), None);
+    assert_eq!(peak_after(5, Some(4), 2), None);
+    assert_eq!(peak_after(7, Some(6), 6), None);
+    assert_eq!(peak_after(3, None, 2), Some(None));
+    assert_eq!(peak_after(7, None, 6), Some(None));
+    assert_eq!(peak_after(7, Some(5), 6), Some(Some(5)));
+    assert_eq!(peak_after(6, Some(6), 7), Some(None), "every log was read");
+}
+
+#[test]
+fn unread_log_of_a_joining_node_does_not_reset_a_watch() {
+    let none = &Record::default();
+    let states = [none; 2];
+    let mut harness = Harness::in_joint_stage(&[OWN], &[OWN, B, C]);
+    let mut old = poll(&mut harness, None, &[], states).cursor;
+    old.ring = RingVersion::FIRST;
+    old.logs.entry(C).and_modify(|log| log.gap_at = Some(old.caught_up_at));
+    assert!(!poll(&mut harness, Some(old), &[], states).is_reset);
+}
+
+#[test]
+fn cursor_records_more_than_three_replicas() {
+    let entries = Vec::from_iter((1..=6).map(|node| entry(NodeId(node))));
+    let view = |count| RingView::build(ClusterId(7), Replicas::new(count).unwrap(), &entries).unwrap();
+    let recorded = |count| cursor::at_present(&view(count), &Pages::new(), WallTime(0)).most_replicas;
+    assert_eq!([3, 5, 7].map(recorded), [None, Some(5), Some(6)]);
 }
