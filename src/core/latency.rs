@@ -39,10 +39,11 @@ pub struct Stall {
 
 impl Stall {
     /// How long a peer may go without responding, given when its responses [count as late](Latency::late_after).
+    /// The margin on top of that is capped, or failover between sites would take many round trips.
     #[must_use]
     pub fn limit(late_after: Duration) -> Duration {
         planted!(StallsUnnoticed => return Duration::MAX);
-        STALLED_AFTER_MIN.max(late_after * 2)
+        STALLED_AFTER_MIN.max(late_after + late_after.min(STALLED_AFTER_MIN))
     }
 
     /// Records that the peer has exceeded its [`limit`](Stall::limit).

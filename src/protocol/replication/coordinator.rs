@@ -26,7 +26,7 @@ use super::conditional_put::ConditionalPut;
 use super::dispatch::{Dispatch, dispatch};
 use super::env::{Origin, ReplicationEnv};
 use super::explain::Explain;
-use super::forward::Forward;
+use super::forward::{Forward, learn_from_retry};
 use super::get::{Get, check_key};
 use super::insert::{self, BulkInsert};
 use super::key_request::KeyRequest;
@@ -324,6 +324,7 @@ impl Coordinator {
             (Dispatch::Coordinate, KeyRequest::Write(write)) => match write.mutation.guard() {
                 None => boxed(Put::start(request, origin, write, deadline, env)),
                 Some(guard) => {
+                    learn_from_retry(&write, env);
                     let is_free = self.turns.is_free(&write.key);
                     turn = Some((write.key.clone(), write.operation));
                     boxed(ConditionalPut::start(request, origin, (write, guard), deadline, is_free, env))
@@ -447,6 +448,9 @@ impl Coordinator {
             env.reads.latencies.on_reply(*from, request, env.node.now.monotonic);
         } else if let Event::Forwarded { from, .. } = &event {
             env.reads.forwards.on_answer(*from, request, env.node.now.monotonic);
+        }
+        if let Event::Fetched { from, .. } = &event {
+            env.reads.forwards.on_reply(*from);
         }
         let mut next = self.hand_over(request, event, env);
         while let Some((request, state)) = next {

@@ -124,23 +124,21 @@ impl Forward {
         let replicas = env.node.slots.of_key(self.operation.key()).read_set();
         let own = env.node.id;
         let unasked = replicas.iter().copied().filter(|replica| *replica != own && !was_asked(*replica));
-        let in_order = match &self.operation {
-            KeyRequest::Write(write) if write.mutation.is_conditional() => {
-                unasked.filter(|replica| env.node.can_reach(*replica)).collect()
-            }
-            _ => env.reads.latencies.nearest_first(unasked, &mut env.node),
-        };
-        in_order.into_iter().min_by_key(|replica| is_stalled(*replica, env))
+        if matches!(&self.operation, KeyRequest::Write(write) if write.mutation.is_conditional()) {
+            let reachable = unasked.filter(|replica| env.node.can_reach(*replica));
+            return reachable.min_by_key(|replica| (is_stalled(*replica, env), is_bypassed(*replica, env)));
+        }
+        let nearest_first = env.reads.latencies.nearest_first(unasked, &mut env.node);
+        nearest_first.into_iter().min_by_key(|replica| is_stalled(*replica, env))
     }
 
     /// Moves on to a replica that has not been asked yet, if the latest one has stalled.
     fn check_progress(&mut self, env: &mut ReplicationEnv<'_>) {
         self.check_at = Moment::NEVER;
         let Some(&Asked { replica, has_answered: false, .. }) = self.asked.last() else { return };
-        // `Stall::limit` doubles this.
-        let expected = env.reads.latencies.round_trip_to(replica) * ROUND_TRIPS_MAX / 2;
+        let limit_min = env.reads.latencies.round_trip_to(replica) * ROUND_TRIPS_MAX;
         let now = env.node.now.monotonic;
-        let stalled_at = env.reads.forwards.check(replica, self.sent_at, expected, now);
+        let stalled_at = env.reads.forwards.check(replica, self.sent_at, limit_min, now);
         if now < stalled_at {
             self.check_at = stalled_at;
         } else if let Some(next) = self.next_unasked(env).filter(|next| !is_stalled(*next, env)) {
@@ -294,15 +292,34 @@ pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
 /// Whether the write belongs in another replica's queue. Atomic updates take turns fairly only if they all
 /// meet on the first reachable replica. A retry is exempt, because that replica may be the reason for it.
 pub(super) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bool {
-    let replicas = || env.node.slots.of_key(&write.key).read_set().iter();
     write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
-        && replicas()
-            .take_while(|node| **node != env.node.id)
-            .any(|node| env.node.can_reach(*node) && !is_stalled(*node, env))
+        && earlier_replicas(write, env)
+            .any(|node| env.node.can_reach(node) && !is_stalled(node, env) && !is_bypassed(node, env))
+}
+
+/// Call this when a conditional write is coordinated here. If it is the retry of an atomic update, its sender has
+/// probably given up on the earlier replicas. This node then bypasses them until they reply to a ballot or a
+/// read, so that the next update does not wait to discover the same stall.
+pub(super) fn learn_from_retry(write: &Write, env: &mut ReplicationEnv<'_>) {
+    if write.mutation.as_replace().is_some_and(|replace| write.attempt != replace.first_attempt()) {
+        for replica in earlier_replicas(write, env) {
+            env.reads.forwards.on_bypass(replica, env.node.now.monotonic);
+        }
+    }
+}
+
+/// The key's replicas that precede this node.
+fn earlier_replicas<'a>(write: &Write, env: &ReplicationEnv<'a>) -> impl Iterator<Item = NodeId> + use<'a> {
+    let own = env.node.id;
+    env.node.slots.of_key(&write.key).read_set().iter().copied().take_while(move |node| *node != own)
 }
 
 fn is_stalled(node: NodeId, env: &ReplicationEnv<'_>) -> bool {
     env.reads.forwards.is_stalled(node, env.node.now.monotonic)
+}
+
+fn is_bypassed(node: NodeId, env: &ReplicationEnv<'_>) -> bool {
+    env.reads.forwards.is_bypassed(node, env.node.now.monotonic)
 }
 
 /// Whether a request that was refused with this code might succeed on another replica.

@@ -21,6 +21,8 @@ struct Replica {
     timed: Option<(RequestId, Moment)>,
     answered_at: Moment,
     stall: Stall,
+    /// Begins when an update is retried here instead of at this replica. Ends when it replies to a ballot or a read.
+    bypass: Stall,
 }
 
 impl ForwardProgress {
@@ -41,11 +43,10 @@ impl ForwardProgress {
     }
 
     /// When the replica counts as [stalled](Stall) if it responds neither to the request that was sent at `sent`
-    /// nor to another. If that time has come, marks it as stalled. `expected` is a lower bound on the response
-    /// time.
-    pub(super) fn check(&mut self, node: NodeId, sent: Moment, expected: Duration, now: Moment) -> Moment {
+    /// nor to another. If that time has come, marks it as stalled. The replica gets at least `limit_min`.
+    pub(super) fn check(&mut self, node: NodeId, sent: Moment, limit_min: Duration, now: Moment) -> Moment {
         let replica = self.0.entry(node).or_default();
-        let limit = Stall::limit(replica.latency.late_after().unwrap_or_default().max(expected));
+        let limit = Stall::limit(replica.latency.late_after().unwrap_or_default()).max(limit_min);
         let stalled_at = sent.max(replica.answered_at) + limit;
         if now >= stalled_at {
             replica.stall.begin(now);
@@ -55,5 +56,17 @@ impl ForwardProgress {
 
     pub(super) fn is_stalled(&self, node: NodeId, now: Moment) -> bool {
         self.0.get(&node).is_some_and(|replica| replica.stall.is_active(now))
+    }
+
+    pub(super) fn on_bypass(&mut self, node: NodeId, now: Moment) {
+        self.0.entry(node).or_default().bypass.begin(now);
+    }
+
+    pub(super) fn on_reply(&mut self, from: NodeId) {
+        self.0.entry(from).and_modify(|replica| replica.bypass.end());
+    }
+
+    pub(super) fn is_bypassed(&self, node: NodeId, now: Moment) -> bool {
+        self.0.get(&node).is_some_and(|replica| replica.bypass.is_active(now))
     }
 }

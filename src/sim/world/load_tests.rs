@@ -8,6 +8,7 @@ use starling_client::platform::Platform;
 use starling_client::{Client, Condition, Deadlines, WriteError};
 use starling_core::planted::{self, Planted};
 use starling_core::ring::replicas::Replicas;
+use starling_core::wire::client::Fault;
 
 use super::*;
 use crate::workload::{Plan, SimClient};
@@ -56,6 +57,18 @@ impl Load {
         world.run_for(Duration::from_secs(10));
         assert!(world.cluster.hosts.all_serve());
         Load { world, samples: Rc::default() }
+    }
+
+    /// Puts each node at its own site, this far from all others. Clients stay close to every node.
+    fn across_sites(mut self, round_trip_ms: u32) -> Load {
+        let (cluster, fault) =
+            (&mut self.world.cluster, Fault { delay_ms: round_trip_ms / 2, ..Fault::default() });
+        let hosts = 0..cluster.hosts.len();
+        for link in hosts.clone().flat_map(|from| hosts.clone().map(move |to| (from, to))) {
+            cluster.network.set_fault(link, fault);
+        }
+        self.run_for(5);
+        self
     }
 
     fn start_client<F: Future<Output = ()>>(&mut self, task: impl FnOnce(SimClient) -> F + 'static) {
@@ -127,9 +140,7 @@ const FAILURES: [Failure; 4] = [Failure::Killed, Failure::Paused, Failure::CutOf
 ///
 /// A counter increment cannot move to another node, so those that the node received around the time of its
 /// failure are left out.
-fn worst_request(nodes: u16, host: usize, failure: Failure, bug: Option<Planted>) -> Sample {
-    let mut load = Load::new(1, nodes);
-    let _planted = planted::plant(bug);
+fn worst_request(mut load: Load, host: usize, failure: Failure) -> Sample {
     load.start_requests(Duration::from_millis(1));
     load.run_for(1);
     let (cluster, for_ever) = (&mut load.world.cluster, scenario::FOREVER);
@@ -137,7 +148,7 @@ fn worst_request(nodes: u16, host: usize, failure: Failure, bug: Option<Planted>
         Failure::Killed => cluster.crash(host, for_ever, "is killed"),
         Failure::Paused => cluster.pause(host, for_ever),
         Failure::CutOff => {
-            let links = (0..nodes.into()).flat_map(|other| [(host, other), (other, host)]);
+            let links = (0..cluster.hosts.len()).flat_map(|other| [(host, other), (other, host)]);
             cluster.network.cut(&links.collect::<Vec<_>>());
         }
         Failure::DiskHangs => cluster.hosts[host].has_hung_disk = true,
@@ -151,35 +162,40 @@ fn worst_request(nodes: u16, host: usize, failure: Failure, bug: Option<Planted>
 }
 
 /// By default, only the first replica of the hot key fails, which is the worst case.
-fn assert_unnoticed(nodes: u16) {
-    let hosts = Load::new(1, nodes).world.cluster.hosts;
+fn assert_unnoticed(load: impl Fn() -> Load, limit: Duration) {
+    let hosts = load().world.cluster.hosts;
     let first = hosts.indexes_of(hosts.first_view().unwrap().ring().replicas_of_key(b"hot"))[0];
     let failing =
-        (0..nodes.into()).filter(|host| *host == first || std::env::var_os("STARLING_EVERY_NODE").is_some());
+        (0..hosts.len()).filter(|host| *host == first || std::env::var_os("STARLING_EVERY_NODE").is_some());
     let cases = failing.flat_map(|host| FAILURES.map(|failure| (host, failure)));
-    let worst = Vec::from_iter(
-        cases.map(|(host, failure)| (host, failure, worst_request(nodes, host, failure, None))),
-    );
-    worst.iter().for_each(|case| println!("{nodes} nodes: {case:?}"));
-    assert!(worst.iter().all(|(.., worst)| worst.error.is_none() && worst.took < Duration::from_millis(250)));
+    let worst =
+        Vec::from_iter(cases.map(|(host, failure)| (host, failure, worst_request(load(), host, failure))));
+    worst.iter().for_each(|case| println!("{} nodes: {case:?}", hosts.len()));
+    assert!(worst.iter().all(|(.., worst)| worst.error.is_none() && worst.took < limit));
 }
+
+const UNNOTICED: Duration = Duration::from_millis(250);
 
 #[test]
 fn failure_of_one_of_three_nodes_goes_unnoticed() {
-    assert_unnoticed(3);
+    assert_unnoticed(|| Load::new(1, 3), UNNOTICED);
 }
 
 #[test]
 fn failure_of_one_of_five_nodes_goes_unnoticed() {
-    assert_unnoticed(5);
+    assert_unnoticed(|| Load::new(1, 5), UNNOTICED);
+}
+
+#[test]
+fn failure_of_a_site_costs_a_few_round_trips_more() {
+    assert_unnoticed(|| Load::new(1, 3).across_sites(40), UNNOTICED + 6 * Duration::from_millis(40));
 }
 
 #[test]
 fn without_stall_detection_a_killed_node_delays_requests_for_the_whole_patience() {
-    assert!(
-        worst_request(3, 0, Failure::Killed, Some(Planted::StallsUnnoticed)).took
-            >= Deadlines::default().patience
-    );
+    let load = Load::new(1, 3);
+    let _planted = planted::plant(Some(Planted::StallsUnnoticed));
+    assert!(worst_request(load, 0, Failure::Killed).took >= Deadlines::default().patience);
 }
 
 /// Saturates links of 8 Mbit/s with values of 1 MiB. Returns whether any node was suspected, and the slowest or

@@ -1,8 +1,11 @@
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
-use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request, Write, Written};
+use starling_core::wire::client::{
+    Answer, Code, Mutation, Outcome, Problem, Replace, Request, Write, Written,
+};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use crate::output::Output;
@@ -249,6 +252,27 @@ fn forwarded_read_fails_at_its_deadline() {
     let out = harness.wait_for(TIMEOUT);
     let answer = read_answer(&out);
     assert_eq!((answer.available, answer.problem.map(|p| p.code)), (false, Some(Code::Timeout)));
+}
+
+#[test]
+fn retried_update_bypasses_the_earlier_replicas_until_they_reply() {
+    let mut harness = Harness::new();
+    let replicas_of = |key: &Bytes| harness.view.ring().replicas_of_key(key).to_vec();
+    let key =
+        (0..).map(|number| Bytes::from(format!("{number}"))).find(|key| replicas_of(key)[2] == OWN).unwrap();
+    let replicas = replicas_of(&key);
+    let is_forwarded_to = |harness: &mut Harness, attempt, replica| {
+        let mutation = Mutation::Replace(Replace::FETCH);
+        let update = Request::Write(Write { key: key.clone(), attempt, mutation, ..put("") });
+        harness.send_request(update.clone()) == [harness.forward(replica, TIMEOUT * 7 / 8, update)]
+    };
+    assert!(is_forwarded_to(&mut harness, 1, replicas[0]));
+    assert!(!is_forwarded_to(&mut harness, 2, replicas[0]));
+    assert!(!is_forwarded_to(&mut harness, 1, replicas[0]));
+    for replica in [replicas[1], replicas[0]] {
+        harness.fetched_from(replica, None);
+        assert!(is_forwarded_to(&mut harness, 1, replica));
+    }
 }
 
 #[test]
