@@ -198,17 +198,40 @@ fn without_stall_detection_a_killed_node_delays_requests_for_the_whole_patience(
     assert!(worst_request(load, 0, Failure::Killed).took >= Deadlines::default().patience);
 }
 
-/// Saturates links of 8 Mbit/s with values of 1 MiB. Returns whether any node was suspected, and the slowest or
+/// A way to move values of 1 MiB.
+#[derive(Clone, Copy, Debug)]
+enum Transfer {
+    Put,
+    /// The atomic update behind a Redis DEL or FLUSHDB, which fetches the value first.
+    Delete,
+}
+
+/// Saturates links of 8 Mbit/s with large values. Returns whether any node was suspected, and the slowest or
 /// failed small request.
-fn under_large_values(bug: Option<Planted>) -> (bool, Sample) {
+fn under_large_values(transfer: Transfer, bug: Option<Planted>) -> (bool, Sample) {
+    let keys = |count| (0..count).map(|number| format!("large {number}"));
+    let value = || Bytes::from(vec![7; 1 << 20]);
     let mut load = Load::new(1, 3);
     let _planted = planted::plant(bug);
+    if let Transfer::Delete = transfer {
+        load.start_client(move |sim| async move {
+            for key in keys(24) {
+                sim.client.atomic(key).set(value(), None).await.unwrap();
+            }
+        });
+        load.run_for(2);
+    }
     load.world.cluster.network.bytes_per_second = 1_000_000;
     load.start_requests(Duration::from_millis(20));
-    load.start_client(|sim| async move {
-        let value = Bytes::from(vec![7; 1 << 20]);
-        let puts = (0..1_000).map(|number| sim.client.put_blind(format!("large {number}"), value.clone()));
-        sim.client.batch(puts).await;
+    load.start_client(move |SimClient { client, .. }| async move {
+        let delete = async |key| client.atomic(key).update(|entry| entry.delete()).await;
+        match transfer {
+            Transfer::Put => {
+                let value = value();
+                drop(client.batch(keys(1_000).map(|key| client.put_blind(key, value.clone()))).await);
+            }
+            Transfer::Delete => drop(client.batch(keys(24).map(&delete)).await),
+        }
     });
     let mut is_suspected = false;
     for _ in 0..15 {
@@ -222,8 +245,10 @@ fn under_large_values(bug: Option<Planted>) -> (bool, Sample) {
 
 #[test]
 fn large_values_delay_neither_pings_nor_small_requests() {
-    let (is_suspected, worst) = under_large_values(None);
-    assert!(!is_suspected && worst.error.is_none() && worst.took < Duration::from_millis(250), "{worst:?}");
-    let (is_suspected, worst) = under_large_values(Some(Planted::LargeFramesDelayPings));
-    assert!(is_suspected && worst.error.is_some(), "{worst:?}");
+    for transfer in [Transfer::Put, Transfer::Delete] {
+        let (is_suspected, worst) = under_large_values(transfer, None);
+        assert!(!is_suspected && worst.error.is_none() && worst.took < UNNOTICED, "{transfer:?}: {worst:?}");
+        let (is_suspected, worst) = under_large_values(transfer, Some(Planted::LargeFramesDelayPings));
+        assert!(is_suspected && worst.error.is_some(), "{transfer:?}: {worst:?}");
+    }
 }
