@@ -2,6 +2,7 @@
 """Measures Starling binaries side by side, each on fresh labs. Needs Linux.
 
 memory: puts and gets of cached keys, at full load and one at a time.
+attempts: the extra attempts that a healthy cluster receives at full load. Needs valkey-benchmark.
 large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
 slow-disk: gets of cached keys next to gets of uncached ones, while each disk read takes 2 ms longer. Needs cc.
@@ -13,6 +14,7 @@ cluster-size: CPU per put on 3 nodes, on 12, and on four clusters of 3 that shar
 import argparse
 import json
 import os
+import re
 import statistics
 import subprocess
 import tempfile
@@ -21,6 +23,7 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from urllib.request import urlopen
 
 import redis_load
 
@@ -50,6 +53,17 @@ class Lab:
         if result["failed"]:
             raise SystemExit(f"{result['failed']} operations failed: {result['last_failure']}")
         return result
+
+    def start_gateway(self, cleanup):
+        flags = ["--lab", self.directory / "lab", "--redis", "127.0.0.1:0", "--log", "error"]
+        process = redis_load.spawn(cleanup, self.binary, "gateway", *flags)
+        return int(process.stdout.readline().rsplit(":", 1)[1])
+
+    def attempts(self, operation):
+        urls = re.findall(r"N\d+=(http://\S+)", self.run("lab --dir lab http").decode())
+        metrics = "".join(urlopen(f"{url}/metrics").read().decode() for url in urls)
+        series = rf'^starling_requests_total{{operation="{operation}".* (\d+)$'
+        return sum(map(int, re.findall(series, metrics, re.MULTILINE)))
 
     def peak_memory_mib(self):
         pids = [json.loads(line)["pid"] for line in self.run("lab --dir lab --json status").splitlines()[:3]]
@@ -81,6 +95,22 @@ def memory(binary, options):
             "unloaded get p50, µs": alone["get"]["p50_us"],
             "peak memory, MiB": lab.peak_memory_mib(),
         }
+
+
+def attempts(binary, options):
+    with start_lab(binary, options) as lab, ExitStack() as cleanup:
+        lab.bench("--mix put --seconds 1")
+        shares = {}
+        for mix in ["put", "get"]:
+            before = lab.attempts(mix)
+            flags = f"--mix {mix} --in-flight 256 --no-preload --warm-up 0 --seconds {options.seconds}"
+            operations = lab.bench(flags)["operations"]
+            shares[mix] = (lab.attempts(mix) - before) / operations
+        # Each key is written once, so that the gateway cannot combine commands.
+        flags = f"-c 256 -d 1024 -t set --sequential -r {REDIS_KEYS} -n {REDIS_KEYS}"
+        redis_load.measure(lab.start_gateway(cleanup), flags)
+        shares["Redis SET"] = lab.attempts("conditional") / REDIS_KEYS
+        return {f"extra attempts per 100 of {name}": 100 * (share - 1) for name, share in shares.items()}
 
 
 def large_values(binary, options):
@@ -139,9 +169,7 @@ def restore(binary, options):
 
 def gateway(binary, options):
     with start_lab(binary, options) as lab, ExitStack() as cleanup:
-        flags = ["--lab", lab.directory / "lab", "--redis", "127.0.0.1:0", "--log", "error"]
-        process = redis_load.spawn(cleanup, binary, "gateway", *flags)
-        port = int(process.stdout.readline().rsplit(":", 1)[1])
+        port = lab.start_gateway(cleanup)
 
         def rate(command, flags):
             return redis_load.measure(port, f"-c 64 -r {REDIS_KEYS} -d 1024 -t {command} {flags}")[0]
@@ -169,7 +197,7 @@ def cluster_size(binary, options):
 
 EXPERIMENTS = {
     f.__name__.replace("_", "-"): f
-    for f in [memory, large_values, large_data, slow_disk, restore, gateway, cluster_size]
+    for f in [memory, attempts, large_values, large_data, slow_disk, restore, gateway, cluster_size]
 }
 
 
