@@ -175,7 +175,7 @@ entries! {
         checkers: &[Incarnations],
         budget: 20,
     }
-    // Such a request is only delayed by a second, so the profile requires responses within 800 ms.
+    // Failover delays such a request by only 60 ms, so the profile requires responses within 50 ms.
     HearsayRoutes {
         name: "a node that gossip reports as alive is assumed to be reachable",
         seen_in: "scylladb#8488",

@@ -578,7 +578,7 @@ pub(super) const GC_IN_THE_END: Profile = Profile {
 
 /// Some nodes can reach only some of the others, and clients have time for only one attempt.
 pub(super) const HURRY_BEHIND_CUTS: Profile = Profile {
-    description: "single links dropped, some permanently; the healed majority must respond within 800 ms; \
+    description: "single links dropped, some permanently; the healed majority must respond within 50 ms; \
                   24 keys",
     nodes: Some(5),
     keys: Some(24),
@@ -587,7 +587,7 @@ pub(super) const HURRY_BEHIND_CUTS: Profile = Profile {
     clients: |clients| {
         calm(clients);
         clients.attempt = Duration::from_secs(2);
-        clients.core_deadline = Duration::from_millis(800);
+        clients.core_deadline = Duration::from_millis(50);
     },
     ..SWARM
 };
