@@ -297,7 +297,7 @@ pub(super) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bo
             .any(|node| env.node.can_reach(node) && !is_stalled(node, env) && !is_bypassed(node, env))
 }
 
-/// Call this when a conditional write is coordinated here. If it is the retry of an atomic update, its sender has
+/// Called for each conditional write that this node coordinates. The sender of a retried atomic update has
 /// probably given up on the earlier replicas. This node then bypasses them until they reply to a ballot or a
 /// read, so that the next update does not wait to discover the same stall.
 pub(super) fn learn_from_retry(write: &Write, env: &mut ReplicationEnv<'_>) {

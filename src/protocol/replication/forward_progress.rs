@@ -21,7 +21,7 @@ struct Replica {
     timed: Option<(RequestId, Moment)>,
     answered_at: Moment,
     stall: Stall,
-    /// Begins when an update is retried here instead of at this replica. Ends when it replies to a ballot or a read.
+    /// Active from when this node takes over an update from the replica, until the replica answers a ballot or read.
     bypass: Stall,
 }
 
