@@ -10,5 +10,8 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    if let Some(commit) = option_env!("STARLING_COMMIT") {
+        starling::server::set_commit(commit);
+    }
     starling::cli::main()
 }

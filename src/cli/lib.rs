@@ -50,7 +50,7 @@ use self::failure::{CommandResult, Failure};
 #[derive(Debug, Parser)]
 #[command(
     name = "starling",
-    version = starling_server::PROGRAM_VERSION,
+    version = starling_server::program_version(),
     max_term_width = 110,
     after_help = "\
 Exit codes: 0 success, 1 failure, 2 usage error, 3 this node was removed or superseded and must not be \

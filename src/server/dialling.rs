@@ -16,8 +16,7 @@ use starling_transport::identity::Identity;
 use starling_transport::link::{CloseCode, LinkReceiver, LinkSender};
 use starling_transport::tls::Protocol;
 
-/// The version that this process reports to other nodes.
-pub const PROGRAM_VERSION: &str = env!("STARLING_VERSION");
+use super::program_version;
 
 /// Time limit for the other side's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,7 +135,7 @@ pub(super) async fn exchange_hellos(
     let failed = |error| violation(format!("{error:?}"));
     sender.push(|out| message.encode(version, out)).map_err(failed)?;
     if version >= ProtocolVersion::V2 {
-        let release_info = ReleaseInfo { version: PROGRAM_VERSION.to_owned() };
+        let release_info = ReleaseInfo { version: program_version().to_owned() };
         sender.push(|out| release_info.encode(out)).map_err(failed)?;
     }
     let mut frames = Vec::new();

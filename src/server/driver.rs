@@ -28,11 +28,11 @@ use starling_transport::link::{CloseCode, LinkSender, PushError};
 use super::RunError;
 use super::client_faults::{self, ClientFaults};
 use super::clock::Clock;
-use super::dialling::PROGRAM_VERSION;
 use super::lab_tap::LabTap;
 use super::metrics::{self, RequestMetrics};
 use super::peers::Peers;
 use super::process_status;
+use super::program_version;
 use super::waiting_inputs::WaitingInputs;
 
 /// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.
@@ -224,7 +224,7 @@ impl Driver {
 
     /// The Starling version of this node and of each peer that it has connected to.
     pub(super) fn releases(&self) -> Releases {
-        let own = ReleaseInfo { version: PROGRAM_VERSION.to_owned() };
+        let own = ReleaseInfo { version: program_version().to_owned() };
         let own = self.hello().map(|hello| (hello.node, own));
         let all = own.into_iter().chain(self.peers.releases());
         Releases { nodes: all.map(|(node, release_info)| NodeRelease { node, release_info }).collect() }

@@ -55,6 +55,7 @@ mod reset_secret;
 mod self_checks;
 mod sessions;
 pub mod signals;
+mod version;
 mod waiting_inputs;
 
 use starling_store::{Disk, DiskOptions, OpenError, Poisoned};
@@ -62,7 +63,6 @@ use starling_store::{Disk, DiskOptions, OpenError, Poisoned};
 use clock::Clock;
 pub use clock::follow_clock_offset;
 use cluster_name::ClusterNameError;
-pub use dialling::PROGRAM_VERSION;
 use driver::Driver;
 pub use handle::NodeHandle;
 use host_names::HostNames;
@@ -70,6 +70,7 @@ pub use lab_tap::LabTap;
 use peers::Peers;
 use sessions::AdminHandler;
 use signals::Signals;
+pub use version::{program_version, set_commit};
 
 /// How long a stopping node waits for requests in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

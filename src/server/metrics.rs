@@ -11,7 +11,7 @@ use starling_transport::validity::Lifetime;
 
 use self::counts::COUNTS;
 pub(super) use self::requests::RequestMetrics;
-use super::dialling::PROGRAM_VERSION;
+use super::program_version;
 
 /// All metrics except the request metrics.
 pub(super) fn of_status(
@@ -53,7 +53,7 @@ pub(super) fn of_status(
     ];
     let info = Opts::new("starling_node_info", "Node name and Starling version.")
         .const_label("node", status.name.as_str())
-        .const_label("version", PROGRAM_VERSION);
+        .const_label("version", program_version());
     let process = [
         (info, 1.0),
         (Opts::new("process_cpu_seconds_total", "CPU time of the process."), count("cpu_micros") / 1e6),
