@@ -102,6 +102,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn lessons_meet_their_expectations_whatever_the_seed() {
         for (name, script) in LESSONS {
             for seed in 1..=3 {

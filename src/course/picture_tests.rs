@@ -107,6 +107,7 @@ fn check(Run { tour, replay, .. }: &Run) -> (usize, Vec<String>) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn pictures_show_what_the_sentences_say() {
     let (mut checked, mut contradicted) = (0, Vec::new());
     for (name, script) in LESSONS.iter().chain(SCENARIOS) {

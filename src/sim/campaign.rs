@@ -87,25 +87,7 @@ impl<T> SeedOrder<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Options, run};
     use super::*;
-
-    #[test]
-    fn totals_are_sums() {
-        let options = |seed| Options { duration: Duration::from_secs(5), ..Options::new(seed) };
-        let reports = [run(&options(3)), run(&options(4))];
-        let mut totals = Totals::default();
-        reports.iter().for_each(|report| totals.add(report));
-        let failed: Vec<u64> = reports.iter().filter(|r| !r.is_ok()).map(|r| r.options.seed).collect();
-        assert_eq!((totals.seeds, &totals.failed), (2, &failed), "{}{}", reports[0], reports[1]);
-        assert_eq!(totals.simulated, reports[0].simulated + reports[1].simulated);
-        assert_eq!(totals.counts.operations, reports[0].counts.operations + reports[1].counts.operations);
-        assert_eq!(totals.injected.values().sum::<u64>(), totals.counts.faults);
-        assert!(totals.counts.faults > 0, "nothing was injected, so nothing was added");
-        let mut twice = totals.clone();
-        reports.iter().for_each(|report| twice.add(report));
-        assert!(twice.checked.iter().all(|(invariant, count)| *count == 2 * totals.checked[invariant]));
-    }
 
     #[test]
     fn out_of_order_results_are_buffered() {

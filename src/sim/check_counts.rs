@@ -123,38 +123,3 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
     }
     counts
 }
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::super::options::Options;
-    use super::*;
-
-    #[test]
-    fn a_few_runs_exercise_the_main_checkers() {
-        let mut counts = CheckCounts::new();
-        for seed in 0..6 {
-            let options = Options { twice: true, duration: Duration::from_secs(10), ..Options::new(seed) };
-            for (invariant, count) in super::super::run_checked(&options).checked {
-                *counts.entry(invariant).or_default() += count;
-            }
-        }
-        for invariant in [
-            Invariant::NoMalfunction,
-            Invariant::NoLostWrite,
-            Invariant::ExactSiblings,
-            Invariant::OneDotOneValue,
-            Invariant::Convergence,
-            Invariant::NoResurrection,
-            Invariant::RegularReads,
-            Invariant::Incarnations,
-            Invariant::DurableReads,
-            Invariant::Liveness,
-            Invariant::HintsDrain,
-            Invariant::Determinism,
-        ] {
-            assert!(counts.get(&invariant) > Some(&0), "{invariant:?} examined no {}", unit(invariant));
-        }
-    }
-}

@@ -54,7 +54,7 @@ pub(super) struct Disk {
     suspect_slots: SuspectSlots,
     /// Whether the store has corruption that has not been detected or repaired yet.
     is_rotten: bool,
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     sums: planted_faults::Sums,
     /// The probability that a sync is followed by a memtable flush.
     pub(super) flush_per_mille: u32,
@@ -119,7 +119,7 @@ impl Disk {
             durable_boot_records: BTreeMap::new(),
             suspect_slots: SuspectSlots::default(),
             is_rotten: false,
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             sums: planted_faults::Sums::default(),
             flush_per_mille,
             is_full: false,
@@ -135,7 +135,7 @@ impl Disk {
     /// loses data that it reported as durable.
     pub(super) fn open(&mut self) -> Result<BTreeMap<MetaKey, Bytes>, String> {
         let scan = self.scan();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let scan = planted_faults::truncated_log(self).map_or(scan, Ok);
         let scan = scan?;
         let end = scan.end;
@@ -147,7 +147,7 @@ impl Disk {
         engine.set_memory(MEMORY_BYTES);
         // Runs with small pages also get a short change history, so that watches fall behind it.
         engine.set_history_bytes(if self.page_keys.is_some() { 32 << 10 } else { 1 << 20 });
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         self.sums.restore(&mut engine);
         if let Some(segment) = self.segments.last_mut() {
             // The crash may have kept a group that was never reported as durable.
@@ -362,11 +362,11 @@ impl Disk {
     fn flush_batch(&mut self, entries_max: usize) -> Result<bool, String> {
         let Content::Open(engine) = &mut self.content else { return Ok(false) };
         let Some(flush_batch) = engine.take_flush_batch(entries_max) else { return Ok(false) };
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let flush_batch = planted_faults::merged(flush_batch, engine.store());
         flush_batch.write_to(engine.store_mut()).map_err(|error| error.to_string())?;
         engine.flushed(flush_batch);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         planted_faults::flushed(engine);
         Ok(true)
     }
@@ -470,7 +470,7 @@ impl Disk {
             durable_boot_records: self.durable_boot_records.clone(),
             suspect_slots: SuspectSlots::default(),
             is_rotten: self.is_rotten,
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             sums: planted_faults::Sums::default(),
             flush_per_mille: self.flush_per_mille,
             is_full: false,
@@ -487,7 +487,7 @@ impl Disk {
         let content = std::mem::replace(&mut self.content, Content::Closed(MemoryStore::default()));
         let mut store = match content {
             Content::Open(engine) => {
-                #[cfg(test)]
+                #[cfg(feature = "planted-bugs")]
                 self.sums.remember(&engine);
                 engine.into_store()
             }
@@ -542,7 +542,7 @@ fn all_slots() -> (Slot, Slot) {
 }
 
 mod contents;
-#[cfg(test)]
+#[cfg(feature = "planted-bugs")]
 pub(super) mod planted_faults;
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use super::host;
 use super::report::{Line, Report, Topic, counted};
 
 /// The maximum number of lines. `--trace` has no limit.
-const LINES_MAX: usize = 60;
+pub const LINES_MAX: usize = 60;
 
 /// The limit on lines about faults, node starts and node stops. If a run has more, only those near the
 /// violation are shown.

@@ -39,8 +39,8 @@ mod layout;
 mod network;
 mod observer;
 pub mod options;
-#[cfg(test)]
-mod planted;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 mod platform;
 pub mod replay;
 pub mod report;
@@ -60,6 +60,8 @@ use starling_scenario::{Outcome as ScenarioOutcome, Scenario};
 use failure_trace::FailureTrace;
 pub use options::{Options, Recording};
 pub use report::Report;
+#[cfg(feature = "test-support")]
+pub use world::healthy_cluster::{Failure, HealthyCluster};
 
 /// Runs one seed and checks it.
 ///
@@ -86,7 +88,8 @@ pub fn run_scenario(
 }
 
 /// Runs a seed and checks it, without building a failure trace.
-fn run_checked(options: &Options) -> Report {
+#[must_use]
+pub fn run_checked(options: &Options) -> Report {
     let mut report = world::run(options);
     if options.twice {
         let again = world::run(options);

@@ -37,8 +37,8 @@ pub struct Options {
     /// The events to record. Does not affect the run.
     pub recording: Recording,
     /// A planted bug, to prove that the checkers work. Tests only.
-    #[cfg(test)]
-    pub(super) planted: Option<super::planted::PlantMode>,
+    #[cfg(feature = "planted-bugs")]
+    pub planted: Option<super::planted::PlantMode>,
 }
 
 /// Which events to record as text.
@@ -72,7 +72,7 @@ impl Options {
             only_faults: None,
             twice: false,
             recording: Recording::Nothing,
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             planted: None,
         }
     }

@@ -7,14 +7,12 @@
 //!                               └─▶ starling_core::planted: bugs inside the node            ┘
 //! ```
 //!
-//! Each bug either shipped in another store or came up while modelling this protocol. They exist only in test
-//! builds. As a control, the same profile and extra fault must cause no violation without the bug.
+//! Each bug either shipped in another store or came up while modelling this protocol. They exist only with the
+//! feature `planted-bugs`, which only tests enable. As a control, the same profile and extra fault must cause no
+//! violation without the bug. The searches are in `tests/simulator/planted`.
 
-mod catalog;
-mod known_seeds;
+pub mod catalog;
 mod profiles;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +22,7 @@ use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record};
 use starling_core::codec;
 use starling_core::config::{CLOCK_SKEW_MAX, NodeConfig};
 use starling_core::id::{GcEpoch, Incarnation, Lsn, NodeId, RequestId};
-pub(super) use starling_core::planted::Planted;
+pub use starling_core::planted::Planted;
 use starling_core::planted::{self, PlantedGuard};
 use starling_core::ring::member::Zone;
 use starling_core::ring::slot::Slot;
@@ -49,10 +47,11 @@ use super::host::Host;
 use super::hosts::Hosts;
 use super::trace::key_of;
 use super::workload::Profile as Clients;
+pub use super::world::scenario::simulate_with_bug as run_scenario;
 
 /// Which bug a run plants, and under which profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PlantMode {
+pub enum PlantMode {
     /// The bug, with its own profile and checkers.
     Favoured(Planted),
     /// The same profile and checkers without the bug.

@@ -236,6 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn recording_does_not_change_a_run() {
         for seed in 1..=6 {
             let options = Options { duration: Duration::from_secs(10), ..Options::new(seed) };

@@ -90,7 +90,8 @@ impl Size {
     }
 
     /// The size as one number. One node counts for as much as two faults or two seconds.
-    fn weight(&self) -> u64 {
+    #[must_use]
+    pub fn weight(&self) -> u64 {
         let things = 8 * self.nodes as u64
             + 6 * u64::from(self.clients)
             + 3 * u64::from(self.keys)
@@ -361,4 +362,19 @@ fn minimize<T: Clone>(mut items: Vec<T>, fails: &mut dyn FnMut(&[T]) -> bool) ->
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delta_debugging_finds_the_necessary_items() {
+        for wanted in [vec![], vec![5], vec![0, 99], vec![3, 4, 50], vec![1, 20, 40, 60, 80]] {
+            let mut asked = 0;
+            let found = minimize((0..100).collect(), &mut |rest: &[i32]| {
+                asked += 1;
+                wanted.iter().all(|item| rest.contains(item))
+            });
+            assert_eq!(found, wanted);
+            assert!(asked < 400, "{asked} tests for {wanted:?}");
+        }
+    }
+}

@@ -24,9 +24,9 @@ mod disk_io;
 mod duplicates;
 mod event_queue;
 mod final_checks;
+#[cfg(feature = "test-support")]
+pub(super) mod healthy_cluster;
 mod liveness;
-#[cfg(test)]
-mod load_tests;
 mod messages;
 mod meter;
 mod nemesis;
@@ -175,7 +175,7 @@ impl World {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.handle_event(event))) {
                 report_panic(&mut self.cluster, host, panic.as_ref());
             }
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             self.cluster.planted.keep_counted(&mut self.cluster.checkers.violations);
         }
     }
@@ -433,11 +433,11 @@ impl World {
     fn deliver(&mut self, to: usize, from: NodeId, message: PeerMessage) {
         let cluster = &mut self.cluster;
         let now = cluster.now();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         if let Some(ack) = cluster.planted.false_ack(&message, cluster.in_safety_phase) {
             return self.send(to, &Destination::Node { id: from, address: None }, ack);
         }
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let Some((from, message)) = cluster.planted.alter_arrival(&cluster.hosts, to, now, from, message)
         else {
             return;
@@ -501,7 +501,7 @@ impl World {
     fn write_log(&mut self, index: usize) {
         let cluster = &mut self.cluster;
         let _through = disk_io::write_log(cluster, index);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         self.deliver_disk_replies(
             index,
             self.cluster.planted.replies_before_sync(&self.cluster.hosts[index], _through),
@@ -514,7 +514,7 @@ impl World {
             if self.cluster.hosts[index].process.is_none() {
                 return;
             }
-            #[cfg(test)]
+            #[cfg(feature = "planted-bugs")]
             let Some(reply) = self.cluster.planted.alter_disk_reply(reply) else { continue };
             disk_io::observe_reply(&mut self.cluster, index, &reply);
             let trigger = self.schedule.trigger_of_reply(index, &reply);
@@ -584,12 +584,12 @@ impl World {
             return;
         }
         let sender = process.node.id();
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let Some(message) = cluster.planted.alter_message(&process.node, destination, message) else {
             return;
         };
         let Some(to) = cluster.hosts.receiver(from, destination) else { return };
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let to = cluster.planted.substitute(&cluster.hosts, from, to, &message).unwrap_or(to);
         // Show the message to the checkers even if a clone or zombie intercepts it, because that process
         // replies too.

@@ -314,6 +314,7 @@ mod tests {
 
     /// Mostly overwrites a few hot keys, so that every segment keeps some live pages.
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn file_stays_bounded_under_skewed_overwrites() {
         const KEYS: u64 = 4_000;
         let folder = tempfile::tempdir().unwrap();

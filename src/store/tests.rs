@@ -290,6 +290,7 @@ fn lost_records_are_detected_per_slot() {
 /// sled opens most corrupt files without an error but with some or all keys missing, and fails to open the
 /// rest.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn store_corruption_affects_only_the_corrupt_slots() {
     // A page has at most 16 blocks, each with up to 13 of these headers.
     check_store_corruption("store/db", 30, [208, 400]);
@@ -533,6 +534,7 @@ fn start_child_with(
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn nothing_durable_is_lost_to_kill_9() {
     let folder = tempfile::tempdir().unwrap();
     let mut durable = BTreeMap::new();

@@ -23,7 +23,8 @@
 //! ordered. This is Lamport's proposition that a regular register without new-old inversion is atomic. On
 //! chains, the checker and the tester must agree.
 //!
-//! `STARLING_OUTSIDE=20 cargo test --release --test checkers` checks twenty times as many histories.
+//! `STARLING_OUTSIDE=20 cargo test --release --test checkers -- --include-ignored` checks twenty times as
+//! many histories.
 
 mod oracle;
 mod random_histories;
@@ -134,6 +135,7 @@ impl Comparison {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn checker_agrees_with_tester_and_oracle_on_write_chains() {
     let mut rng = Rng::from_number(8);
     let (mut tester, mut oracle) = (Agreement::default(), Comparison::default());
@@ -223,7 +225,7 @@ fn simulated_histories(worlds: usize) -> Vec<History> {
         if report.swarm.kinds.remove(&FaultKind::Ring) {
             report = run(&Options { faults: Some(report.swarm.kinds), ..options });
         }
-        // Only the history is used here; `tests/system/campaign.rs` checks the rest.
+        // Only the history is used here; `tests/simulator/campaign.rs` checks the rest.
         found.extend(split_by_key(&report.history));
     }
     found
@@ -280,6 +282,7 @@ fn is_chain(history: &History) -> bool {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn simulated_histories_are_legal_and_their_mutants_are_rejected() {
     let mut rng = Rng::from_number(10);
     let histories = simulated_histories(history_count(150));

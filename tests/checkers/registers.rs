@@ -109,6 +109,7 @@ fn mutate(operations: &[RegisterOperation], rng: &mut Rng) -> Vec<RegisterOperat
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn checker_agrees_with_the_tester_on_registers() {
     let mut rng = Rng::from_number(11);
     let (mut histories, mut accepted, mut rejected) = (0, 0, 0);

@@ -1,5 +1,5 @@
-//! A rolling upgrade from an earlier release under load, including a rollback. `STARLING_OLD` names the
-//! earlier binary:
+//! A rolling upgrade from an earlier release under load, including a rollback. `.ci/full upgrade` builds the last
+//! release and runs this. For another one, `STARLING_OLD` names its binary:
 //!
 //! `STARLING_OLD=PATH cargo test --release --test long_upgrade -- --nocapture`
 #![cfg(feature = "cli")]
@@ -12,7 +12,7 @@ mod program;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -89,6 +89,12 @@ impl Cluster {
     }
 }
 
+/// Whether this binary is release 0.4.0 or later.
+fn has_maps(program: &Path) -> bool {
+    let version = Command::new(program).arg("--version").output().unwrap().stdout;
+    !["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(format!("starling {old}").as_bytes()))
+}
+
 /// Adds keys until told to stop, and returns how many. Every write must commit.
 fn write(client: Client, writer: usize, is_over: Arc<AtomicBool>) -> JoinHandle<usize> {
     spawn(async move {
@@ -133,9 +139,8 @@ fn nodes_of_two_versions_serve_together() {
         println!("{name} restarted with {}:\n{}", program.display(), members.out);
         cluster.serves_client(&old);
         if round == 1 {
-            let refused = cluster.put_field();
-            println!("a map edit next to an old node: {}", refused.err);
-            assert_eq!(refused.code, Some(1));
+            let edit = cluster.put_field();
+            assert_eq!(edit.code, Some(if has_maps(&old) { 0 } else { 1 }), "{edit:?}");
         }
     }
     cluster.put_field().ok();

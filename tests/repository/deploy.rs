@@ -1,9 +1,7 @@
-//! Checks the files in `deploy/`: the example configuration loads and states the real defaults, and the systemd
-//! units are valid.
+//! Checks that the example configuration in `deploy/` loads, and states the real defaults.
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use starling::server::config::{LogFormat, Settings};
 
@@ -85,29 +83,4 @@ fn unknown_setting_error_lists_the_known_ones() {
     fs::write(&path, text.replace("found = 3", "founds = 3")).unwrap();
     let error = Settings::load(&path).unwrap_err().to_string();
     assert!(error.contains("founds") && error.contains("`found`") && error.contains("node.toml"), "{error}");
-}
-
-#[test]
-fn systemd_units_are_valid() {
-    if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        eprintln!("systemd-analyze not found; skipping verification of the units");
-        return;
-    }
-    for name in ["starling", "starling-gateway"] {
-        let unit = fs::read_to_string(deploy_file(&format!("{name}@.service"))).unwrap();
-        assert!(unit.contains("ExecStart=starling "), "{unit}");
-        // `systemd-analyze` requires the binary to exist, so point the unit at the test build.
-        let dir = tempfile::tempdir().unwrap();
-        let copy = dir.path().join(format!("{name}@test.service"));
-        fs::write(
-            &copy,
-            unit.replace("ExecStart=starling", concat!("ExecStart=", env!("CARGO_BIN_EXE_starling"))),
-        )
-        .unwrap();
-        let ran = Command::new("systemd-analyze").arg("verify").arg("--man=no").arg(&copy).output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stderr);
-        // Ignore messages about the machine's other units.
-        let ours: Vec<&str> = said.lines().filter(|line| line.contains("starling")).collect();
-        assert!(ran.status.success() && ours.is_empty(), "{said}");
-    }
 }

@@ -112,6 +112,25 @@ fn scenarios() -> BTreeSet<String> {
 }
 
 #[test]
+fn every_golden_trace_has_a_scenario() {
+    let scenarios = scenarios();
+    for entry in fs::read_dir(root().join("tests/golden/traces")).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        assert!(scenarios.contains(name), "{} has no scenario", path.display());
+    }
+}
+
+#[test]
+fn scenarios_are_commented() {
+    for name in scenarios() {
+        let text = read(&format!("tests/scenarios/{name}.scenario"));
+        let heading = text.lines().take_while(|line| line.starts_with('#')).count();
+        assert!(heading >= 4, "{name} needs an explanatory comment at the top");
+    }
+}
+
+#[test]
 fn scenarios_on_the_patterns_page_exist() {
     let text = read("docs/contributing/patterns.md");
     let rows = text.lines().filter(|line| line.starts_with("| ")).skip(2);

@@ -13,3 +13,4 @@ mod deploy;
 mod documents;
 mod serialised_names;
 mod tidy;
+mod tiers;

@@ -137,6 +137,7 @@ fn initial_members_with_the_same_name_are_reported_by_all_waiting_nodes() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn initial_members_that_cannot_reach_each_other_are_reported() {
     let place = Place::new();
     let addresses = [free_address_text(), free_address_text(), free_address_text()];

@@ -218,68 +218,6 @@ fn connection_settings_come_from_the_environment_and_a_file() {
 }
 
 #[test]
-fn operations_work_as_single_commands() {
-    let place = Place::new();
-    let (_node, address) = place.lone_node();
-    let run = |arguments: &[&str]| place.run(&[arguments, &["--connect", &address]].concat());
-
-    let absent = run(&["get", "k", "--json"]).ok().json();
-    assert_eq!(
-        (&absent["values"], &absent["deleted"], &absent["context"]),
-        (&json!([]), &json!(false), &json!(null))
-    );
-    let put = run(&["put", "k", "v1", "--json"]).ok().json();
-    assert_eq!(
-        (&put["outcome"], &put["siblings"], &put["acks"]),
-        (&json!("committed"), &json!(1), &json!(["n1"]))
-    );
-    let got = run(&["get", "k"]).ok();
-    assert_eq!(got.out, "v1\n");
-    assert!(got.err.contains("context=") && got.err.contains("n1 replied"), "{got:#?}");
-    let blind = run(&["put", "k", "v2", "--json"]).ok().json();
-    assert_eq!(blind["siblings"], 2);
-    let both = run(&["get", "k", "--json", "--atomic"]).ok().json();
-    assert_eq!(both["values"].as_array().unwrap().len(), 2);
-    assert_eq!(run(&["get", "k", "--latest"]).ok().out, "v2\n");
-    let context = both["context"].as_str().unwrap();
-
-    run(&["put", "other", "x", "--context", context]).failed(1, "another key");
-    let mut forged = context.to_owned();
-    forged.replace_range(20..21, if &forged[20..21] == "A" { "B" } else { "A" });
-    let refused = run(&["put", "k", "x", "--context", &forged, "--json"]);
-    assert_eq!((refused.code, &refused.json()["error"]["code"]), (Some(1), &json!("context_damaged")));
-    run(&["put", &"k".repeat(5_000), "v"]).failed(1, "key");
-    assert_eq!(
-        run(&["get", "k", "--json"]).ok().json()["values"].as_array().unwrap().len(),
-        2,
-        "nothing changed"
-    );
-
-    run(&["put", "k", "v3", "--context", context]).ok();
-    assert_eq!(run(&["get", "k", "--json"]).ok().json()["values"], json!(["v3"]));
-    run(&["delete", "k"]).ok();
-    let deleted = run(&["get", "k", "--json"]).ok().json();
-    assert_eq!((&deleted["values"], &deleted["deleted"]), (&json!([]), &json!(true)));
-
-    run(&["put", "/w==", "AP8=", "--base64"]).ok();
-    assert_eq!(run(&["get", "/w==", "--base64"]).ok().out, "AP8=\n");
-    let bytes = run(&["get", "/w==", "--base64", "--json"]).ok().json();
-    assert_eq!((&bytes["key"], &bytes["values"]), (&json!({"base64": "/w=="}), &json!([{"base64": "AP8="}])));
-
-    assert!(run(&["explain", "k"]).ok().out.contains("a deletion by"));
-    assert_eq!(run(&["members", "--json"]).ok().json()["stage"], "active");
-    assert_eq!(run(&["ring", "--json"]).ok().json()["slots"], 16_384);
-    assert_eq!(run(&["ring", "k", "--json"]).ok().json()["owners"], json!(["n1"]));
-    run(&["get", "k", "--via", "n7"]).failed(1, "no node n7");
-    let behind = |arguments: &[&str]| {
-        place.run(&[&[arguments[0], "--connect", &address, "--"], &arguments[1..]].concat())
-    };
-    behind(&["put", "--al", "--help"]).ok();
-    assert_eq!(behind(&["get", "--al"]).ok().out, "--help\n");
-    behind(&["delete", "--al"]).ok();
-}
-
-#[test]
 fn shell_answers_every_line_in_order_and_survives_invalid_ones() {
     let place = Place::new();
     let (_node, address) = place.lone_node();
@@ -407,6 +345,7 @@ fn bench_keeps_to_its_rate() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn simulation_of_a_seed_is_repeatable() {
     let place = Place::new();
     let run = || place.run(&["sim", "--seed", "3", "--seconds", "5", "--json"]).ok().json();
@@ -415,6 +354,7 @@ fn simulation_of_a_seed_is_repeatable() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn simulated_seeds_are_reported_in_order_with_totals() {
     let place = Place::new();
     let run = |jobs| {
@@ -489,4 +429,31 @@ fn only_certificates_from_the_cluster_ca_are_accepted() {
     // Without `--ca` the client uses the development authority, which the node does not trust.
     place.run(&["get", "k", "--connect", &address]).failed(1, "no node could be reached");
     run(&["get", "k"], "app").ok();
+}
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn scale_measurement_meets_its_targets_and_writes_a_plot() {
+    let directory = tempfile::tempdir().unwrap();
+    let plot = directory.path().join("scale.svg");
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_starling"));
+    let output = command
+        .args(["sim", "--scale", "10", "--minutes", "1", "--json", "--plot"])
+        .arg(&plot)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    for (field, allowed) in [
+        ("/idle/mean_bytes_per_second", 1..10_000),
+        ("/crash_known_ms", 1..10_000),
+        ("/convergence_ms", 1..30_000),
+        ("/false_verdicts", 0..1),
+        ("/join/requests", 1_000..10_000),
+        ("/join/failed_requests", 0..1),
+        ("/zone_restart/failed_requests", 0..1),
+    ] {
+        assert!(allowed.contains(&json.pointer(field).unwrap().as_u64().unwrap()), "{field} in {json}");
+    }
+    assert!(std::fs::read_to_string(plot).unwrap().contains("Idle traffic per node"));
 }

@@ -252,7 +252,7 @@ fn unreadable_value_stops_the_node_until_the_disk_recovers() {
 #[cfg_attr(not(target_os = "linux"), ignore = "only Linux has sync_file_range")]
 fn data_directory_refuses_to_open_in_a_shared_library() {
     let library = Path::new(env!("CARGO_BIN_EXE_starling")).with_file_name("examples/libshared_library.so");
-    if is_available(library.exists(), "a shared library", "cargo test, without selecting a test binary")
+    if is_available(library.exists(), "a shared library", "cargo build --example shared_library")
         && is_installed(&["python3", "-c", "import ctypes"], "apt install python3")
     {
         let place = Place::new();

@@ -43,6 +43,7 @@ fn gzip(text: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn common_file_formats_are_detected() {
     let test = ImportTest::new();
     // Every file contains the key K with the value 12.50 and the key L with the value XL.

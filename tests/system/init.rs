@@ -86,7 +86,7 @@ impl Drop for Rehearsal {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs all of 127.0.0.0/8")]
+#[ignore = "runs in .ci/full"]
 fn cluster_loses_nothing_when_a_host_of_two_nodes_dies_and_is_replaced() {
     let prod = Directory(Place::new());
     prod.init(&format!("{HOSTS} --nodes-per-host 2 --memory 2GiB")).ok();

@@ -54,68 +54,6 @@ impl Drop for Detached<'_> {
 }
 
 #[test]
-fn lab_runs_commands_from_stdin_and_exits_at_eof() {
-    let place = Place::new();
-    let dir = place.text("lab");
-    let script = "# a comment\nput k 'v 1'\nget k\nstatus\nring k\nmembers n2\nhelp\nstop\n";
-    let ran = place.run_with(&["lab", "--dir", &dir, "--nodes", "3"], script).ok();
-    assert!(ran.out.contains("k: committed at ") && ran.out.contains(r#"k: "v 1""#), "{ran:#?}");
-    assert!(ran.out.contains("k: slot ") && ran.err.contains("3 nodes are running"), "{ran:#?}");
-    let failing = "kill n9\nget k\n";
-    let ran = place.run_with(&["lab", "--dir", &dir, "--json"], failing).failed(1, "there is no node \"n9\"");
-    let lines = ran.json_lines();
-    assert_eq!((&lines[0]["command"], &lines[0]["done"]), (&"kill".into(), &false.into()));
-    assert_eq!(lines[1]["values"], serde_json::json!(["v 1"]), "the same cluster came back: {lines:?}");
-    place.run(&["get", "k", "--lab", &dir]).failed(1, "no node could be reached");
-    place.run(&["lab", "--dir", &dir, "status"]).failed(1, "no lab is running in");
-    place.run(&["lab", "--dir", &dir, "--nodes", "4"]).failed(1, "has 3 nodes");
-}
-
-#[test]
-fn partition_serves_keys_with_a_majority_and_heals_to_siblings() {
-    let place = Place::new();
-    let lab = Detached::start(&place, "3");
-    place.run(&["put", "k", "old", "--w", "all", "--lab", &lab.dir]).ok();
-    let context = lab.get("k", &[]).ok().json()["context"].as_str().unwrap().to_owned();
-    lab.command("partition n1 | n2,n3").ok();
-    let refused = lab.get("k", &["--via", "n1", "--deadline", "2s"]);
-    assert_eq!(refused.code, Some(1), "{refused:#?}");
-    assert_eq!(refused.json()["outcome"], "unavailable");
-    let one = lab.get("k", &["--via", "n1", "--r", "one"]).ok().json();
-    assert_eq!((&one["values"], &one["replies"]), (&serde_json::json!(["old"]), &serde_json::json!(["n1"])));
-    let put = |value: &str, via: &str, w: &str| {
-        place
-            .run(&[
-                "put",
-                "k",
-                value,
-                "--context",
-                &context,
-                "--via",
-                via,
-                "--w",
-                w,
-                "--json",
-                "--lab",
-                &lab.dir,
-            ])
-            .ok()
-            .json()
-    };
-    assert_eq!(put("left", "n1", "one")["acks"], serde_json::json!(["n1"]));
-    assert_eq!(put("right", "n2", "majority")["acks"], serde_json::json!(["n2", "n3"]));
-    lab.command("heal").ok();
-    lab.command("wait").ok();
-    let mut both = lab.get("k", &["--r", "all"]).ok().json();
-    let values = both["values"].as_array_mut().unwrap();
-    values.sort_by_key(|value| value.as_str().unwrap().to_owned());
-    assert_eq!(*values, ["left", "right"]);
-    let context = both["context"].as_str().unwrap();
-    place.run(&["put", "k", "merged", "--context", context, "--w", "all", "--lab", &lab.dir]).ok();
-    assert_eq!(lab.get("k", &["--r", "all"]).ok().json()["values"], serde_json::json!(["merged"]));
-}
-
-#[test]
 fn faults_survive_restarts_and_pauses() {
     let place = Place::new();
     let lab = Detached::start(&place, "3");

@@ -1,7 +1,7 @@
-//! End-to-end tests with real processes, QUIC, sled and browsers, plus the simulator campaign.
+//! End-to-end tests with real processes, QUIC, sled and browsers. They are not part of a plain `cargo test`.
 //!
-//! They share one test binary because cargo runs test binaries one at a time. Tests with real nodes mostly
-//! wait, and the campaign uses the idle cores. `cargo test --test system repair::` runs one module.
+//! They share one test binary because cargo runs test binaries one at a time, and tests with real nodes mostly
+//! wait. `cargo test --test system repair::` runs one module.
 #![cfg(feature = "cli")]
 #![allow(
     clippy::unwrap_used,
@@ -23,7 +23,6 @@ mod terminal;
 
 mod addresses;
 mod bad_input;
-mod campaign;
 mod cli;
 mod deployment;
 mod disk_faults;
@@ -31,7 +30,6 @@ mod http;
 mod import;
 mod init;
 mod keys;
-mod kill9;
 mod lab_commands;
 mod operations;
 mod output;
@@ -45,11 +43,8 @@ mod ring_changes;
 mod ring_disk_space;
 mod scenarios;
 mod soak;
+mod systemd;
 mod testing;
 mod tutorial;
 mod web;
 mod zones;
-
-/// The same allocator as the binary, which makes the simulator faster.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -46,6 +46,7 @@ fn node_keeps_serving_when_its_log_pipe_is_closed() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn node_keeps_serving_when_its_log_pipe_is_full() {
     /// The default capacity of a pipe on Linux, in bytes.
     const PIPE: usize = 1 << 16;
@@ -74,6 +75,7 @@ fn unread(command: &mut Command, out: bool, err: bool) -> Option<i32> {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn commands_with_closed_output_exit_without_a_panic() {
     /// The exit code of a panic.
     const PANIC: i32 = 101;

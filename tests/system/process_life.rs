@@ -39,6 +39,7 @@ fn rewrite(client: &Client, key: &str, value: &str, level: Level) -> Option<()> 
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn node_stopped_under_load_loses_no_write_and_announces_its_departure() {
     let lab = TestLab::start(3);
     let client = lab.client();

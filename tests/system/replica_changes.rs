@@ -14,6 +14,7 @@ fn copies(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn replica_count_goes_up_and_down_without_failed_requests() {
     let mut cluster = Cluster::of(5);
     let client = cluster.client();

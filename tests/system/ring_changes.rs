@@ -27,6 +27,7 @@ fn new_nodes_acquire_their_slots_without_failed_requests() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn join_survives_kill_9_of_the_new_node_and_an_initial_member() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
@@ -41,6 +42,7 @@ fn join_survives_kill_9_of_the_new_node_and_an_initial_member() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn joined_member_recovers_from_a_lost_disk_and_ring_changes_continue() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
@@ -70,6 +72,7 @@ fn joined_member_recovers_from_a_lost_disk_and_ring_changes_continue() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn leaving_member_hands_off_its_data_and_exits() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
@@ -103,6 +106,7 @@ fn leaving_member_hands_off_its_data_and_exits() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn lost_member_is_removed_and_another_one_replaced() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
@@ -175,6 +179,7 @@ fn single_node_cluster_adds_and_removes_a_second_member_by_command() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn last_member_continues_after_all_others_are_force_removed() {
     let mut cluster = Cluster::found();
     let keys = write_keys(&cluster.client(), 200, Level::All);
@@ -210,6 +215,7 @@ fn last_member_continues_after_all_others_are_force_removed() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn replacement_that_has_joined_by_itself_is_accepted() {
     let mut cluster = Cluster::found();
     let client = cluster.client();

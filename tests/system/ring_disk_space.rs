@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, all_are_there, write_keys};
 use crate::program::{eventually, free_address};
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn node_without_space_is_not_admitted_and_a_forced_change_pauses() {
     let mut cluster = Cluster::found();
     let client = cluster.client();

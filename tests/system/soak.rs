@@ -17,6 +17,7 @@ fn count(history: &History, wanted: impl Fn(&Action, &Ending) -> bool) -> usize 
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn soak_finds_no_violation_and_would_find_a_loss() {
     let place = Place::new();
     let dir = place.text("soak");

@@ -99,6 +99,7 @@ fn assert_nearly_associative(a: &Record, b: &Record, c: &Record) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn the_laws_hold_for_every_run_of_up_to_six_events() {
     // Two replicas coordinate and the third only merges. One client reads and writes; the others write
     // blindly.
@@ -113,6 +114,7 @@ fn the_laws_hold_for_every_run_of_up_to_six_events() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn the_laws_hold_for_every_run_of_up_to_five_events_with_counters() {
     let mut alphabet = reads_and_merges();
     for replica in 0..2 {
@@ -206,6 +208,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn only_associativity_may_fail_beyond_the_window(steps in proptest::collection::vec(step(), 40..120)) {
         // At four-second intervals, sixteen operations fill the window.
         let mut world = Run::with_interval(4_000);

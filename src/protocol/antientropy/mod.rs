@@ -32,8 +32,6 @@ mod rebuild_sender;
 mod rebuild_source;
 mod responder;
 mod schedule;
-#[cfg(test)]
-mod tests;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -583,6 +581,13 @@ impl AntiEntropy {
     /// The node's repair budget, for charging repair work outside of anti-entropy.
     pub fn budget_mut(&mut self) -> &mut RepairBudget {
         &mut self.budget
+    }
+
+    /// Until when a rebuild keeps sessions from starting.
+    #[cfg(feature = "test-support")]
+    #[must_use]
+    pub fn sessions_blocked_until(&self) -> Moment {
+        self.rebuild.blocks_sessions_until()
     }
 
     /// Counters since startup.

@@ -43,8 +43,8 @@ mod reachability;
 mod recovered;
 mod ring_entries;
 mod seeds;
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "test-support"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod warnings;

@@ -1,4 +1,5 @@
 //! Fixtures for the membership tests.
+#![allow(clippy::unwrap_used, reason = "test support")]
 
 use starling_core::id::{Incarnation, NodeId, Place};
 use starling_core::ring::entry::{Entry, Name, Phase};
@@ -7,12 +8,12 @@ use starling_core::wire::client::Health;
 use starling_core::wire::gossip::MemberUpdate;
 
 /// The address of a node in tests.
-pub(super) fn address_of(id: NodeId) -> std::net::SocketAddr {
+pub fn address_of(id: NodeId) -> std::net::SocketAddr {
     let [.., b, c, d] = id.0.to_be_bytes();
     std::net::SocketAddr::from(([127, b, c, d], 7_000))
 }
 
-pub(super) fn entry_at(id: NodeId) -> Entry {
+pub fn entry_at(id: NodeId) -> Entry {
     Entry {
         id,
         place: Place(id.0),
@@ -27,14 +28,14 @@ pub(super) fn entry_at(id: NodeId) -> Entry {
     }
 }
 
-pub(crate) fn entry(id: u64) -> Entry {
+pub fn entry(id: u64) -> Entry {
     entry_at(NodeId(id))
 }
 
-pub(super) fn update_at(id: NodeId, health: Health) -> MemberUpdate {
+pub fn update_at(id: NodeId, health: Health) -> MemberUpdate {
     MemberUpdate { entry: entry_at(id), health }
 }
 
-pub(super) fn update(id: u64, health: Health) -> MemberUpdate {
+pub fn update(id: u64, health: Health) -> MemberUpdate {
     update_at(NodeId(id), health)
 }

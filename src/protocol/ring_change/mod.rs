@@ -20,8 +20,6 @@ mod manager;
 mod planted;
 mod progress;
 mod synchronisation;
-#[cfg(test)]
-mod tests;
 
 pub use agreement::{Agreement, Effect, PersistToken, SavedRing};
 pub use leader::{ChangeLeader, LeaderEnv};

@@ -1,7 +1,5 @@
-//! Tests with synthetic traces and with traces of planted bugs.
+//! Tests with synthetic traces.
 
-use super::super::planted::{PlantMode, Planted};
-use super::super::{Options, run};
 use super::*;
 
 fn line(at: u64, topic: Topic, who: &str, text: &str) -> Line {
@@ -63,21 +61,4 @@ fn folds_unrelated_lines_and_keeps_marked_ones() {
     }
     shorten(&mut entries);
     assert!(entries.len() > LINES_MAX && entries.iter().filter(|entry| entry.mark.is_some()).count() == 128);
-}
-
-#[test]
-fn trace_of_a_planted_bug_marks_the_write_and_the_read() {
-    let mut reports = (0..50).map(|seed| {
-        run(&Options { planted: Some(PlantMode::Alone(Planted::UnknownAsNotApplied)), ..Options::new(seed) })
-    });
-    let fails =
-        |report: &Report| report.violations.first().is_some_and(|v| v.invariant == Invariant::Outcomes);
-    let report = reports.find(fails).expect("some seed should detect the bug");
-    let text = report.to_string();
-    println!("{text}");
-    let marks: Vec<&str> = text.lines().filter(|line| line.starts_with('>')).collect();
-    assert!(marks.iter().any(|line| line.contains("<== the write reported as not applied")), "{text}");
-    assert!(marks.iter().any(|line| line.contains("<== the violation is visible here")), "{text}");
-    assert!(text.contains("final state of each node:") && text.contains("most recent reads:"), "{text}");
-    assert!(text.lines().count() < LINES_MAX + 60, "{text}");
 }

@@ -2,19 +2,11 @@
 //!
 //! It drives the searches for seeds that expose each bug, and `docs/reference/planted-bugs.md` is generated from it.
 
-/// Defines a module's `ENTRIES`, and one test for each, so that the searches run in parallel.
+/// Defines a module's `ENTRIES`.
 macro_rules! entries {
     ($($bug:ident { $($field:ident: $value:expr,)* })*) => {
         pub(super) const ENTRIES: &[crate::planted::catalog::Entry] =
             &[$(crate::planted::catalog::Entry { bug: crate::planted::Planted::$bug, $($field: $value),* }),*];
-
-        $(
-            #[test]
-            #[expect(non_snake_case, reason = "the test has the name of its bug")]
-            fn $bug() {
-                crate::planted::tests::hunt(crate::planted::Planted::$bug);
-            }
-        )*
     };
 }
 
@@ -22,23 +14,56 @@ mod features;
 mod maps;
 mod ring_changes;
 mod shared_keys;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
 
 use starling_check::invariants::Invariant;
+use starling_core::ring::replicas::Replicas;
 
-use super::Planted;
 use super::profiles::{self, Profile};
+use super::{PlantMode, Planted};
+use crate::{Options, Report, run_checked};
 
+/// A planted bug, and how to find it.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) bug: Planted,
-    pub(super) name: &'static str,
+pub struct Entry {
+    pub bug: Planted,
+    pub name: &'static str,
     /// The store that shipped it, or another source.
-    pub(super) seen_in: &'static str,
+    pub seen_in: &'static str,
     pub(super) profile: Profile,
     /// The checkers that may find it. Violations from other checkers are ignored.
-    pub(super) checkers: &'static [Invariant],
+    pub checkers: &'static [Invariant],
     /// The maximum number of seeds that a search may need to find the bug, whichever seed it starts from.
-    pub(super) budget: u64,
+    pub budget: u64,
+}
+
+impl Entry {
+    /// Runs a seed with the bug and its profile.
+    #[must_use]
+    pub fn run(&self, seed: u64) -> Report {
+        self.run_in(PlantMode::Favoured(self.bug), seed)
+    }
+
+    /// Runs a seed with the bug's profile, but without the bug.
+    #[must_use]
+    pub fn run_control(&self, seed: u64) -> Report {
+        self.run_in(PlantMode::Control(self.bug), seed)
+    }
+
+    fn run_in(&self, mode: PlantMode, seed: u64) -> Report {
+        run_checked(&Options {
+            planted: Some(mode),
+            nodes: self.profile.nodes,
+            replicas: Replicas::new(self.profile.replicas).ok(),
+            clients: self.profile.client_count,
+            keys: self.profile.keys,
+            duration: Duration::from_secs(self.profile.seconds),
+            ..Options::new(seed)
+        })
+    }
 }
 
 use Invariant::{
@@ -463,7 +488,8 @@ entries! {
     }
 }
 
-pub(super) fn all() -> impl Iterator<Item = &'static Entry> {
+/// Every bug that a search must find.
+pub fn all() -> impl Iterator<Item = &'static Entry> {
     [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES, maps::ENTRIES]
         .into_iter()
         .flatten()

@@ -25,6 +25,7 @@ use super::super::workload::Profile as Clients;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
     /// The description in `docs/reference/planted-bugs.md`.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a unit test generates the page"))]
     pub(super) description: &'static str,
     pub(super) nodes: Option<u16>,
     pub(super) replicas: u8,

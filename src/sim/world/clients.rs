@@ -92,7 +92,7 @@ impl Clients {
         frame: ClientFrame,
     ) {
         let ClientFrame { deadline_ms, request, .. } = frame;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let request = cluster.planted.alter_request(request);
         self.last_id += 1;
         let (id, Connection { client, is_routed, host, boot, .. }) = (self.last_id, &*connection);
@@ -137,7 +137,7 @@ impl Clients {
         id: u64,
         answer: Answer,
     ) {
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         let answer = cluster.planted.alter_answer(answer);
         cluster.checkers.responded(&cluster.hosts, from, (session, id), cluster.now(), &answer);
         self.trace_answer(cluster, from, id, &answer);

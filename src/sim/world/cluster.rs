@@ -39,7 +39,7 @@ pub(super) struct Cluster {
     pub(super) counts: Counts,
     /// The time and host of each disk that was lost or replaced by a backup.
     pub(super) lost_disks: Vec<LostDisk>,
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     pub(super) planted: crate::planted::BugInjector,
 }
 
@@ -105,7 +105,7 @@ impl Cluster {
         let outcome = host.disk.crash(&mut self.rng);
         host.paused_until = self.queue.now();
         host.sync_fails = false;
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         crate::disk::planted_faults::crashed(&mut host.disk, &mut self.rng);
         self.counts.crashes += 1;
         self.trace.disk_closed(index);

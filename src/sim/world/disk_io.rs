@@ -10,7 +10,7 @@ use super::event_queue::Event;
 pub(super) fn submit(cluster: &mut Cluster, index: usize, ticket: Ticket, request: DiskRequest) {
     cluster.trace.disk_asked(index, ticket, &request);
     cluster.checkers.disk_requested(&cluster.hosts, index, cluster.queue.now(), ticket, &request);
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     cluster.planted.saw_disk_request(&request);
     let delay = cluster.random_micros((5, 100));
     let host = &mut cluster.hosts[index];

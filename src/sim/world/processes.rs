@@ -55,7 +55,7 @@ pub(super) fn start(
             return Ok(Vec::new());
         }
     }
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let (meta, rng) = cluster.planted.alter_start(index, meta, rng);
     let host = &mut cluster.hosts[index];
     let (config, now) = (host.config.clone(), host.clock.now(cluster.queue.now()));
@@ -158,7 +158,7 @@ fn trace_notice(cluster: &mut Cluster, index: usize, notice: &Notice) {
 fn stopped(cluster: &mut Cluster, backups: &mut Backups, index: usize) {
     backups.maybe_copy_stopped(cluster, index);
     cluster.close_disk(index);
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     cluster.planted.stopped(index, &mut cluster.hosts[index].disk);
     cluster.hosts[index].process = None;
     cluster.trace.disk_closed(index);
@@ -169,7 +169,7 @@ fn stopped(cluster: &mut Cluster, backups: &mut Backups, index: usize) {
 /// A node was told that its directory is a stale copy, and exits.
 fn denied(cluster: &mut Cluster, index: usize) {
     let is_a_copy = cluster.hosts[index].copied != CopyState::Original;
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let is_a_copy = is_a_copy || cluster.planted.restores_backups();
     if !is_a_copy {
         let what = "was rejected as a stale copy, but runs from its own directory";

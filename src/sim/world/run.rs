@@ -125,7 +125,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     let was_aborted = violations.iter().any(|v| v.invariant == Invariant::NoMalfunction);
     let found = invariants::check(&history).into_iter();
     violations.extend(found.filter(|v| !was_aborted || v.invariant != Invariant::Liveness));
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     cluster.planted.keep_counted(&mut violations);
 
     let mut counts = cluster.counts;

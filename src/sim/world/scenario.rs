@@ -2,8 +2,6 @@
 
 mod members;
 #[cfg(test)]
-mod planted_bugs;
-#[cfg(test)]
 mod restarts;
 #[cfg(test)]
 mod sites;
@@ -54,6 +52,15 @@ pub(crate) fn simulate(
     say: &mut dyn FnMut(&str),
 ) -> Outcome {
     SimTarget::new(scenario, &options(scenario, seed, recording)).run(scenario, say)
+}
+
+/// Runs a scenario on a new simulated cluster that has a planted bug.
+#[cfg(feature = "planted-bugs")]
+#[must_use]
+pub fn simulate_with_bug(scenario: &Scenario, seed: u64, bug: crate::planted::Planted) -> Outcome {
+    let planted = Some(crate::planted::PlantMode::Alone(bug));
+    let options = Options { planted, ..options(scenario, seed, Recording::Nothing) };
+    SimTarget::new(scenario, &options).run(scenario, &mut |_| {})
 }
 
 /// Like [`simulate`], but also returns the recorder with its frames.

@@ -29,12 +29,12 @@ use crate::workload::{Profile, Workload};
 
 /// Draws the hosts, the clients and the kinds of fault.
 pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let planted = crate::planted::BugInjector::new(options.planted, options.seed);
     let mut rng = Rng::from_number(options.seed);
     let layout = Layout::draw(&mut rng.fork(), options);
     let swarm = Swarm::draw(&mut rng.fork(), options.faults.as_ref());
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     let swarm = planted.tune_faults(swarm);
     let swarm = Swarm { grows: layout.nodes() > INITIAL_MEMBERS_MAX, ..swarm };
     let layout = if swarm.changes_ring() { layout.with_newcomers(options.seed) } else { layout };
@@ -56,7 +56,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
             profile.think_max = profile.think_max.max(Duration::from_secs(client_count.into()) / 15);
         }
     }
-    #[cfg(test)]
+    #[cfg(feature = "planted-bugs")]
     planted.tune_clients(&mut profile);
     if profile.sharers && options.rate.is_none() {
         // Slow the ordinary clients down, so that the shared-key clients do not make the run more expensive.
@@ -71,7 +71,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     let hosts = (0..layout.nodes()).filter_map(|index| {
         let mut config = host::config(index, layout.nodes()).ok()?;
         layout.configure(index, &mut config);
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         planted.alter_config(&mut config);
         profile.bound(&mut config);
         let drift = rng.between(0, 2 * u64::from(swarm.drift_ppm)) as i32 - swarm.drift_ppm as i32;
@@ -105,7 +105,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         trace: Trace::new(options.recording.clone()),
         counts: Counts::default(),
         lost_disks: Vec::new(),
-        #[cfg(test)]
+        #[cfg(feature = "planted-bugs")]
         planted,
     };
     (cluster, Clients::new(Workload::new(profile, client_count, history, client_rng)), nemesis)

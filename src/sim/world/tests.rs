@@ -175,6 +175,7 @@ fn recent_copy_is_detected_by_nodes_that_rely_on_missing_writes() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn recent_clone_exits_and_the_original_keeps_running() {
     for seed in 1..=5 {
         let mut world = relied_on_a_moment_ago(seed);
@@ -192,6 +193,7 @@ fn recent_clone_exits_and_the_original_keeps_running() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn zombie_exits_and_the_recovered_node_keeps_running() {
     for seed in 1..=5 {
         let mut world = at_work(seed, 3);
@@ -278,6 +280,7 @@ fn panic_is_a_violation_and_other_seeds_still_run() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn healed_core_serves_while_other_nodes_keep_their_faults() {
     let (mut owed, mut down, mut unreached) = (0, 0, 0);
     for seed in 1..=12 {
@@ -400,6 +403,7 @@ fn node_exits_on_failed_sync_and_restarts_from_durable_state() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn gossip_does_not_grow_with_late_and_duplicated_messages() {
     let mut world = at_work(3, 7);
     let late = NetworkConditions {

@@ -160,6 +160,7 @@ fn check(folder: &Path, durable: &BTreeMap<u64, u64>, context: &str) {
 /// Each child is killed after a random number of acknowledgements and compactions. `STARLING_KILLS` sets the
 /// number of kills.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn nothing_durable_is_lost_to_kill_9_during_compactions() {
     let kills = std::env::var("STARLING_KILLS").map_or(10, |text| text.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();

@@ -340,6 +340,7 @@ fn read_lost(disk: &mut Disk, number: u64) -> Stored {
 /// Flips each byte of a multi-segment log in turn. Either all acknowledged entries are read, or the directory
 /// is untrusted. Only the last group of a log without an end marker may be treated as torn.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn flipped_log_byte_is_detected_or_truncates_only_the_last_group() {
     let folder = tempfile::tempdir().unwrap();
     let identity = LogId(9);

@@ -19,6 +19,7 @@ pub(crate) fn output(program: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn python_speaks_http3_on_the_node_port() {
     let imports = "import aioquic, curl_cffi, openapi_spec_validator";
     if is_installed(&["python3", "-c", imports], "pip install -r tests/system/http/requirements.txt") {

@@ -23,6 +23,7 @@ async fn text(key: &AtomicKey) -> Option<String> {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn hot_key_counts_exactly_while_each_replica_is_killed() {
     let mut cluster = Cluster::found();
     let clients = [(); 3].map(|()| cluster.client());

@@ -24,6 +24,7 @@ fn visits(cluster: &Cluster, options: &[&str]) -> i64 {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
     const CLIENTS: usize = 6;
     const INCREMENTS: usize = 500;

@@ -15,6 +15,7 @@ fn list(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn listing_is_complete_through_crashes_and_ring_changes() {
     let mut cluster = Cluster::found();
     let rows: String = (0..3_000).map(|number| format!("key {number:04}\tvalue\n")).collect();

@@ -1,4 +1,4 @@
-//! Maps on real nodes: the README's cart, the command line, HTTP, watches and bulk commands.
+//! Maps on real nodes: the command line, HTTP, watches and bulk commands.
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,24 +8,10 @@ use serde_json::{Value, json};
 use starling::client::{Code, WatchEvent};
 
 use crate::deployment::Cluster;
-use crate::lab::TestLab;
 use crate::program::{PATIENCE, Place, eventually, free_address, wait};
 
 fn fields(cluster: &Cluster, key: &str) -> Value {
     cluster.run(&format!("map get {key} --json")).ok().json()["fields"].take()
-}
-
-#[test]
-fn readme_cart_prints_the_documented_output() {
-    let example = include_str!("../../../README.md").split("```console\n").nth(1).unwrap();
-    let mut steps = example.split("```").next().unwrap().split("lab> ");
-    assert_eq!(steps.next(), Some("$ starling lab --nodes 3\n"));
-    let lab = TestLab::start(3);
-    for (command, shown) in steps.map(|step| step.split_once('\n').unwrap()) {
-        let printed = lab.command(command).ok().out;
-        assert!(printed.starts_with(shown.split('…').next().unwrap()), "{command}: {printed}");
-    }
-    assert_eq!(lab.run(&["map", "get", "cart"]).ok().out, "eggs=12\n");
 }
 
 #[test]

@@ -37,6 +37,7 @@ async fn count(client: Client, increments: u64) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn concurrent_cas_loses_no_update_while_nodes_are_killed() {
     const CLIENTS: u64 = 4;
     const INCREMENTS: u64 = 250;

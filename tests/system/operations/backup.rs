@@ -27,6 +27,7 @@ fn contents(client: &Client) -> BTreeMap<Bytes, (Vec<Bytes>, Option<SystemTime>)
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn backup_restores_fully_to_a_different_cluster_size_despite_writes_and_kills() {
     let (source, target, place) = (TestLab::start(3), TestLab::start(2), Place::new());
     let (client, dir) = (source.client(), &place.text("backups"));
@@ -156,6 +157,7 @@ fn concurrent_values_keep_their_expiries_and_do_not_undo_a_merge() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn new_keys_are_restored_in_bulk_next_to_existing_and_deleted_ones() {
     let (source, target) = (Cluster::start(1, ""), Cluster::start(1, ""));
     source.write("keys.tsv", &String::from_iter((0..10_000).map(|number| format!("k{number}\t{number}\n"))));
@@ -224,7 +226,7 @@ fn bulk_commands_neither_create_nor_release_leases() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[ignore = "runs in .ci/full"]
 fn memory_of_bulk_commands_does_not_grow_with_large_values() {
     const MIB: usize = 160;
     let cluster = Cluster::start(1, "");

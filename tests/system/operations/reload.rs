@@ -55,6 +55,7 @@ fn reload_applies_valid_files_and_ignores_invalid_files() {
 
 /// Follows the rotation procedure in `docs/operations/certificates.md`.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn ca_and_secret_rotation_causes_no_failed_writes() {
     let cluster = Cluster::start(3, "");
     let (client, forgotten) = (cluster.client(), cluster.client());

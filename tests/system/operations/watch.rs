@@ -41,6 +41,7 @@ fn read_until(changes: &mut Changes, last: Option<&str>) -> (Vec<String>, Cursor
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn every_version_is_reported_through_a_kill_a_rolling_restart_and_ring_changes() {
     let (lab, place) = (TestLab::start(3), Place::new());
     let client = lab.client();

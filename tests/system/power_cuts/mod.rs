@@ -8,7 +8,7 @@
 //! unsynced changes. The model assumes that a 512-byte sector is written atomically, and that changes to one
 //! directory persist in order.
 //!
-//! A plain `cargo test` runs 24 cuts with the `mixed` profile, and 12 each with `migration` and `shrink`. It also
+//! By default, the test runs 24 cuts with the `mixed` profile, and 12 each with `migration` and `shrink`. It also
 //! verifies that the test fails when syncs are disabled for the log, sled, the value log or their directories.
 //!
 //! `STARLING_POWER_CUTS=100` runs 100 cuts for each of the six workloads in `profiles`. Set `STARLING_PROFILE` to
@@ -33,7 +33,7 @@ use self::profiles::Profile;
 use self::workload::History;
 use crate::program::{Place, environment_number};
 
-/// The number of cuts in a plain `cargo test`.
+/// The default number of cuts.
 const SHORT_RUN: usize = 24;
 
 /// A power cut just before a call.
@@ -177,7 +177,7 @@ fn pick_weighted(mut weights: impl Iterator<Item = u64> + Clone, rng: &mut Rng) 
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+#[ignore = "runs in .ci/full"]
 fn power_cut_loses_no_acknowledged_write() {
     let (seed, long_run) =
         (environment_number("STARLING_SEED", 1), environment_number("STARLING_POWER_CUTS", 0));

@@ -111,6 +111,7 @@ fn replies_match_those_of_valkey() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn replies_in_concurrent_pipelines_match_those_of_valkey() {
     compare_with_valkey("concurrent", environment_number("STARLING_SEED", 2));
 }

@@ -54,6 +54,7 @@ fn wait_for_a_full_round(workloads: &mut [Workload], phase: &str) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn redis_libraries_see_no_errors_while_a_node_is_killed_or_partitioned() {
     let programs = [
         has_python_libraries().then_some(("python3", "workload.py")),

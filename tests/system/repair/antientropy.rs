@@ -42,6 +42,7 @@ fn total(client: &Client, name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn restarted_node_converges_without_reads() {
     let lab = TestLab::start(3);
     let client = lab.client();

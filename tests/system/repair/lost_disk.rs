@@ -54,6 +54,7 @@ fn keep_writing(
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn node_with_a_lost_disk_recovers_its_identity_and_no_write_is_lost() {
     let lab = TestLab::start(3);
     let client = lab.client();

@@ -28,6 +28,7 @@ fn picture_matches_command(browser: &Browser) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn each_lesson_asks_answers_concludes_and_leads_to_the_next() {
     let Some((_lab, browser)) = WebLab::in_browser("1") else { return };
     let lessons = browser.count("#welcome-lessons a");
@@ -61,6 +62,7 @@ fn each_lesson_asks_answers_concludes_and_leads_to_the_next() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.click("#start-experiment");
@@ -113,6 +115,7 @@ fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn lessons_reveal_the_page_gradually_and_show_their_subjects() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     let open = |lesson: &str, step: u32| {
@@ -172,6 +175,7 @@ fn lessons_reveal_the_page_gradually_and_show_their_subjects() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn speed_scales_the_animation_and_survives_a_reload() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     let played_in_half_a_second = || {
@@ -190,6 +194,7 @@ fn speed_scales_the_animation_and_survives_a_reload() {
 
 /// With `STARLING_BLESS=1`, this test also makes the README's animation.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn split_brain_lesson_is_animated() {
     let Some((_lab, browser)) = WebLab::in_browser("1") else { return };
     let mut film = Film::start(&browser);

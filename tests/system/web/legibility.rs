@@ -28,6 +28,7 @@ pub(super) fn assert_no_overlaps(browser: &Browser) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn nothing_overlaps_with_zones_a_partition_and_siblings() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.click("#show-simulator");

@@ -41,6 +41,7 @@ fn stop_load(browser: &Browser) {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn obvious_experiment_produces_siblings() {
     let Some((_lab, browser)) = WebLab::in_browser("5") else { return };
     assert_eq!(browser.text("main .primary"), "Cause a split brain");
@@ -58,6 +59,7 @@ fn obvious_experiment_produces_siblings() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn live_messages_are_drawn_and_die_at_a_cut_link() {
     let Some((lab, browser)) = WebLab::in_browser("3") else { return };
     browser.click("#start-experiment");
@@ -94,6 +96,7 @@ fn live_messages_are_drawn_and_die_at_a_cut_link() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn page_shows_divergence_during_a_partition_and_convergence_after_it() {
     let Some((lab, browser)) = WebLab::in_browser("5") else { return };
     browser.click("#start-experiment");
@@ -148,6 +151,7 @@ fn page_shows_divergence_during_a_partition_and_convergence_after_it() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn mouse_and_keyboard_inject_node_and_link_faults() {
     let Some((lab, browser)) = WebLab::in_browser("3") else { return };
     let sees_in = |panel: &str, selector: &str, text: &str| {
@@ -207,6 +211,7 @@ fn mouse_and_keyboard_inject_node_and_link_faults() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn wiping_the_only_copy_is_reported_as_a_loss() {
     let Some((_lab, browser)) = WebLab::in_browser("3") else { return };
     browser.click("#start-experiment");
@@ -222,6 +227,7 @@ fn wiping_the_only_copy_is_reported_as_a_loss() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn page_reports_a_lost_write_a_missing_token_and_a_stopped_lab() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.click("#start-experiment");

@@ -7,6 +7,7 @@ use crate::browser::{END, ENTER, RIGHT};
 use crate::program::eventually;
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.click("#show-scenarios");
@@ -104,6 +105,7 @@ fn tours_play_and_branch_and_seed_replays_can_be_navigated() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn zones_are_drawn_and_can_be_selected() {
     let Some((lab, browser)) = WebLab::in_browser("1") else { return };
     browser.open(&lab.url("scenario=lost_site&step=4"));

@@ -55,6 +55,7 @@ fn compressed_bytes(path: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn static_page_runs_lessons_experiments_and_seeds_like_the_binary() {
     let directory = std::env::var_os("STARLING_COURSE");
     let remedy = "run deploy/course/build, and set STARLING_COURSE=target/course";

@@ -90,6 +90,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn reports_arrive_in_seed_order_with_any_number_of_threads() {
         for jobs in [1, 4] {
             assert_eq!(seeds(jobs, 99), (3..15).collect::<Vec<u64>>());

@@ -94,6 +94,7 @@ fn one_zone_per_replica_balances_as_well_as_no_zones() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn weights_and_zones_make_placement_only_slightly_worse() {
     for count in [10, 30, 100] {
         for zones in [1, 2, 5] {
@@ -253,6 +254,7 @@ proptest! {
     #![proptest_config(crate::rng::seeded_cases(64))]
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn every_slot_has_its_replicas_spread_over_zones(members in any_members(), count in 1..=7_u8) {
         let ring = Ring::build(&members, replicas(count));
         let zone = |node: &NodeId| ring.member(*node).unwrap().zone.clone();
@@ -280,6 +282,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn the_order_of_the_members_does_not_matter(members in any_members(), seed: u64) {
         let mut shuffled = members.clone();
         Rng::from_number(seed).shuffle(&mut shuffled);
@@ -287,6 +290,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn a_replacement_keeps_exactly_the_slots_of_its_place(members in any_members(), who: prop::sample::Index, id: u64) {
         let old = who.get(&members).node;
         let new = NodeId(id);

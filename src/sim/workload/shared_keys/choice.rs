@@ -185,6 +185,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "runs in .ci/full"]
     fn every_pair_of_features_commits_writes_on_one_key() {
         let has_sharers =
             |seed| Profile::draw(&mut Rng::from_number(0), None, None, 1).with_own_draws(seed).sharers;

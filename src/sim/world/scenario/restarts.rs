@@ -71,6 +71,7 @@ impl SimTarget {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn context_stays_short_through_two_thousand_restarts() {
     let mut target = target();
     for number in 0..RESTARTS {

@@ -94,6 +94,7 @@ impl Sites {
 /// Subtracts the latency of the same requests in a cluster without delays, which is the cost of disks and
 /// local hops. With nine nodes, most requests are forwarded.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn requests_cost_only_the_round_trips_to_the_nearest_quorum() {
     for nodes in [3, 9] {
         let (mut apart, mut together) = (Sites::start(nodes, ROUND_TRIPS), Sites::start(nodes, [[0; 3]; 3]));

@@ -94,6 +94,7 @@ fn salvage_finds_all_records_of_an_intact_database() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn flipped_bit_is_detected_and_affects_one_page() {
     let folder = tempfile::tempdir().unwrap();
     let contents = write_randomly(folder.path(), 4, 2, 4_000);

@@ -71,6 +71,7 @@ fn replicas_match_an_observed_remove_set() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn a_million_edits_leave_a_small_tombstone() {
     let record = (0..1_000_000).fold(absent(), |record, number| {
         edited(&record, dot_a(1 + number), &(number / 2).to_string(), (number % 2 == 0).then_some(""))

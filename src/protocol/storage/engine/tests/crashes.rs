@@ -387,6 +387,7 @@ fn run(seed: u64) {
 /// After a crash, synced entries and slot checksums are intact, an unsynced log group survives entirely or
 /// not at all, and garbage-collected records do not reappear.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn synced_entries_survive_every_crash() {
     (0..400).for_each(run);
 }

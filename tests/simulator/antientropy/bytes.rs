@@ -1,7 +1,7 @@
 //! Tests of anti-entropy traffic. A repair may send at most three times the bytes that differ, and two equal
 //! replicas exchange only one hash.
 //!
-//! `cargo test --lib antientropy::tests::bytes -- --nocapture` prints the ratios. They lie between 1.2 and 2.0,
+//! With `--nocapture`, the test prints the ratios. They lie between 1.2 and 2.0,
 //! except for a single small record, where the bytes needed to locate it dominate.
 
 use starling_core::wire::antientropy::SESSION_MESSAGE_BYTES_MAX;

@@ -8,7 +8,7 @@ use starling_core::wire::gossip::{Body, Gossip};
 
 use super::ids;
 use super::network::Network;
-use crate::membership::Effect;
+use starling_protocol::membership::Effect;
 
 #[test]
 fn restarted_node_routes_at_once_and_then_finds_its_broken_links() {

@@ -15,8 +15,8 @@ use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::RingMessage;
 
-use super::{Agreement, Effect, PersistToken, SavedRing};
-use crate::storage::op::MetaKey;
+use starling_protocol::ring_change::{Agreement, Effect, PersistToken, SavedRing};
+use starling_protocol::storage::op::MetaKey;
 
 /// The number of potential members. The first three are the initial members.
 const NODES: u64 = 6;

@@ -2,7 +2,7 @@
 //! killed node must start and serve again.
 //!
 //! `STARLING_KILLS` is the number of kills (default 5); `STARLING_SEED` determines which nodes are killed, and when. A
-//! long run: `STARLING_KILLS=50 cargo test --release --test system kill9:: -- --nocapture`
+//! long run: `STARLING_KILLS=50 cargo test --release --test smoke kill9:: -- --nocapture`
 
 use std::time::{Duration, Instant};
 

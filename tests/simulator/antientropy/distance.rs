@@ -61,7 +61,7 @@ fn join(keys_per_second: u64) -> (Vec<u64>, u64) {
     let now = world.now;
     world.hosts.iter_mut().for_each(|host| host.antientropy.on_ring_change(now, &view));
     let config = AntiEntropyConfig { keys_per_second, ..AntiEntropyConfig::default() };
-    world.hosts.iter_mut().for_each(|host| host.antientropy.budget.set_rates(now, &config));
+    world.hosts.iter_mut().for_each(|host| host.antientropy.budget_mut().set_rates(now, &config));
     world.hosts[0].antientropy.synchronise(now, gained.clone());
     let received = (0..200).map(|_| {
         world.run(Duration::from_millis(100));

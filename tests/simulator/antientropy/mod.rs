@@ -25,14 +25,14 @@ use starling_core::rng::Rng;
 use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::antientropy::AntiEntropyMessage;
 
-use super::{AntiEntropy, Effect};
-use crate::membership::{NodeTime, TimeSource};
-use crate::peers::Peers;
-use crate::storage::engine::Engine;
-use crate::storage::log::{LogId, Scanner};
-use crate::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
-use crate::storage::store::MemoryStore;
 use starling_core::time::Now;
+use starling_protocol::antientropy::{AntiEntropy, Effect};
+use starling_protocol::membership::{NodeTime, TimeSource};
+use starling_protocol::peers::Peers;
+use starling_protocol::storage::engine::Engine;
+use starling_protocol::storage::log::{LogId, Scanner};
+use starling_protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
+use starling_protocol::storage::store::MemoryStore;
 
 fn entry(id: NodeId, incarnation: u64) -> Entry {
     Entry {

@@ -7,7 +7,7 @@ use starling_core::wire::client::Health;
 
 use super::ids;
 use super::network::Network;
-use crate::output::Notice;
+use starling_protocol::output::Notice;
 
 #[test]
 fn all_members_detect_a_failure_and_the_recovery() {

@@ -1,7 +1,12 @@
 //! Shrinks runs with planted bugs.
 
-use super::super::planted::{PlantMode, Planted};
-use super::*;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use starling_check::invariants::Invariant;
+use starling_sim::planted::{PlantMode, Planted};
+use starling_sim::shrink::{RUNS_MAX, Shrunk, Size, shrink};
+use starling_sim::{Options, run_checked};
 
 /// Finds a run that detects the bug, and the invariant that it violates. For the bug `UnknownAsNotApplied`,
 /// only a violation of the `Outcomes` invariant counts, not the bug's indirect consequences.
@@ -10,7 +15,7 @@ fn failing(planted: Planted) -> (Options, Invariant) {
     let mut seeds =
         (10..60).map(|seed| Options { planted: Some(PlantMode::Alone(planted)), ..Options::new(seed) });
     let found = seeds.find_map(|options| {
-        let report = super::super::run_checked(&options);
+        let report = run_checked(&options);
         report.violations.first().filter(|v| is_it(v.invariant)).map(|v| (options, v.invariant))
     });
     found.unwrap_or_else(|| panic!("{planted:?} is not detected"))
@@ -27,7 +32,7 @@ fn shrunk(planted: Planted) -> Shrunk {
     assert!(weights.is_sorted_by(|before, after| after <= before), "the run must never grow while shrinking");
     println!("{} -> {} in {} runs\n{}", shrunk.before, shrunk.after, shrunk.runs, shrunk.report);
     // The printed options reproduce the run.
-    let again = super::super::run_checked(&shrunk.report.options);
+    let again = run_checked(&shrunk.report.options);
     assert!(again.violations.iter().any(|violation| violation.invariant == invariant));
     assert_eq!(again.trace_hash, shrunk.report.trace_hash);
     shrunk
@@ -71,17 +76,4 @@ fn interrupted_search_returns_its_best_run() {
 fn run_without_violation_is_not_reduced() {
     let options = Options { duration: Duration::from_secs(2), ..Options::new(1) };
     assert!(shrink(&options, RUNS_MAX, &mut |_| ControlFlow::Continue(())).is_none());
-}
-
-#[test]
-fn delta_debugging_finds_the_necessary_items() {
-    for wanted in [vec![], vec![5], vec![0, 99], vec![3, 4, 50], vec![1, 20, 40, 60, 80]] {
-        let mut asked = 0;
-        let found = minimize((0..100).collect(), &mut |rest: &[i32]| {
-            asked += 1;
-            wanted.iter().all(|item| rest.contains(item))
-        });
-        assert_eq!(found, wanted);
-        assert!(asked < 400, "{asked} tests for {wanted:?}");
-    }
 }

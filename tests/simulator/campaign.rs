@@ -1,22 +1,31 @@
 //! Runs the simulator over many seeds. Every protocol change must pass this.
 //!
-//! `STARLING_SEEDS=1000..5000 cargo test --test system campaign::` runs other seeds. Failing runs are shrunk
-//! and printed with the command that reproduces them.
+//! Failing runs are shrunk, and printed with the command that reproduces them. To run other seeds, with the
+//! defaults of `starling sim`:
+//!
+//! `STARLING_SEEDS=1000..4000 cargo test --profile sim -p starling-kv-sim-tests no_seed`
 
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::ops::{ControlFlow, Range};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use starling::sim::campaign::Totals;
-use starling::sim::coverage::{FRAGILE_STATES, OPERATION_KINDS, is_meaningful};
-use starling::sim::faults::FaultKind;
-use starling::sim::shrink::{RUNS_MAX, shrink};
-use starling::sim::{Options, Report, check_counts, run};
+use starling_sim::campaign::Totals;
+use starling_sim::coverage::{FRAGILE_STATES, OPERATION_KINDS, is_meaningful};
+use starling_sim::faults::FaultKind;
+use starling_sim::shrink::{RUNS_MAX, shrink};
+use starling_sim::{Options, Report, check_counts, run};
 
-/// The seeds of a plain `cargo test`.
-const SEEDS: Range<u64> = 0..300;
+/// The seeds of `.ci/run`.
+const FIRST_SEEDS: Range<u64> = 0..100;
+
+/// The seeds of `.ci/full`, which are enough to judge the coverage matrix.
+const ALL_SEEDS: Range<u64> = 0..300;
+
+/// How many seeds run between two lines of progress.
+const PROGRESS_EVERY: u64 = 100;
 
 /// How long each run injects faults. Shorter than in a full campaign, to keep the test fast.
 const FAULTS_FOR: Duration = Duration::from_secs(45);
@@ -24,11 +33,11 @@ const FAULTS_FOR: Duration = Duration::from_secs(45);
 /// How many failing seeds to shrink. For the rest, only the command is printed.
 const SHRUNK_MAX: usize = 3;
 
-fn seeds() -> Range<u64> {
-    let Ok(wanted) = std::env::var("STARLING_SEEDS") else { return SEEDS };
+fn requested_seeds() -> Option<Range<u64>> {
+    let wanted = std::env::var("STARLING_SEEDS").ok()?;
     let parsed = wanted.split_once("..").map(|(from, to)| (from.parse(), to.parse()));
     match parsed {
-        Some((Ok(from), Ok(to))) => from..to,
+        Some((Ok(from), Ok(to))) if from < to => Some(from..to),
         _ => panic!("STARLING_SEEDS={wanted:?} is not a range such as 0..200"),
     }
 }
@@ -38,10 +47,6 @@ fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Total
     let next = AtomicU64::new(seeds.start);
     let totals = Mutex::new((Totals::default(), Vec::new()));
     let worker = || {
-        // Give priority to the real-node tests that run at the same time. On Linux, this affects only the
-        // calling thread; elsewhere it would slow those tests too.
-        #[cfg(target_os = "linux")]
-        rustix::process::nice(19).expect("a priority can always be lowered");
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
@@ -51,6 +56,11 @@ fn run_all(seeds: Range<u64>, options: impl Fn(u64) -> Options + Sync) -> (Total
             let (totals, failed) = &mut *totals.lock().expect("a worker panicked");
             totals.add(&report);
             failed.extend((!report.is_ok()).then_some(report));
+            if totals.seeds % PROGRESS_EVERY == 0 {
+                let (done, all) = (totals.seeds, seeds.end - seeds.start);
+                // The test runner would hide `eprintln!`.
+                writeln!(std::io::stderr(), "{done} of {all} seeds, failed: {:?}", totals.failed).unwrap();
+            }
         }
     };
     std::thread::scope(|scope| {
@@ -78,13 +88,24 @@ fn tell(failed: &[Report]) {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
+    match requested_seeds() {
+        Some(seeds) => campaign(seeds, Options::new(0).duration),
+        None => campaign(FIRST_SEEDS, FAULTS_FOR),
+    }
+}
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn whole_campaign_passes_and_fills_the_coverage_matrix() {
+    campaign(ALL_SEEDS, FAULTS_FOR);
+}
+
+/// Checks that no seed fails, and that the seeds together test enough.
+fn campaign(seeds: Range<u64>, duration: Duration) {
     let begun = Instant::now();
     // Every fortieth seed runs twice, to compare the traces.
-    let (totals, failed) = run_all(seeds(), |seed| Options {
-        twice: seed % 40 == 0,
-        duration: FAULTS_FOR,
-        ..Options::new(seed)
-    });
+    let (totals, failed) =
+        run_all(seeds, |seed| Options { twice: seed % 40 == 0, duration, ..Options::new(seed) });
     let Totals { seeds, simulated, counts, .. } = &totals;
     println!("{seeds} seeds, {simulated:.0?} simulated in {:.1?}: {counts:?}", begun.elapsed());
     tell(&failed);
@@ -102,7 +123,7 @@ fn no_seed_breaks_an_invariant() {
     }
     let cells =
         OPERATION_KINDS.into_iter().flat_map(|(kind, _)| FRAGILE_STATES.map(|(state, _)| (kind, state)));
-    for cell in cells.filter(|cell| is_meaningful(*cell) && *seeds >= SEEDS.end) {
+    for cell in cells.filter(|cell| is_meaningful(*cell) && *seeds >= ALL_SEEDS.end) {
         let reached = totals.coverage.get(&cell).copied().unwrap_or(0);
         assert!(10 * reached >= *seeds, "only {reached} of {seeds} seeds reached {cell:?}");
     }
@@ -140,6 +161,7 @@ fn invariants_hold_during_ring_changes() {
 }
 
 #[test]
+#[ignore = "runs in .ci/full"]
 fn cluster_of_200_nodes_grows_by_joins_and_survives_faults() {
     let (totals, failed) = run_all(5..6, |seed| Options {
         nodes: Some(200),
@@ -150,30 +172,4 @@ fn cluster_of_200_nodes_grows_by_joins_and_survives_faults() {
     });
     assert!(failed.is_empty(), "{}", failed[0]);
     assert!(totals.counts.ring_versions >= 3 && totals.counts.committed > 0, "{:?}", totals.counts);
-}
-
-#[test]
-fn scale_measurement_meets_its_targets_and_writes_a_plot() {
-    let directory = tempfile::tempdir().unwrap();
-    let plot = directory.path().join("scale.svg");
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_starling"));
-    let output = command
-        .args(["sim", "--scale", "10", "--minutes", "1", "--json", "--plot"])
-        .arg(&plot)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    for (field, allowed) in [
-        ("/idle/mean_bytes_per_second", 1..10_000),
-        ("/crash_known_ms", 1..10_000),
-        ("/convergence_ms", 1..30_000),
-        ("/false_verdicts", 0..1),
-        ("/join/requests", 1_000..10_000),
-        ("/join/failed_requests", 0..1),
-        ("/zone_restart/failed_requests", 0..1),
-    ] {
-        assert!(allowed.contains(&json.pointer(field).unwrap().as_u64().unwrap()), "{field} in {json}");
-    }
-    assert!(std::fs::read_to_string(plot).unwrap().contains("Idle traffic per node"));
 }

@@ -15,10 +15,10 @@ use starling_core::wire::envelope::ProtocolVersion::V1;
 use starling_core::wire::gossip::{GOSSIP_BYTES_MAX, Gossip};
 use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
 
-use super::super::testing::{address_of, entry_at};
-use super::super::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
-use crate::output::{Destination, Notice};
-use crate::storage::op::MetaKey;
+use starling_protocol::membership::testing::{address_of, entry_at};
+use starling_protocol::membership::{Effect, Membership, OwnBootRecord, PersistToken, Recovered};
+use starling_protocol::output::{Destination, Notice};
+use starling_protocol::storage::op::MetaKey;
 
 enum Event {
     Deliver { from: NodeId, to: NodeId, message: Gossip },

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use super::Planted;
-use super::catalog::all;
+use starling_sim::planted::Planted;
+use starling_sim::planted::catalog::all;
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/planted-seeds.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../golden/planted-seeds.txt");
 
 /// The searches run in parallel, and share the file.
 static FILE_LOCK: Mutex<()> = Mutex::new(());

@@ -223,14 +223,14 @@ fn rebuild_stops_pulling_once_enough_replicas_are_copied() {
         world.loss = 300;
         world.alive.remove(&NodeId(1));
         world.run(Duration::from_secs(10));
-        assert_eq!(world.hosts[3].antientropy.rebuild.blocks_sessions_until(), Moment::NEVER);
+        assert_eq!(world.hosts[3].antientropy.sessions_blocked_until(), Moment::NEVER);
         world.alive.insert(NodeId(1), 2);
         world.run_until_rebuilt(3, Duration::from_secs(300));
         for number in (0..100).filter(|number| to_gain.contains(Slot::of_key(&key(*number)))) {
             assert_eq!(world.hosts[3].holds(&key(number)), world.hosts[0].holds(&key(number)), "seed {seed}");
         }
         assert!(
-            world.hosts[3].antientropy.rebuild.blocks_sessions_until() <= world.now,
+            world.hosts[3].antientropy.sessions_blocked_until() <= world.now,
             "seed {seed}: the pull would block anti-entropy sessions"
         );
     }

@@ -2,16 +2,13 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use starling_client::platform::Platform;
 use starling_client::{Client, Condition, Deadlines, WriteError};
 use starling_core::planted::{self, Planted};
-use starling_core::ring::replicas::Replicas;
-use starling_core::wire::client::Fault;
-
-use super::*;
-use crate::workload::{Plan, SimClient};
+use starling_core::time::Moment;
+use starling_sim::{Failure, HealthyCluster};
 
 /// A request that has ended.
 #[derive(Clone, Debug)]
@@ -39,70 +36,40 @@ const KINDS: [Kind; 6] =
 
 /// A healthy cluster, and the requests that have ended so far.
 struct Load {
-    world: World,
+    cluster: HealthyCluster,
     samples: Rc<RefCell<Vec<Sample>>>,
 }
 
 impl Load {
     fn new(seed: u64, nodes: u16) -> Load {
-        let (replicas, faults) = (Some(Replicas::THREE), Some(Default::default()));
-        let mut world = World::new(&Options {
-            nodes: Some(nodes),
-            replicas,
-            clients: Some(0),
-            faults,
-            ..Options::new(seed)
-        });
-        (0..nodes.into()).for_each(|host| world.cluster.queue.push(Moment::default(), Event::Start { host }));
-        world.run_for(Duration::from_secs(10));
-        assert!(world.cluster.hosts.all_serve());
-        Load { world, samples: Rc::default() }
+        Load { cluster: HealthyCluster::new(seed, nodes), samples: Rc::default() }
     }
 
-    /// Puts each node at its own site, this far from all others. Clients stay close to every node.
     fn across_sites(mut self, round_trip_ms: u32) -> Load {
-        let (cluster, fault) =
-            (&mut self.world.cluster, Fault { delay_ms: round_trip_ms / 2, ..Fault::default() });
-        let hosts = 0..cluster.hosts.len();
-        for link in hosts.clone().flat_map(|from| hosts.clone().map(move |to| (from, to))) {
-            cluster.network.set_fault(link, fault);
-        }
+        self.cluster.set_round_trip(round_trip_ms);
         self.run_for(5);
         self
-    }
-
-    fn start_client<F: Future<Output = ()>>(&mut self, task: impl FnOnce(SimClient) -> F + 'static) {
-        let Deadlines { patience, request, .. } = Deadlines::default();
-        let plan = Plan::new(0, (0..self.world.cluster.hosts.len()).collect(), patience, request);
-        let mut connector = self.world.clients.workload.connector(plan);
-        self.world
-            .clients
-            .workload
-            .executor
-            .spawn(async move { task(connector.connect().await.unwrap()).await });
-        self.world.flush_clients();
     }
 
     /// Starts a client that sends a request at fixed intervals, whether or not the earlier ones have ended.
     fn start_requests(&mut self, interval: Duration) {
         let samples = Rc::clone(&self.samples);
-        self.start_client(move |sim| async move {
+        self.cluster.start_client(move |client, platform| async move {
             let (sender, receiver) = std::sync::mpsc::channel();
             for (number, kind) in (0..).zip(KINDS.into_iter().cycle()) {
-                let (client, platform, sender) = (sim.client.clone(), sim.platform.clone(), sender.clone());
-                sim.platform.spawn(Box::pin(async move {
-                    let (started, error) = (platform.now(), request(&client, kind, number).await.err());
-                    let _ = sender.send(Sample { kind, started, took: platform.now().since(started), error });
+                let (client, clock, sender) = (client.clone(), platform.clone(), sender.clone());
+                platform.spawn(Box::pin(async move {
+                    let (started, error) = (clock.now(), request(&client, kind, number).await.err());
+                    let _ = sender.send(Sample { kind, started, took: clock.now().since(started), error });
                 }));
-                sim.platform.sleep(interval).await;
+                platform.sleep(interval).await;
                 samples.borrow_mut().extend(receiver.try_iter());
             }
         });
     }
 
     fn run_for(&mut self, seconds: u64) {
-        self.world.run_for(Duration::from_secs(seconds));
-        assert_eq!(self.world.cluster.checkers.violations, []);
+        self.cluster.run_for(Duration::from_secs(seconds));
     }
 }
 
@@ -125,15 +92,6 @@ async fn request(client: &Client, kind: Kind, number: u64) -> Result<(), String>
     written.map_err(|error| error.to_string())
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Failure {
-    Killed,
-    Paused,
-    /// The other nodes cannot reach it, but the client can.
-    CutOff,
-    DiskHangs,
-}
-
 const FAILURES: [Failure; 4] = [Failure::Killed, Failure::Paused, Failure::CutOff, Failure::DiskHangs];
 
 /// Makes a node fail at 1,000 requests a second. Returns the slowest request, or one that failed.
@@ -143,17 +101,8 @@ const FAILURES: [Failure; 4] = [Failure::Killed, Failure::Paused, Failure::CutOf
 fn worst_request(mut load: Load, host: usize, failure: Failure) -> Sample {
     load.start_requests(Duration::from_millis(1));
     load.run_for(1);
-    let (cluster, for_ever) = (&mut load.world.cluster, scenario::FOREVER);
-    match failure {
-        Failure::Killed => cluster.crash(host, for_ever, "is killed"),
-        Failure::Paused => cluster.pause(host, for_ever),
-        Failure::CutOff => {
-            let links = (0..cluster.hosts.len()).flat_map(|other| [(host, other), (other, host)]);
-            cluster.network.cut(&links.collect::<Vec<_>>());
-        }
-        Failure::DiskHangs => cluster.hosts[host].has_hung_disk = true,
-    }
-    let sent_until = cluster.now() + Duration::from_millis(100);
+    load.cluster.fail(host, failure);
+    let sent_until = load.cluster.now() + Duration::from_millis(100);
     load.run_for(6);
     let samples = load.samples.borrow();
     assert!(samples.len() > 6_000);
@@ -163,14 +112,14 @@ fn worst_request(mut load: Load, host: usize, failure: Failure) -> Sample {
 
 /// By default, only the first replica of the hot key fails, which is the worst case.
 fn assert_unnoticed(load: impl Fn() -> Load, limit: Duration) {
-    let hosts = load().world.cluster.hosts;
-    let first = hosts.indexes_of(hosts.first_view().unwrap().ring().replicas_of_key(b"hot"))[0];
+    let Load { cluster, .. } = load();
+    let (nodes, first) = (cluster.nodes().count(), cluster.first_replica(b"hot"));
     let failing =
-        (0..hosts.len()).filter(|host| *host == first || std::env::var_os("STARLING_EVERY_NODE").is_some());
+        (0..nodes).filter(|host| *host == first || std::env::var_os("STARLING_EVERY_NODE").is_some());
     let cases = failing.flat_map(|host| FAILURES.map(|failure| (host, failure)));
     let worst =
         Vec::from_iter(cases.map(|(host, failure)| (host, failure, worst_request(load(), host, failure))));
-    worst.iter().for_each(|case| println!("{} nodes: {case:?}", hosts.len()));
+    worst.iter().for_each(|case| println!("{nodes} nodes: {case:?}"));
     assert!(worst.iter().all(|(.., worst)| worst.error.is_none() && worst.took < limit));
 }
 
@@ -214,16 +163,16 @@ fn under_large_values(transfer: Transfer, bug: Option<Planted>) -> (bool, Sample
     let mut load = Load::new(1, 3);
     let _planted = planted::plant(bug);
     if let Transfer::Delete = transfer {
-        load.start_client(move |sim| async move {
+        load.cluster.start_client(move |client, _| async move {
             for key in keys(24) {
-                sim.client.atomic(key).set(value(), None).await.unwrap();
+                client.atomic(key).set(value(), None).await.unwrap();
             }
         });
         load.run_for(2);
     }
-    load.world.cluster.network.bytes_per_second = 1_000_000;
+    load.cluster.set_bandwidth(1_000_000);
     load.start_requests(Duration::from_millis(20));
-    load.start_client(move |SimClient { client, .. }| async move {
+    load.cluster.start_client(move |client, _| async move {
         let delete = async |key| client.atomic(key).update(|entry| entry.delete()).await;
         match transfer {
             Transfer::Put => {
@@ -236,7 +185,7 @@ fn under_large_values(transfer: Transfer, bug: Option<Planted>) -> (bool, Sample
     let mut is_suspected = false;
     for _ in 0..15 {
         load.run_for(1);
-        let mut members = load.world.cluster.hosts.nodes().flat_map(|node| node.membership().members());
+        let mut members = load.cluster.nodes().flat_map(|node| node.membership().members());
         is_suspected |= members.any(|member| !member.reachable);
     }
     let samples = load.samples.borrow();

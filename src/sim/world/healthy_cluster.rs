@@ -1,0 +1,115 @@
+//! A cluster without random faults or clients, for tests that bring their own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::platform::Platform;
+use starling_client::{Client, Deadlines};
+use starling_core::ring::replicas::Replicas;
+use starling_core::time::Moment;
+use starling_core::wire::client::Fault;
+use starling_protocol::node::Node;
+
+use super::scenario::FOREVER;
+use super::{Event, World};
+use crate::options::Options;
+use crate::workload::Plan;
+
+/// A way in which a node stops working, for good.
+#[derive(Clone, Copy, Debug)]
+pub enum Failure {
+    Killed,
+    Paused,
+    /// The other nodes cannot reach it, but clients can.
+    CutOff,
+    DiskHangs,
+}
+
+/// A serving cluster with three replicas per key. Its hosts are numbered from 0.
+pub struct HealthyCluster {
+    world: World,
+}
+
+impl HealthyCluster {
+    #[must_use]
+    pub fn new(seed: u64, nodes: u16) -> HealthyCluster {
+        let mut world = World::new(&Options {
+            nodes: Some(nodes),
+            replicas: Some(Replicas::THREE),
+            clients: Some(0),
+            faults: Some(Default::default()),
+            ..Options::new(seed)
+        });
+        (0..nodes.into()).for_each(|host| world.cluster.queue.push(Moment::default(), Event::Start { host }));
+        world.run_for(Duration::from_secs(10));
+        assert!(world.cluster.hosts.all_serve());
+        HealthyCluster { world }
+    }
+
+    #[must_use]
+    pub fn now(&self) -> Moment {
+        self.world.cluster.now()
+    }
+
+    /// The nodes that are running.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.world.cluster.hosts.nodes()
+    }
+
+    /// The host of a key's first replica.
+    #[must_use]
+    pub fn first_replica(&self, key: &[u8]) -> usize {
+        let hosts = &self.world.cluster.hosts;
+        hosts.indexes_of(hosts.first_view().expect("the cluster serves").ring().replicas_of_key(key))[0]
+    }
+
+    /// Puts each node at its own site, this far from all others. Clients stay close to every node.
+    pub fn set_round_trip(&mut self, round_trip_ms: u32) {
+        let cluster = &mut self.world.cluster;
+        let fault = Fault { delay_ms: round_trip_ms / 2, ..Fault::default() };
+        let hosts = 0..cluster.hosts.len();
+        for link in hosts.clone().flat_map(|from| hosts.clone().map(move |to| (from, to))) {
+            cluster.network.set_fault(link, fault);
+        }
+    }
+
+    /// Limits every link to this rate.
+    pub fn set_bandwidth(&mut self, bytes_per_second: u64) {
+        self.world.cluster.network.bytes_per_second = bytes_per_second;
+    }
+
+    pub fn fail(&mut self, host: usize, failure: Failure) {
+        let cluster = &mut self.world.cluster;
+        match failure {
+            Failure::Killed => cluster.crash(host, FOREVER, "is killed"),
+            Failure::Paused => cluster.pause(host, FOREVER),
+            Failure::CutOff => {
+                let links = (0..cluster.hosts.len()).flat_map(|other| [(host, other), (other, host)]);
+                cluster.network.cut(&links.collect::<Vec<_>>());
+            }
+            Failure::DiskHangs => cluster.hosts[host].has_hung_disk = true,
+        }
+    }
+
+    /// Runs `task` with a client that has the library's own routing and default settings.
+    pub fn start_client<F: Future<Output = ()>>(
+        &mut self,
+        task: impl FnOnce(Client, Arc<dyn Platform>) -> F + 'static,
+    ) {
+        let Deadlines { patience, request, .. } = Deadlines::default();
+        let plan = Plan::new(0, (0..self.world.cluster.hosts.len()).collect(), patience, request);
+        let workload = &mut self.world.clients.workload;
+        let mut connector = workload.connector(plan);
+        workload.executor.spawn(async move {
+            let connected = connector.connect().await.expect("the cluster serves");
+            task(connected.client.clone(), connected.platform.clone()).await;
+        });
+        self.world.flush_clients();
+    }
+
+    /// Advances virtual time. Panics if an invariant is violated.
+    pub fn run_for(&mut self, span: Duration) {
+        self.world.run_for(span);
+        assert_eq!(self.world.cluster.checkers.violations, []);
+    }
+}
