@@ -131,6 +131,7 @@ fn campaign(seeds: Range<u64>, duration: Duration) {
 
 /// Members join, leave and change weight while nodes crash, disks are lost and the network partitions.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn invariants_hold_during_ring_changes() {
     let kinds = [
         "ring",
