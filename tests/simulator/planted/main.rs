@@ -2,8 +2,8 @@
 //! is found without the bug. Each bug is a test with its own name.
 //!
 //! `cargo test --profile sim -p starling-kv-sim-tests --test planted` searches for each bug once, starting at its
-//! [known seed](known_seeds). With `STARLING_BANK=full`, it searches from [`STARTS`] other seeds instead, and prints
-//! how many seeds the searches took.
+//! [known seed](known_seeds). With `STARLING_BANK=NUMBER`, it searches from that many fixed starting seeds instead,
+//! and prints how many seeds the searches took. `full` means ten.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod known_seeds;
@@ -18,9 +18,6 @@ use starling_sim::planted::catalog::{self, Entry};
 /// The same allocator as the binary, which makes the simulator faster.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// The number of starting seeds in a full run.
-const STARTS: u64 = 10;
 
 /// The distance between starting seeds. It exceeds every budget, so searches do not overlap.
 const START_DISTANCE: u64 = 1_000_000;
@@ -62,11 +59,19 @@ fn assert_clean(entry: &Entry, seed: u64) {
     assert!(what.is_empty(), "seed {seed} violates an invariant even without {:?}: {what}", entry.bug);
 }
 
+/// The number of starting seeds that `STARLING_BANK` asks for.
+fn requested_starts() -> Option<u64> {
+    let text = std::env::var("STARLING_BANK").ok()?;
+    let starts = if text == "full" { Ok(10) } else { text.parse() };
+    assert!(matches!(starts, Ok(1..)), "STARLING_BANK={text:?} is neither a positive number nor `full`");
+    starts.ok()
+}
+
 /// The test of one bug.
 fn hunt(entry: &Entry) {
     let bug = entry.bug;
     // In either mode, first check that the profile alone causes no violation.
-    if std::env::var_os("STARLING_BANK").is_none_or(|value| value != "full") {
+    let Some(starts) = requested_starts() else {
         assert_clean(entry, START_DISTANCE);
         let first = known_seeds::get(bug);
         let find = search(entry, first);
@@ -76,9 +81,9 @@ fn hunt(entry: &Entry) {
             println!("{bug:?} took {} seeds; STARLING_BLESS=1 records the one that found it", find.seeds);
         }
         return;
-    }
-    (1..=STARTS).for_each(|seed| assert_clean(entry, seed));
-    let mut finds: Vec<Find> = (0..STARTS).map(|start| search(entry, start * START_DISTANCE)).collect();
+    };
+    (1..=starts).for_each(|seed| assert_clean(entry, seed));
+    let mut finds: Vec<Find> = (0..starts).map(|start| search(entry, start * START_DISTANCE)).collect();
     finds.sort_by_key(|find| find.seeds);
     let (median, worst) = (finds[finds.len() / 2].seeds, finds[finds.len() - 1].seeds);
     let mut checkers: Vec<u8> = finds.iter().map(|find| find.invariant.number()).collect();
