@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, Record};
-use starling::protocol::config::Limits;
+use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, PutKind, Record};
 use starling::protocol::id::Actor;
 use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
@@ -74,17 +73,12 @@ fn put(key: Bytes, sequence: u64, value: &Bytes) -> DiskRequest {
     let dot = |actor, at| Dot { actor: Actor(actor + 1), at: Timestamp(at) };
     let put = Put {
         context: (0..ACTORS).map(|actor| dot(actor, sequence)).collect(),
-        dot: dot(sequence % ACTORS, sequence + 1),
-        value: Some(value.clone()),
-        operation: OperationId { started: WallTime(sequence), nonce: sequence },
         base: Some(Record::default()),
-        age: Default::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(Some(value.clone())),
+            dot(sequence % ACTORS, sequence + 1),
+            OperationId { started: WallTime(sequence), nonce: sequence },
+        )
     };
     DiskRequest::Update { slot: Slot::of_key(&key), key, change: Change::Put(put) }
 }

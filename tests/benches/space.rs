@@ -19,8 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, VersionVector};
-use starling::protocol::config::Limits;
+use starling::protocol::causality::{Applied, Change, Dot, OperationId, Put, PutKind, VersionVector};
 use starling::protocol::id::{Actor, Lsn};
 use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
@@ -117,22 +116,10 @@ impl Churn {
         }
         value.truncate(value_bytes);
         self.version += 1;
-        let put = Put {
-            context,
-            dot: Dot { actor: Actor(1), at: Timestamp(self.version) },
-            value: Some(value.into()),
-            // Space the operations out so that a record remembers only one, like a key that is rarely
-            // written.
-            operation: OperationId { started: WallTime(self.version * 100), nonce: self.version },
-            base: None,
-            age: Default::default(),
-            limits: Limits::default(),
-            expires: None,
-            adds: None,
-            at_most_once: false,
-            map: None,
-            marks: Vec::new(),
-        };
+        let dot = Dot { actor: Actor(1), at: Timestamp(self.version) };
+        // Space the operations out so that a record remembers only one, like a key that is rarely written.
+        let operation = OperationId { started: WallTime(self.version * 100), nonce: self.version };
+        let put = Put { context, ..Put::new(PutKind::plain(Some(value.into())), dot, operation) };
         let (ticket, slot) = (Ticket(self.version), Slot::of_key(&key));
         let request = DiskRequest::Update { slot, key, change: Change::Put(put) };
         self.disk.submit(ticket, request, &mut self.replies).unwrap();

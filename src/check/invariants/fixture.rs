@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, Record, RecordAge,
+    Applied, Change, ConditionalWrite, Dot, Guard, OperationId, Put, PutKind, Record,
 };
-use starling_core::config::Limits;
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::time::{Moment, Timestamp, WallTime};
@@ -173,17 +172,12 @@ pub fn record_of(siblings: &[(u64, u64, u64)]) -> Record {
 pub fn put(number: u64, value: Option<u64>, operation: u64, covered: &[u64]) -> Put {
     Put {
         context: covered.iter().map(|number| dot(*number)).collect(),
-        dot: dot(number),
-        value: value.map(|value| WriteId(value).to_value()),
-        operation: OperationId { started: WallTime(1), nonce: operation },
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(value.map(|value| WriteId(value).to_value())),
+            dot(number),
+            OperationId { started: WallTime(1), nonce: operation },
+        )
     }
 }
 

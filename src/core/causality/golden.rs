@@ -9,10 +9,9 @@ use bytes::Bytes;
 
 use super::{
     Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Put,
-    Record, RecordAge, VersionVector,
+    PutKind, Record, VersionVector,
 };
 use crate::codec;
-use crate::config::Limits;
 use crate::id::Actor;
 use crate::rng::Rng;
 use crate::time::{Timestamp, WallTime};
@@ -47,27 +46,39 @@ fn dot(actor: u64, millis: u64) -> Dot {
 fn put(context: &[Dot], dot: Dot, value: Option<&'static str>, number: u64) -> Put {
     Put {
         context: context.iter().copied().collect(),
-        dot,
-        value: value.map(Bytes::from),
-        operation: OperationId { started: WallTime(1_000 * number), nonce: 0xabcd_0000 + number },
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(value.map(Bytes::from)),
+            dot,
+            OperationId { started: WallTime(1_000 * number), nonce: 0xabcd_0000 + number },
+        )
     }
 }
 
 fn adding(dot: Dot, number: i64) -> Put {
-    Put { adds: Some(number), ..put(&[], dot, None, 1) }
+    Put { kind: PutKind::Increment(number), ..put(&[], dot, None, 1) }
 }
 
 fn in_field(name: &'static str, put: Put) -> Put {
     let (target, expired_by) = (MapTarget::Field(name.into()), WallTime(0));
-    Put { map: Some(Box::new(MapWrite { target, needs_whole_context: true, expired_by })), ..put }
+    let (value, expires) = (put.value().cloned(), put.expires());
+    Put {
+        kind: PutKind::Map(Box::new(MapWrite {
+            target,
+            value,
+            expires,
+            needs_whole_context: true,
+            expired_by,
+        })),
+        ..put
+    }
+}
+
+fn expiring(dot: Dot, value: &'static str, number: u64) -> Put {
+    Put {
+        kind: PutKind::Value { value: value.into(), expires: Some(WallTime(61_000)) },
+        ..put(&[], dot, None, number)
+    }
 }
 
 fn apply(puts: impl IntoIterator<Item = Put>) -> Record {
@@ -108,7 +119,7 @@ fn records() {
         (
             "record-expiring",
             "As record-value, and the value expires at 61 s: 2 and u64 in ms before its length. Since format 3.",
-            apply([Put { expires: Some(WallTime(61_000)), ..put(&[], dot(1, 1_000), Some("tea"), 1) }]),
+            apply([expiring(dot(1, 1_000), "tea", 1)]),
         ),
         (
             "record-counter",
@@ -122,10 +133,7 @@ fn records() {
              and the expiry time, and then the length of the field's name as u32. Since format 11.",
             apply([
                 in_field("milk", put(&[], dot(1, 1_000), Some(""), 1)),
-                in_field(
-                    "eggs",
-                    Put { expires: Some(WallTime(61_000)), ..put(&[], dot(1, 2_000), Some("12"), 2) },
-                ),
+                in_field("eggs", expiring(dot(1, 2_000), "12", 2)),
             ]),
         ),
         ("record-retried", "One operation with two attempts, by actors 1 and 2.", retried()),

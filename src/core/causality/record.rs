@@ -8,12 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::short_list::ShortList;
-use super::{
-    Dot, KeyState, OperationId, OperationMark, Operations, RecordAge, START_ERROR_MAX, VersionVector,
-};
-use crate::config::Limits;
+use super::{Dot, KeyState, OperationMark, Operations, RecordAge, VersionVector};
 use crate::id::{Actor, GcEpoch};
-use crate::time::WallTime;
 
 mod compaction;
 mod counter;
@@ -23,6 +19,7 @@ mod hash;
 mod map;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod put;
 mod refusal;
 mod register;
 mod revision;
@@ -35,6 +32,7 @@ use encoding::DecodedParts;
 use expiry::Expiry;
 pub use hash::RecordHash;
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
+pub use put::{Put, PutKind};
 pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
@@ -128,51 +126,6 @@ pub enum Change {
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
     /// replicas agreed.
     Compact(Compact),
-}
-
-/// One attempt of a client's write, with the dot that the coordinator issued for it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Put {
-    /// The context that the client sent, which covers the values that it has read.
-    pub context: VersionVector,
-    /// The marks that came with the context.
-    pub marks: Vec<OperationMark>,
-    /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
-    /// issued, because once a record has a later dot of the same actor, its context covers this dot too.
-    pub dot: Dot,
-    /// The value, or `None` to delete.
-    pub value: Option<Bytes>,
-    /// The operation that this attempt belongs to.
-    pub operation: OperationId,
-    /// The result of a majority read. It is merged into the stored record before the check for an earlier
-    /// attempt. If there is no base, and `context` covers writes that this replica has not merged, the put is
-    /// refused as [`Behind`](Refusal::Behind).
-    pub base: Option<Record>,
-    /// The GC epochs that determine whether `base` is too old to merge.
-    pub age: RecordAge,
-    /// The limits that the resulting record must respect.
-    pub limits: Limits,
-    /// When the value expires, in node time; `None` if it does not.
-    pub expires: Option<WallTime>,
-    /// If set, increments the key by this amount instead of writing a value. Increments leave no operation
-    /// mark; the coordinator deduplicates them.
-    pub adds: Option<i64>,
-    /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
-    /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
-    pub at_most_once: bool,
-    /// If set, the put edits a map, and `value` is that of the field.
-    pub map: Option<Box<MapWrite>>,
-}
-
-impl Put {
-    /// The marks that a record can take. The context does not cover those of a reply that its read discarded,
-    /// such as the last state of a closed register. A mark from the future would evict all others.
-    fn usable_marks(&self) -> impl Iterator<Item = &OperationMark> {
-        let latest = self.operation.started.plus(START_ERROR_MAX);
-        self.marks
-            .iter()
-            .filter(move |mark| self.context.covers(mark.dot) && mark.operation.started <= latest)
-    }
 }
 
 /// The result of a [`Change`].
@@ -367,8 +320,8 @@ impl Record {
             return Applied::Refused(Refusal::Amnesia);
         }
         let must_catch_up =
-            put.base.is_none() || put.map.as_ref().is_some_and(|edit| edit.needs_whole_context);
-        planted!(MapEditsWhileBehind | MapJoinsContext if put.map.is_some() => let must_catch_up = false);
+            put.base.is_none() || put.map_write().is_some_and(|edit| edit.needs_whole_context);
+        planted!(MapEditsWhileBehind | MapJoinsContext if put.map_write().is_some() => let must_catch_up = false);
         if must_catch_up && !record.context().dominates(&put.context) {
             return Applied::Refused(Refusal::Behind);
         }
@@ -399,20 +352,18 @@ impl Record {
 
     /// Applies a map edit, increment, put or delete. After an error, the record must be discarded.
     fn write(&mut self, put: &Put) -> Result<(), Refusal> {
-        if let Some(edit) = &put.map {
-            return self.edit_map(put, edit);
-        }
         let is_map = self.is_map_at(put.operation.started);
         planted!(MapsFlattened => let is_map = false);
         let actors_before = self.context().len();
-        match put.adds {
-            _ if is_map && (put.value.is_some() || put.adds.is_some()) => return Err(Refusal::IsAMap),
-            Some(by) => match self.refuses_increment(put) {
+        match &put.kind {
+            PutKind::Map(edit) => return self.edit_map(put, edit),
+            PutKind::Value { .. } | PutKind::Increment(_) if is_map => return Err(Refusal::IsAMap),
+            PutKind::Increment(by) => match self.refuses_increment(put) {
                 Some(refusal) => return Err(refusal),
-                None => Arc::make_mut(&mut self.parts).add(put.dot, by)?,
+                None => Arc::make_mut(&mut self.parts).add(put.dot, *by)?,
             },
-            None if self.is_unseen_counter(put) => return Err(Refusal::UnseenCounter),
-            None => self.put(put),
+            _ if self.is_unseen_counter(put) => return Err(Refusal::UnseenCounter),
+            PutKind::Value { .. } | PutKind::Delete => self.put(put),
         }
         Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)
     }
@@ -423,7 +374,7 @@ impl Record {
         parts.siblings.retain(|sibling| !put.context.covers(sibling.dot));
         parts.context.join(&put.context);
         parts.context.note(put.dot);
-        let sibling = Sibling { dot: put.dot, value: put.value.clone() };
+        let sibling = Sibling { dot: put.dot, value: put.value().cloned() };
         if let Err(at) = parts.siblings.binary_search_by_key(&put.dot, |s| s.dot) {
             parts.siblings.insert(at, sibling);
         }
@@ -431,7 +382,7 @@ impl Record {
         put.usable_marks().for_each(|mark| parts.operations.insert(*mark));
         parts.supersede_all_attempts();
         parts.operations.prune();
-        let expiry = put.expires.map(|at| Expiry { dot: put.dot, at });
+        let expiry = put.expires().map(|at| Expiry { dot: put.dot, at });
         planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));
         parts.settle_expiries(expiry.as_slice());
         parts.settle_partial_sums(&[]);

@@ -119,27 +119,18 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::causality::{Applied, Change, Dot, OperationId, Put};
+    use crate::causality::{Applied, Change, Dot, OperationId, Put, PutKind};
     use crate::codec;
     use crate::id::Actor;
     use crate::time::{Timestamp, WallTime};
     use crate::wire::client::Code;
 
     fn record(actor: u64, bytes: usize) -> Record {
-        let put = Put {
-            context: Default::default(),
-            dot: Dot { actor: Actor(actor), at: Timestamp(1) },
-            value: Some(Bytes::from(vec![0; bytes])),
-            operation: OperationId { started: WallTime(0), nonce: actor },
-            base: None,
-            age: Default::default(),
-            limits: Default::default(),
-            expires: None,
-            adds: None,
-            at_most_once: false,
-            map: None,
-            marks: Vec::new(),
-        };
+        let put = Put::new(
+            PutKind::plain(Some(Bytes::from(vec![0; bytes]))),
+            Dot { actor: Actor(actor), at: Timestamp(1) },
+            OperationId { started: WallTime(0), nonce: actor },
+        );
         match Record::apply(&Change::Put(put), None) {
             Applied::Changed { record, .. } => record,
             other => panic!("{other:?}"),

@@ -212,6 +212,12 @@ impl Mutation {
         }
     }
 
+    /// Whether the mutation has the semantics of [`Mutation::Once`].
+    #[must_use]
+    pub fn has_idempotency_key(&self) -> bool {
+        matches!(self, Mutation::Once { .. }) || self.as_map_edit().is_some_and(|edit| edit.at_most_once)
+    }
+
     /// Sets the value's time to live. Affects only puts.
     #[must_use]
     pub fn with_ttl(mut self, new_ttl: Option<Duration>) -> Mutation {

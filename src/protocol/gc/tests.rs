@@ -6,8 +6,7 @@ mod slow_scans;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, RecordAge};
-use starling_core::config::Limits;
+use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, PutKind, RecordAge};
 use starling_core::consensus::Ballot;
 use starling_core::id::{ClusterId, Incarnation, Lsn, Place};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
@@ -267,17 +266,12 @@ fn write_until(
     let dot = Dot { actor: Actor(actor), at: Timestamp(started) };
     let put = Put {
         context: before.context().clone(),
-        dot,
-        value: value.map(Bytes::from),
-        operation: OperationId { started: WallTime(started), nonce: actor },
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            value.map_or(PutKind::Delete, |value| PutKind::Value { value: value.into(), expires }),
+            dot,
+            OperationId { started: WallTime(started), nonce: actor },
+        )
     };
     match Record::apply(&Change::Put(put), Some(before)) {
         Applied::Changed { record, .. } => record,

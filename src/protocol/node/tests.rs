@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, OperationId, Record, RecordAge};
+use starling_core::causality::{Applied, OperationId, Put, PutKind, Record};
 use starling_core::id::{GcEpoch, Lsn, RequestId, SessionId};
 use starling_core::ring::entry::Name;
 use starling_core::ring::slot::Slot;
@@ -346,19 +346,13 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let mut harness = Harness::serving();
     let (key, actor) = (Bytes::from_static(b"k"), harness.node.actor());
     let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
-    let forgotten = starling_core::causality::Put {
-        context: Default::default(),
-        dot: starling_core::causality::Dot { actor, at: Timestamp(7) },
-        value: None,
-        operation: OperationId { started: WALL, nonce: 3 },
+    let forgotten = Put {
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Default::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::Delete,
+            starling_core::causality::Dot { actor, at: Timestamp(7) },
+            OperationId { started: WALL, nonce: 3 },
+        )
     };
     let change = starling_core::causality::Change::Put(forgotten);
     let Applied::Changed { record, .. } = Record::apply(&change, None) else { unreachable!() };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_core::causality::{
-    Applied, Change, ContextToken, Dot, Put as PutChange, Record, Refusal, VersionVector,
+    Applied, Change, ContextToken, Dot, Put as PutChange, PutKind, Record, Refusal, VersionVector,
 };
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
@@ -627,27 +627,22 @@ pub(super) fn issue(
     env.node.out.push(Output::Notice(Notice::Issued(dot)));
     let (base, epoch, is_complete) =
         base.map(|base| (Some(base.record), base.epoch, base.is_complete)).unwrap_or_default();
-    let (value, edit) = (write.mutation.value().cloned(), write.mutation.as_map_edit());
-    let adds = if let Mutation::Increment { by } = write.mutation { Some(by) } else { None };
-    let map = edit.map(|edit| map::write_of(edit, is_complete, env));
-    let (operation, expires, limits) = (write.operation, write.expires(), *env.limits);
-    let age = env.node.slots.age(&write.key, epoch);
-    let at_most_once =
-        matches!(write.mutation, Mutation::Once { .. }) || edit.is_some_and(|edit| edit.at_most_once);
-    let marks = write.mutation.context().map(ContextToken::marks).unwrap_or_default();
+    let kind = match (&write.mutation, write.mutation.value()) {
+        (Mutation::Map(edit), _) => PutKind::Map(map::write_of(write, edit, is_complete, env)),
+        (Mutation::Increment { by }, _) => PutKind::Increment(*by),
+        (_, Some(value)) => PutKind::Value { value: value.clone(), expires: write.expires() },
+        (_, None) => PutKind::Delete,
+    };
     let put = PutChange {
+        kind,
         context,
-        marks,
+        marks: write.mutation.context().map(ContextToken::marks).unwrap_or_default(),
         dot,
-        value,
-        operation,
+        operation: write.operation,
         base,
-        age,
-        limits,
-        expires,
-        adds,
-        at_most_once,
-        map,
+        age: env.node.slots.age(&write.key, epoch),
+        limits: *env.limits,
+        at_most_once: write.mutation.has_idempotency_key(),
     };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_core::causality::Record;
-use starling_core::causality::{Dot, MapTarget, OperationId, Put, VersionVector};
+use starling_core::causality::{Dot, MapTarget, OperationId, Put, PutKind, VersionVector};
 use starling_core::consensus::Ballot;
 use starling_core::time::{Timestamp, WallTime};
 
@@ -66,7 +66,7 @@ pub struct ExecutedWrite {
 
 impl From<&Put> for ExecutedWrite {
     fn from(put: &Put) -> ExecutedWrite {
-        let (field, items) = match put.map.as_ref().map(|edit| &edit.target) {
+        let (field, items) = match put.map_write().map(|edit| &edit.target) {
             Some(MapTarget::Field(name)) => (Some(name.clone()), &[][..]),
             Some(MapTarget::Whole(items)) => (None, &items[..]),
             None => (None, &[][..]),
@@ -87,10 +87,10 @@ impl From<&Put> for ExecutedWrite {
             dot: put.dot,
             sent: put.context.clone(),
             operation: put.operation,
-            value: put.value.clone(),
-            expires: put.expires,
-            adds: put.adds.is_some(),
-            drops_expired_by: field.as_ref().and(put.map.as_ref()).map(|edit| edit.expired_by),
+            value: put.value().cloned(),
+            expires: put.expires(),
+            adds: matches!(put.kind, PutKind::Increment(_)),
+            drops_expired_by: field.as_ref().and(put.map_write()).map(|edit| edit.expired_by),
             field,
             loaded: loaded.collect(),
         }

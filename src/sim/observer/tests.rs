@@ -51,7 +51,7 @@ impl Scene {
     fn writes(&mut self, host: usize, current: &Record, put: &Put) -> Record {
         let write = starling_core::wire::client::Write {
             key: KEY,
-            mutation: starling_core::wire::client::Mutation::plain(put.value.clone(), None),
+            mutation: starling_core::wire::client::Mutation::plain(put.value().cloned(), None),
             operation: put.operation,
             attempt: 1,
             w: Level::Majority,
@@ -187,7 +187,7 @@ fn reports_write_both_coordinated_and_forwarded() {
     scene.writes(0, &Record::default(), &write);
     let ask = starling_core::wire::client::Write {
         key: KEY,
-        mutation: starling_core::wire::client::Mutation::plain(write.value.clone(), None),
+        mutation: starling_core::wire::client::Mutation::plain(write.value().cloned(), None),
         operation: write.operation,
         attempt: 1,
         w: Level::Majority,

@@ -12,8 +12,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ::bytes::Bytes;
-use starling_core::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge, RecordHash};
-use starling_core::config::{AntiEntropyConfig, Limits};
+use starling_core::causality::{
+    Applied, Change, Dot, OperationId, Put, PutKind, Record, RecordAge, RecordHash,
+};
+use starling_core::config::AntiEntropyConfig;
 use starling_core::id::{Actor, ClusterId, Incarnation, NodeId, Place};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{Weight, Zone};
@@ -51,20 +53,11 @@ fn entry(id: NodeId, incarnation: u64) -> Entry {
 
 /// A record with one value of `bytes` bytes, written by `actor`.
 fn record(actor: u64, at: u64, bytes: usize) -> Record {
-    let put = Put {
-        context: Default::default(),
-        dot: Dot { actor: Actor(actor), at: Timestamp(at + 1) },
-        value: Some(Bytes::from(vec![at as u8; bytes])),
-        operation: OperationId { started: WallTime(1_000), nonce: at },
-        base: None,
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
-    };
+    let put = Put::new(
+        PutKind::plain(Some(Bytes::from(vec![at as u8; bytes]))),
+        Dot { actor: Actor(actor), at: Timestamp(at + 1) },
+        OperationId { started: WallTime(1_000), nonce: at },
+    );
     match Record::apply(&Change::Put(put), None) {
         Applied::Changed { record, .. } => record,
         other => panic!("{other:?}"),

@@ -17,7 +17,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge, Refusal, VersionVector};
+use crate::causality::{
+    Applied, Change, Dot, OperationId, Put, PutKind, Record, RecordAge, Refusal, VersionVector,
+};
 use crate::config::Limits;
 use crate::id::Actor;
 use crate::rng::Rng;
@@ -248,17 +250,9 @@ impl Explorer {
         };
         let put = Put {
             context: operation.sent.context.clone(),
-            dot,
-            value: operation.value.clone(),
-            operation: id,
             base: Some(base.unwrap_or_default()),
-            age: RecordAge::default(),
             limits: Limits { siblings_max: 6, ..Limits::default() },
-            expires: None,
-            adds: None,
-            at_most_once: false,
-            map: None,
-            marks: Vec::new(),
+            ..Put::new(PutKind::plain(operation.value.clone()), dot, id)
         };
         if self.rule == Rule::ForgetOperations {
             let known = at.record.merged(put.base.as_ref().unwrap_or(&at.record));

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::naive::NaiveRecord;
-use crate::causality::{Applied, Change, Dot, OperationId, Put, Record, RecordAge, Refusal, VersionVector};
+use crate::causality::{
+    Applied, Change, Dot, OperationId, Put, PutKind, Record, RecordAge, Refusal, VersionVector,
+};
 use crate::codec;
 use crate::config::Limits;
 use crate::id::Actor;
@@ -199,20 +201,11 @@ impl Run {
         let number = 1 << (self.increments % 60);
         let at = &mut self.replicas[replica];
         let dot = Dot { actor: at.actor, at: Timestamp(at.record.context().get(at.actor).0 + 1) };
-        let put = Put {
-            context: VersionVector::new(),
+        let put = Put::new(
+            PutKind::Increment(number),
             dot,
-            value: None,
-            operation: OperationId { started: WallTime::default(), nonce: u64::MAX },
-            base: None,
-            age: RecordAge::default(),
-            limits: Limits::default(),
-            expires: None,
-            adds: Some(number),
-            at_most_once: false,
-            map: None,
-            marks: Vec::new(),
-        };
+            OperationId { started: WallTime::default(), nonce: u64::MAX },
+        );
         match Record::apply(&Change::Put(put), Some(&at.record)) {
             Applied::Changed { record, amnesia: false } => {
                 assert!(self.issued.insert(dot), "a dot was used twice");
@@ -235,17 +228,9 @@ impl Run {
         let dot = Dot { actor: at.actor, at: Timestamp(at.record.context().get(at.actor).0 + 1) };
         let put = Put {
             context: operation.shown.context.clone(),
-            dot,
-            value: operation.value.clone(),
-            operation: operation.id,
             base: Some(base.as_ref().map(|(record, _)| record.clone()).unwrap_or_default()),
-            age: RecordAge::default(),
             limits: Limits { siblings_max: usize::MAX, ..Limits::default() },
-            expires: None,
-            adds: None,
-            at_most_once: false,
-            map: None,
-            marks: Vec::new(),
+            ..Put::new(PutKind::plain(operation.value.clone()), dot, operation.id)
         };
         let naive_before = at.naive.clone();
         if let Some((_, naive)) = &base {

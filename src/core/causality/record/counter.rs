@@ -105,7 +105,7 @@ impl Record {
     /// because its coordinator reads the key itself, and that read comes after the last GC round.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
         let is_seen = |partial_sum: &Dot| put.context.covers(*partial_sum);
-        let deletes_what_it_read = put.value.is_none()
+        let deletes_what_it_read = put.value().is_none()
             && put.base.as_ref().is_some_and(|base| *base.context() == put.context && !base.is_empty());
         !deletes_what_it_read && !self.parts.partial_sums.iter().all(is_seen)
     }

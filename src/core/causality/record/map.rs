@@ -56,10 +56,14 @@ pub enum MapTarget {
     Whole(Vec<Item>),
 }
 
-/// Turns a [`Put`] into an edit of a map.
+/// A [`Put`] that edits a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MapWrite {
     pub target: MapTarget,
+    /// The field's new value, or `None` to remove it.
+    pub value: Option<Bytes>,
+    /// When that value expires, in node time.
+    pub expires: Option<WallTime>,
     /// Whether the edit is refused as [`Behind`](Refusal::Behind) even if it has a base.
     pub needs_whole_context: bool,
     /// Values that had expired by this node time are dropped.
@@ -163,7 +167,7 @@ impl Record {
             let is_seen = put.context.covers(sibling.dot);
             planted!(MapRemovesUnseen => let is_seen = true);
             let is_in_field = before.field_of(sibling) == Some(name);
-            planted!(MapRemovalDeletesKey if put.value.is_none() => let is_in_field = true);
+            planted!(MapRemovalDeletesKey if edit.value.is_none() => let is_in_field = true);
             (is_seen && is_in_field)
                 || sibling.value.is_none()
                 || before.has_expired(sibling.dot, edit.expired_by)
@@ -174,14 +178,14 @@ impl Record {
         // of other fields that the client has seen, and that this replica has yet to receive.
         planted!(MapJoinsContext => parts.context.join(&put.context));
         let item =
-            put.value.clone().map(|value| Item { field: Some(name.clone()), value, expires: put.expires });
+            edit.value.clone().map(|value| Item { field: Some(name.clone()), value, expires: edit.expires });
         parts.add_items([(put.dot, item.as_ref())]);
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
         parts.supersede_all_attempts();
         parts.operations.prune();
         parts.settle_expiries(&[]);
         parts.settle_fields(&[]);
-        if put.value.is_some() { self.check_growth(&before, name, put) } else { Ok(()) }
+        if edit.value.is_some() { self.check_growth(&before, name, put) } else { Ok(()) }
     }
 
     /// Refuses a put that takes the map past a limit, or further past it. Merges are exempt from the limits, and
@@ -232,7 +236,7 @@ impl Record {
 impl Put {
     /// The dots of the items of a [whole map](MapTarget::Whole).
     pub fn loaded_dots(&self) -> impl Iterator<Item = Dot> + use<> {
-        let items = match self.map.as_ref().map(|edit| &edit.target) {
+        let items = match self.map_write().map(|edit| &edit.target) {
             Some(MapTarget::Whole(items)) => items.len() as u64,
             _ => 0,
         };

@@ -6,7 +6,8 @@ use crate::codec;
 mod counters;
 mod maps;
 mod registers;
-use crate::causality::{OPERATION_LIFETIME, OPERATIONS_MAX};
+use crate::causality::{OPERATION_LIFETIME, OPERATIONS_MAX, OperationId};
+use crate::config::Limits;
 use crate::time::{Timestamp, WallTime};
 
 fn dot_a(at: u64) -> Dot {
@@ -34,22 +35,17 @@ fn operation(number: u64) -> OperationId {
 fn put(context: &[Dot], dot: Dot, value: &str) -> Put {
     Put {
         context: seen(context),
-        dot,
-        value: Some(Bytes::copy_from_slice(value.as_bytes())),
-        operation: operation(100 * dot.actor.0 + dot.at.0),
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(Some(Bytes::copy_from_slice(value.as_bytes()))),
+            dot,
+            operation(100 * dot.actor.0 + dot.at.0),
+        )
     }
 }
 
 fn delete(context: &[Dot], dot: Dot) -> Put {
-    Put { value: None, ..put(context, dot, "") }
+    Put { kind: PutKind::Delete, ..put(context, dot, "") }
 }
 
 fn attempt_of(number: u64, put: Put) -> Put {
@@ -374,7 +370,10 @@ fn non_canonical_bytes_do_not_decode() {
 }
 
 fn expiring(context: &[Dot], dot: Dot, value: &str, at: u64) -> Put {
-    Put { expires: Some(WallTime(at)), ..put(context, dot, value) }
+    Put {
+        kind: PutKind::Value { value: value.to_owned().into(), expires: Some(WallTime(at)) },
+        ..put(context, dot, value)
+    }
 }
 
 #[test]

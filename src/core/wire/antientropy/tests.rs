@@ -2,28 +2,18 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use super::*;
-use crate::causality::{Applied, Change, Dot, OperationId, Put, RecordAge};
-use crate::config::Limits;
+use crate::causality::{Applied, Change, Dot, OperationId, Put, PutKind};
 use crate::id::Actor;
 use crate::time::{Timestamp, WallTime};
 use crate::wire::envelope::ProtocolVersion::V1;
 use crate::wire::peer::{PeerMessage, ReceivedMessage};
 
 fn item() -> Item {
-    let put = Put {
-        context: Default::default(),
-        dot: Dot { actor: Actor(7), at: Timestamp(9) },
-        value: Some(Bytes::from_static(b"value")),
-        operation: OperationId { started: WallTime(1_000), nonce: 3 },
-        base: None,
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
-    };
+    let put = Put::new(
+        PutKind::plain(Some(Bytes::from_static(b"value"))),
+        Dot { actor: Actor(7), at: Timestamp(9) },
+        OperationId { started: WallTime(1_000), nonce: 3 },
+    );
     match Record::apply(&Change::Put(put), None) {
         Applied::Changed { record, .. } => {
             Item { key: Bytes::from_static(b"key"), epoch: GcEpoch(0), record }

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, Record, RecordAge,
+    Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, PutKind, Record,
 };
-use starling_core::config::Limits;
 use starling_core::id::{Actor, GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -210,17 +209,12 @@ pub(crate) fn overwritten(before: &Record, at: u64, value: Option<&'static str>)
 fn write_on(before: Option<&Record>, at: u64, value: Option<&'static str>) -> Record {
     let change = Change::Put(Put {
         context: before.map(|record| record.context().clone()).unwrap_or_default(),
-        dot: Dot { actor: OTHER, at: Timestamp(at) },
-        value: value.map(|value| Bytes::from_static(value.as_bytes())),
-        operation: OperationId { started: WallTime(WALL.0 - 1_000), nonce: 1_000_000 + at },
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(value.map(|value| Bytes::from_static(value.as_bytes()))),
+            Dot { actor: OTHER, at: Timestamp(at) },
+            OperationId { started: WallTime(WALL.0 - 1_000), nonce: 1_000_000 + at },
+        )
     });
     match Record::apply(&change, before) {
         Applied::Changed { record, .. } => record,

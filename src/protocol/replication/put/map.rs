@@ -17,12 +17,19 @@ use crate::replication::env::ReplicationEnv;
 const EXPIRY_GRACE: Duration = Duration::from_secs(2);
 
 /// The instructions for the local disk.
-pub(super) fn write_of(edit: &MapEdit, has_read_all: bool, env: &ReplicationEnv<'_>) -> Box<MapWrite> {
+pub(super) fn write_of(
+    write: &Write,
+    edit: &MapEdit,
+    has_read_all: bool,
+    env: &ReplicationEnv<'_>,
+) -> Box<MapWrite> {
     // One wrong clock must never destroy data.
     let time = env.node.time();
     let clocks_agree = time.source == TimeSource::Majority;
     Box::new(MapWrite {
         target: edit.target.clone(),
+        value: edit.value.clone(),
+        expires: write.expires(),
         needs_whole_context: edit.is_exact && edit.name().is_some() && !has_read_all,
         expired_by: if clocks_agree { time.now.minus(EXPIRY_GRACE) } else { WallTime::default() },
     })

@@ -1,5 +1,5 @@
 use starling_core::causality::{
-    Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, Record,
+    Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, PutKind, Record,
 };
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId};
@@ -23,17 +23,11 @@ use crate::output::Output;
 fn put(old: &Record, at: u64) -> Record {
     let put = Put {
         context: old.context().clone(),
-        dot: Dot { actor: Actor(at), at: Timestamp(at) },
-        value: Some(at.to_string().into()),
-        operation: OperationId { started: WallTime(at), nonce: at },
-        base: None,
-        age: Default::default(),
-        limits: Default::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(Some(at.to_string().into())),
+            Dot { actor: Actor(at), at: Timestamp(at) },
+            OperationId { started: WallTime(at), nonce: at },
+        )
     };
     let Applied::Changed { record, .. } = Record::apply(&Change::Put(put), Some(old)) else { panic!() };
     record

@@ -1,7 +1,6 @@
 mod crashes;
 
-use starling_core::causality::{Dot, OperationId, Put, RecordAge};
-use starling_core::config::Limits;
+use starling_core::causality::{Dot, OperationId, Put, PutKind, RecordAge};
 use starling_core::id::{Actor, NodeId};
 use starling_core::rng::Rng;
 use starling_core::time::{Timestamp, WallTime};

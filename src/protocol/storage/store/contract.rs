@@ -2,8 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test code, which other crates compile outside `cfg(test)`")]
 
-use starling_core::causality::{Change, Dot, OperationId, Put, Record, RecordAge};
-use starling_core::config::Limits;
+use starling_core::causality::{Change, Dot, OperationId, Put, PutKind, Record};
 use starling_core::id::Actor;
 use starling_core::stored_value::Corrupt;
 use starling_core::time::{Timestamp, WallTime};
@@ -13,18 +12,12 @@ use super::*;
 /// A blind put of `value` with a unique dot.
 pub fn put(number: u64, value: Option<&[u8]>) -> Change {
     Change::Put(Put {
-        context: Default::default(),
-        dot: Dot { actor: Actor(1), at: Timestamp(number) },
-        value: value.map(Bytes::copy_from_slice),
-        operation: OperationId { started: WallTime(1_000), nonce: number },
         base: Some(Record::default()),
-        age: RecordAge::default(),
-        limits: Limits::default(),
-        expires: None,
-        adds: None,
-        at_most_once: false,
-        map: None,
-        marks: Vec::new(),
+        ..Put::new(
+            PutKind::plain(value.map(Bytes::copy_from_slice)),
+            Dot { actor: Actor(1), at: Timestamp(number) },
+            OperationId { started: WallTime(1_000), nonce: number },
+        )
     })
 }
 

@@ -7,7 +7,7 @@ use crate::planted::{self, Planted};
 
 /// A put that increments the key by `number`.
 fn increment(dot: Dot, number: i64) -> Put {
-    Put { value: None, adds: Some(number), base: None, ..put(&[], dot, "") }
+    Put { kind: PutKind::Increment(number), base: None, ..put(&[], dot, "") }
 }
 
 fn shown(record: &Record) -> Vec<Bytes> {
@@ -43,7 +43,7 @@ fn increment_adds_to_a_stored_integer_and_rejects_text() {
     }
     let text = after(&absent(), put(&[], dot_b(1), "apples"));
     assert_eq!(refusal(&text, increment(dot_a(1), 2)), Refusal::NotANumber);
-    let expiring = after(&absent(), Put { expires: Some(WallTime(900)), ..put(&[], dot_b(1), "40") });
+    let expiring = after(&absent(), expiring(&[], dot_b(1), "40", 900));
     assert_eq!(refusal(&expiring, increment(dot_a(1), 2)), Refusal::ExpiringNumber);
     let late = OperationId { started: WallTime(900), nonce: 0 };
     let later = after(&expiring, Put { operation: late, ..increment(dot_a(1), 2) });

@@ -7,10 +7,16 @@ use crate::consensus::Ballot;
 use crate::rng::Rng;
 
 fn on(target: MapTarget, put: Put) -> Put {
-    Put {
-        map: Some(Box::new(MapWrite { target, needs_whole_context: true, expired_by: WallTime(0) })),
-        ..put
+    let (value, expires) = (put.value().cloned(), put.expires());
+    let edit = MapWrite { target, value, expires, needs_whole_context: true, expired_by: WallTime(0) };
+    Put { kind: PutKind::Map(Box::new(edit)), ..put }
+}
+
+fn with(mut put: Put, change: impl FnOnce(&mut MapWrite)) -> Put {
+    if let PutKind::Map(edit) = &mut put.kind {
+        change(edit);
     }
+    put
 }
 
 /// An edit by a client that has read `read`.
@@ -91,11 +97,12 @@ fn retried_removals_that_supersede_each_other_leave_a_tombstone() {
 
 #[test]
 fn an_edit_drops_entries_only_once_they_have_expired() {
-    let record =
-        after(&absent(), Put { expires: Some(WallTime(50)), ..edit(&absent(), dot_a(1), "ada", Some("")) });
+    let record = after(
+        &absent(),
+        with(edit(&absent(), dot_a(1), "ada", Some("")), |edit| edit.expires = Some(WallTime(50))),
+    );
     let values_at = |time| {
-        let mut put = edit(&record, dot_a(60), "bob", Some(""));
-        put.map.as_mut().unwrap().expired_by = WallTime(time);
+        let put = with(edit(&record, dot_a(60), "bob", Some("")), |edit| edit.expired_by = WallTime(time));
         after(&record, put).values()
     };
     assert_eq!(values_at(49), ["ada", "bob"]);
@@ -129,7 +136,7 @@ fn values_that_resemble_entries_stay_distinct() {
 
 #[test]
 fn a_concurrent_counter_or_ballot_leaves_fields_alone() {
-    let counter = after(&absent(), Put { adds: Some(1), ..delete(&[], dot_b(1)) });
+    let counter = after(&absent(), Put { kind: PutKind::Increment(1), ..delete(&[], dot_b(1)) });
     let both = edited(&absent(), dot_a(1), "7", Some("")).merged(&counter);
     let (register, _) = both.next_state(Ballot { round: 9, actor: Actor(3) }, None, WallTime(9));
     for shown in [both, register].map(|record| record.shown_at(WallTime(9))) {
@@ -152,9 +159,8 @@ fn a_late_attempt_of_a_load_brings_no_field_back() {
 
 #[test]
 fn expired_fields_do_not_fill_a_map() {
-    let put = |map: &Record, at: u64| Put {
-        expires: Some(WallTime(at + 9)),
-        ..edit(map, dot_a(at), &at.to_string(), Some(""))
+    let put = |map: &Record, at: u64| {
+        with(edit(map, dot_a(at), &at.to_string(), Some("")), |edit| edit.expires = Some(WallTime(at + 9)))
     };
     let map = (1..=600).fold(absent(), |map, at| after(&map, put(&map, at)));
     assert_eq!(map.shown_at(WallTime(600)).values().len(), 9);

@@ -93,8 +93,11 @@ fn version_of_a_deleted_value_does_not_match_another_with_the_same_timestamp() {
 
 /// The number 10, put with this expiry, and a concurrent increment of 1.
 fn counter(expires: Option<WallTime>) -> Record {
-    let number = after(&absent(), Put { expires, ..put(&[], dot_a(5), "10") });
-    number.merged(&after(&absent(), Put { value: None, adds: Some(1), ..put(&[], dot_b(6), "") }))
+    let number = after(
+        &absent(),
+        Put { kind: PutKind::Value { value: "10".into(), expires }, ..put(&[], dot_a(5), "10") },
+    );
+    number.merged(&after(&absent(), Put { kind: PutKind::Increment(1), ..put(&[], dot_b(6), "") }))
 }
 
 #[test]

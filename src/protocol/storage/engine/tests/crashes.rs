@@ -136,20 +136,8 @@ impl World {
         let value = if self.rng.chance(300) { None } else { Some(Bytes::from(vec![7; self.rng.index(40)])) };
         let operation = OperationId { started: WallTime(1_000), nonce: self.number };
         let dot = Dot { actor: Actor(self.rng.below(3)), at: Timestamp(self.number) };
-        let put = Put {
-            context,
-            dot,
-            value,
-            operation,
-            base: Some(Record::default()),
-            age: RecordAge::default(),
-            limits: Limits::default(),
-            expires: None,
-            adds: None,
-            at_most_once: false,
-            map: None,
-            marks: Vec::new(),
-        };
+        let put =
+            Put { context, base: Some(Record::default()), ..Put::new(PutKind::plain(value), dot, operation) };
         if self.rng.chance(700) {
             return Change::Put(put);
         }

@@ -1,0 +1,114 @@
+//! A client's write, in the form in which its coordinator applies it to a record.
+
+use bytes::Bytes;
+
+use super::{MapWrite, Record};
+use crate::causality::{Dot, OperationId, OperationMark, RecordAge, START_ERROR_MAX, VersionVector};
+use crate::config::Limits;
+use crate::time::WallTime;
+
+/// One attempt of a client's write, with the dot that the coordinator issued for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Put {
+    /// What the write does.
+    pub kind: PutKind,
+    /// The context that the client sent, which covers the values that it has read.
+    pub context: VersionVector,
+    /// The marks that came with the context.
+    pub marks: Vec<OperationMark>,
+    /// The dot of this attempt. Puts to one key must reach the disk in the order in which their dots were
+    /// issued, because once a record has a later dot of the same actor, its context covers this dot too.
+    pub dot: Dot,
+    /// The operation that this attempt belongs to.
+    pub operation: OperationId,
+    /// The result of a majority read. It is merged into the stored record before the check for an earlier
+    /// attempt. If there is no base, and `context` covers writes that this replica has not merged, the put is
+    /// refused as [`Behind`](super::Refusal::Behind).
+    pub base: Option<Record>,
+    /// The GC epochs that determine whether `base` is too old to merge.
+    pub age: RecordAge,
+    /// The limits that the resulting record must respect.
+    pub limits: Limits,
+    /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
+    /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
+    pub at_most_once: bool,
+}
+
+/// The effect of a [`Put`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PutKind {
+    /// Replaces the values that the context covers.
+    Value {
+        /// The new value.
+        value: Bytes,
+        /// When it expires, in node time.
+        expires: Option<WallTime>,
+    },
+    /// Deletes the values that the context covers.
+    Delete,
+    /// Adds to a counter. Increments leave no operation mark; the coordinator deduplicates them.
+    Increment(i64),
+    /// Edits a map.
+    Map(Box<MapWrite>),
+}
+
+impl PutKind {
+    /// A value that never expires, or a delete if `value` is `None`.
+    #[must_use]
+    pub fn plain(value: Option<Bytes>) -> PutKind {
+        value.map_or(PutKind::Delete, |value| PutKind::Value { value, expires: None })
+    }
+}
+
+impl Put {
+    /// A first attempt with an empty context and the default limits.
+    #[must_use]
+    pub fn new(kind: PutKind, dot: Dot, operation: OperationId) -> Put {
+        Put {
+            kind,
+            context: VersionVector::new(),
+            marks: Vec::new(),
+            dot,
+            operation,
+            base: None,
+            age: RecordAge::default(),
+            limits: Limits::default(),
+            at_most_once: false,
+        }
+    }
+
+    /// The new value of the key, or of the map's field.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        match &self.kind {
+            PutKind::Value { value, .. } => Some(value),
+            PutKind::Map(edit) => edit.value.as_ref(),
+            PutKind::Delete | PutKind::Increment(_) => None,
+        }
+    }
+
+    /// When the new value expires, in node time.
+    #[must_use]
+    pub fn expires(&self) -> Option<WallTime> {
+        match &self.kind {
+            PutKind::Value { expires, .. } => *expires,
+            PutKind::Map(edit) => edit.expires,
+            PutKind::Delete | PutKind::Increment(_) => None,
+        }
+    }
+
+    /// The edit, if the write is to a map.
+    #[must_use]
+    pub fn map_write(&self) -> Option<&MapWrite> {
+        if let PutKind::Map(edit) = &self.kind { Some(edit) } else { None }
+    }
+
+    /// The marks that a record can take. The context does not cover those of a reply that its read discarded,
+    /// such as the last state of a closed register. A mark from the future would evict all others.
+    pub(super) fn usable_marks(&self) -> impl Iterator<Item = &OperationMark> {
+        let latest = self.operation.started.plus(START_ERROR_MAX);
+        self.marks
+            .iter()
+            .filter(move |mark| self.context.covers(mark.dot) && mark.operation.started <= latest)
+    }
+}
