@@ -207,7 +207,9 @@ impl KeyRequest<'_> {
         let (ttl, w) = (self.query.parsed("ttl", text::parse_ttl)?, self.level("w")?);
         let is_sloppy = self.query.flag("sloppy")?;
         let is_majority = w == Level::Majority && !is_sloppy;
-        let seen = match self.basis(request)? {
+        let basis = self.basis(request)?;
+        let replaces_current = matches!(basis, Basis::Current);
+        let seen = match basis {
             Basis::Condition(_) | Basis::Present if !is_majority => {
                 return Err(HttpError::bad_request(
                     "conditional writes always use a majority: omit `w` and `sloppy`",
@@ -232,6 +234,7 @@ impl KeyRequest<'_> {
             None if seen.has_seen_nothing() => return Err(not_found()),
             None => self.client.delete_with(&seen),
         };
+        let put = if replaces_current { put.replacing_current() } else { put };
         self.commit(ttl.into_iter().fold(put, Put::ttl)).await
     }
 

@@ -58,7 +58,9 @@ pub struct Put {
     computed_at: Option<NodeTime>,
     /// The node whose time the client has just adopted for this write.
     synchronised_with: Option<NodeId>,
-    /// The node that read a map edit's context, and so need not catch up with it.
+    /// Whether the context was read on the caller's behalf, so that the write may read a newer one.
+    may_reread: bool,
+    /// The node that read the context, and so need not catch up with it.
     read_by: Option<NodeId>,
     options: WriteOptions,
 }
@@ -96,6 +98,7 @@ impl Put {
             repeats: None,
             computed_at: None,
             synchronised_with: None,
+            may_reread: false,
             read_by: None,
             options,
         }
@@ -113,6 +116,13 @@ impl Put {
     #[doc(hidden)]
     pub fn idempotency_key(self, operation: OperationId) -> Put {
         Put { mutation: self.mutation.at_most_once(), repeats: Some(operation), ..self }
+    }
+
+    /// States that the write is meant to replace whatever the key holds, and that its context was read only for
+    /// that purpose. If concurrent writes fill the key with siblings, the write then reads a newer context.
+    #[doc(hidden)]
+    pub fn replacing_current(self) -> Put {
+        Put { may_reread: true, ..self }
     }
 
     /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
@@ -269,7 +279,8 @@ impl Put {
         let (cluster, started) = (Arc::clone(&self.cluster), self.cluster.now());
         let (until, expiry) = (started + self.options.common.deadline, self.expiry);
         if self.mutation.as_map_edit().is_some_and(|edit| !edit.is_exact) {
-            Box::pin(self.read_map_context()).await?;
+            self.may_reread = true;
+            Box::pin(self.read_context()).await?;
             self.options.common.deadline = until.since(cluster.now());
         }
         loop {
@@ -278,6 +289,14 @@ impl Put {
                 result => return result,
             };
             let Failure { outcome, problem, time_refused_by, .. } = &failed.failure;
+            let is_crowded =
+                problem.code == Code::TooManySiblings && *outcome == OperationOutcome::NotApplied;
+            if is_crowded && self.may_reread && cluster.now() + RESTART_AFTER < until {
+                self.options.common.deadline = until.since(cluster.now());
+                Box::pin(self.read_context()).await?;
+                self.options.common.deadline = until.since(cluster.now());
+                continue;
+            }
             if problem.code != Code::OperationExpired {
                 return Err(failed);
             }
@@ -312,9 +331,9 @@ impl Put {
         }
     }
 
-    /// Reads the context for a map edit that has none. If each coordinator read it instead, a late attempt could
-    /// remove a value that was added after the edit had committed.
-    async fn read_map_context(&mut self) -> Result<(), FailedWrite> {
+    /// Reads the write's context. If each coordinator of a map edit read it instead, a late attempt could remove a
+    /// value that was added after the edit had committed.
+    async fn read_context(&mut self) -> Result<(), FailedWrite> {
         let WriteOptions { w, sloppy, common } = self.options;
         // The read must not need more replicas than the write.
         let r = if sloppy == Some(true) { Level::One } else { w };
@@ -325,8 +344,8 @@ impl Put {
             FailedWrite { failure, reported: ReportedCopies::default(), found: None }
         })?;
         self.read_by = Some(reading.coordinator());
-        if let Mutation::Map(edit) = &mut self.mutation {
-            edit.context = reading.context().token().cloned();
+        if let Some(token) = reading.context().token() {
+            self.mutation.set_context(token.clone());
         }
         Ok(())
     }
@@ -342,6 +361,7 @@ impl Put {
             repeats,
             computed_at,
             synchronised_with,
+            may_reread: _,
             read_by,
             options,
         } = self;

@@ -101,7 +101,8 @@ impl Set {
                 .wait_for_owners(self.wait_for_owners)
                 .await
                 .map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
-            let put = self.client.put_with(reading.context(), self.value.clone()).w(self.w);
+            let put =
+                self.client.put_with(reading.context(), self.value.clone()).replacing_current().w(self.w);
             let put = self.ttl.into_iter().fold(if self.sloppy { put.sloppy() } else { put }, Put::ttl);
             match put.deadline(time_left()).wait_for_owners(self.wait_for_owners).decide().await? {
                 Decided::Done(receipt) => return Ok(receipt),

@@ -136,6 +136,9 @@ pub(crate) async fn run(
                 let problem = Problem::new(Code::BadRequest, message);
                 return Err(FailedStep::Write(WriteError::NotApplied { problem }).into_error(written));
             }
+            // Concurrent writes have filled the key with siblings, which the next round merges.
+            Err(WriteError::NotApplied { problem })
+                if problem.code == Code::TooManySiblings && change_can_repeat && cluster.now() < until => {}
             Err(error) => return Err(FailedStep::Write(error).into_error(written)),
         }
     }

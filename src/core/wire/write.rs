@@ -260,6 +260,20 @@ impl Mutation {
         }
     }
 
+    /// Replaces the context, if the mutation can have one.
+    pub fn set_context(&mut self, token: ContextToken) {
+        match self {
+            Mutation::Put { context, .. } | Mutation::Delete { context } | Mutation::Once { context, .. } => {
+                *context = Some(token);
+            }
+            Mutation::Map(edit) => edit.context = Some(token),
+            Mutation::Increment { .. }
+            | Mutation::PutIf { .. }
+            | Mutation::DeleteIf { .. }
+            | Mutation::Replace(_) => {}
+        }
+    }
+
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
         match self {
