@@ -12,9 +12,10 @@ use hyper::StatusCode;
 use serde::Serialize;
 use starling_client::{
     Client, Code, Condition, Context, ContextToken, Decided, Found, Get, Level, NodeId, OperationId, Put,
-    Reading, Receipt, WriteError,
+    ReadError, Reading, Receipt, WriteError,
 };
 use starling_core::units::{self, Bare};
+use starling_core::wire::client::Write;
 
 use super::Gateway;
 use super::error::HttpError;
@@ -227,7 +228,12 @@ impl KeyRequest<'_> {
                 return self.commit(self.client.delete(&self.key)).await;
             }
             // The read must not need more replicas than the write.
-            Basis::Current => self.read().r(if is_sloppy { Level::One } else { w }).await?.into_context(),
+            Basis::Current => match self.read().r(if is_sloppy { Level::One } else { w }).await {
+                Err(ReadError::Unavailable(problem)) if self.operation.is_some() => {
+                    return Err(ReadError::Unavailable(problem.needing_majority(Write::KEYED)).into());
+                }
+                reading => reading?.into_context(),
+            },
         };
         let put = match value {
             Some(value) => self.client.put_with(&seen, value),

@@ -340,7 +340,9 @@ impl Put {
         let get = Get::new(Arc::clone(&self.cluster), self.key.clone()).coordinated().r(r);
         let get = get.deadline(common.deadline).attempts(common.attempts);
         let reading = get.wait_for_owners(common.wait_for_owners).await.map_err(|error| {
-            let failure = Failure::unsent(error.problem().clone());
+            let keyed = self.mutation.has_idempotency_key().then_some(Write::KEYED);
+            let failure =
+                Failure::unsent(keyed.into_iter().fold(error.problem().clone(), Problem::needing_majority));
             FailedWrite { failure, reported: ReportedCopies::default(), found: None }
         })?;
         self.read_by = Some(reading.coordinator());

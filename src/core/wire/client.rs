@@ -484,6 +484,19 @@ impl Problem {
     pub fn is_key_a_map(&self) -> bool {
         self.code == Code::BadRequest && self.message.starts_with("the key is a map")
     }
+
+    /// The advice that ends a message about unreachable replicas, if some are reachable.
+    #[doc(hidden)]
+    pub const TRY_A_LOWER_LEVEL: &str = ", or at a lower consistency level";
+
+    /// Withdraws [that advice](Problem::TRY_A_LOWER_LEVEL), because `what` needs a majority at any level.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needing_majority(self, what: &str) -> Problem {
+        let Some(message) = self.message.strip_suffix(Problem::TRY_A_LOWER_LEVEL) else { return self };
+        let message = message.replace("heals, through", "heals or through");
+        Problem::new(self.code, format!("{message}: {what} needs a majority at any consistency level"))
+    }
 }
 
 /// An error code. The names are stable, and appear in snake case in `--json` output.

@@ -32,6 +32,19 @@ pub struct Write {
 }
 
 impl Write {
+    /// How errors refer to a write with an idempotency key.
+    pub const KEYED: &str = "a write with an idempotency key";
+
+    /// Describes the write if it reads a majority first, whatever its consistency level.
+    #[must_use]
+    pub fn why_it_reads(&self) -> Option<&'static str> {
+        match () {
+            () if self.mutation.has_idempotency_key() => Some(Write::KEYED),
+            () if self.mutation.is_blind_delete() => Some("a delete without a context"),
+            () => (self.attempt > 1 && !self.mutation.is_increment()).then_some("a retry"),
+        }
+    }
+
     /// Whether a wrong estimate of node time could make the value disappear early. An atomic update deletes a
     /// value whose new expiry time seems to have passed.
     #[must_use]

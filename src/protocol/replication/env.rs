@@ -141,7 +141,7 @@ impl ReplicationEnv<'_> {
             "{}; try again when the network heals{} through a node on the other side of the partition{}",
             self.describe_reachable(quorum),
             if has_replica { "," } else { " or" },
-            if has_replica { ", or at a lower consistency level" } else { "" },
+            if has_replica { Problem::TRY_A_LOWER_LEVEL } else { "" },
         );
         Problem::new(Code::Unavailable, message)
     }

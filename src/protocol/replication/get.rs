@@ -85,7 +85,7 @@ impl Get {
                 Some(Get { request, origin, read, deadline, state, rereads, started, check: None })
             }
             Err(problem) => {
-                env.answer(origin, Answer::Read(unavailable(problem)));
+                env.answer(origin, Answer::Read(unavailable(with_right_advice(problem, &read))));
                 None
             }
         }
@@ -262,7 +262,7 @@ impl Get {
     }
 
     fn fail(&self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
-        env.answer(self.origin, Answer::Read(unavailable(problem)));
+        env.answer(self.origin, Answer::Read(unavailable(with_right_advice(problem, &self.read))));
         Progress::Done
     }
 
@@ -313,8 +313,10 @@ impl Get {
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let now = env.node.now.monotonic;
         if now >= self.deadline {
-            let message = "timed out reading from the key's replicas; try again with a longer deadline or a \
-                           lower consistency level";
+            let advice = if self.read.atomic { "" } else { " or a lower consistency level" };
+            let message = format!(
+                "timed out reading from the key's replicas; try again with a longer deadline{advice}"
+            );
             return self.fail(Problem::new(Code::Timeout, message), env);
         }
         match &mut self.state {
@@ -411,6 +413,11 @@ impl Operation for Get {
         };
         due.min(self.deadline)
     }
+}
+
+/// Stops an error from suggesting a lower consistency level, if that would not help this read.
+fn with_right_advice(problem: Problem, read: &Read) -> Problem {
+    if read.atomic { problem.needing_majority("an atomic read") } else { problem }
 }
 
 /// A majority quorum in which the replicas that replied with an up-to-date record are already counted.

@@ -11,8 +11,8 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Write};
 use starling_core::wire::peer::PeerRefusal;
 
-use self::answer::problem_of;
 pub(super) use self::answer::uncommitted;
+use self::answer::{problem_of, with_right_advice};
 use self::check::{can_commit, counts_hints, guard_of};
 pub(super) use self::check::{check, check_operation_is_remembered, check_size};
 use super::conditional_put::ConditionalPut;
@@ -115,8 +115,7 @@ impl Put {
             if write.mutation.is_increment() {
                 return increment::start(request, origin, &write, env);
             }
-            let needs_read = write.attempt > 1 || write.mutation.is_blind_delete();
-            if !needs_read {
+            if write.why_it_reads().is_none() {
                 let issued = issue(request, &write, context, None, env)?;
                 return Ok(State::Applying { issued });
             }
@@ -144,7 +143,7 @@ impl Put {
                 })
             }
             Err((outcome, problem)) => {
-                env.answer(origin, Answer::Written(uncommitted(outcome, problem)));
+                env.answer(origin, Answer::Written(uncommitted(outcome, with_right_advice(problem, &write))));
                 None
             }
         }
@@ -482,6 +481,7 @@ impl Put {
 
     /// Fails the write as *not applied*.
     fn refuse(&self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
+        let problem = with_right_advice(problem, &self.write);
         env.answer(self.origin, Answer::Written(uncommitted(Outcome::NotApplied, problem)));
         Progress::Done
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use starling_core::causality::{ContextToken, Dot, Record, Refusal};
-use starling_core::wire::client::{Answer, Code, MapEdit, Outcome, Problem, Written};
+use starling_core::wire::client::{Answer, Code, MapEdit, Outcome, Problem, Write, Written};
 
 use super::{Put, State};
 use crate::local_node::LocalNode;
@@ -73,6 +73,11 @@ fn state_of_field(edit: &MapEdit, record: &Record) -> (u32, Option<ContextToken>
 /// The response to a write that was not committed.
 pub(in crate::replication) fn uncommitted(outcome: Outcome, problem: Problem) -> Written {
     without_copies(outcome, Some(problem))
+}
+
+/// Stops an error from suggesting a lower consistency level, if that would not help this write.
+pub(super) fn with_right_advice(problem: Problem, write: &Write) -> Problem {
+    write.why_it_reads().into_iter().fold(problem, Problem::needing_majority)
 }
 
 /// A response that lists no acknowledgements.
