@@ -86,6 +86,7 @@ pub(super) fn scenario(text: &str) -> Parsed<Scenario> {
     let mut scenario = Scenario {
         title: title.to_owned(),
         only_in_sim: None,
+        is_upgraded: false,
         nodes: 5,
         added: 0,
         replicas: Replicas::default(),
@@ -118,6 +119,8 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             words.literal("sim")?;
             scenario.only_in_sim = Some(words.line);
         }
+        // A lab's nodes cannot bootstrap as an earlier release does.
+        "upgraded" => (scenario.is_upgraded, scenario.only_in_sim) = (true, Some(words.line)),
         "nodes" => {
             let word = words.word("the number of nodes")?;
             let count = word.text.parse().ok().filter(|count| (1..=50).contains(count));
@@ -180,7 +183,7 @@ fn read_line(scenario: &mut Scenario, first: &Word, words: &mut Words, line: &st
             step.expectations.push(expectation);
         }
         _ => {
-            let what = "is not a keyword: a line must start with only, nodes, replicas, zones, key, at, then or expect";
+            let what = "is not a keyword: a line must start with only, upgraded, nodes, replicas, zones, key, at, then or expect";
             return Err(words.wrong(first, what));
         }
     }

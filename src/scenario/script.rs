@@ -26,6 +26,8 @@ pub struct Scenario {
     pub added: u16,
     /// The initial replication factor. Default 3.
     pub replicas: Replicas,
+    /// Whether the cluster was bootstrapped by an earlier release, so that it has neither maps nor format 12.
+    pub is_upgraded: bool,
     /// The zones of the initial nodes. Default none.
     pub zones: ZoneList,
     /// The keys that are pinned to particular replicas.

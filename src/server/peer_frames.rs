@@ -12,7 +12,7 @@ use starling_transport::link::{CloseCode, LinkSender};
 use super::driver::Driver;
 
 const OUTDATED_RELEASE: &str = "the cluster's members or number of replicas have changed, or it uses \
-     maps, and this node's version of Starling does not support that change: upgrade it";
+     maps or a newer record format, and this node's version of Starling does not support that change: upgrade it";
 
 /// Closes the link if the peer's release cannot follow the ring. Returns whether it did.
 pub(super) fn close_if_outdated(

@@ -380,30 +380,34 @@ impl BugInjector {
     ) -> Option<(NodeId, PeerMessage)> {
         let (wall, limits) = (hosts[to].clock.now(now).wall, &hosts[to].config.limits);
         match &message {
-            PeerMessage::Gossip(Gossip { cluster, body: Body::Known { nonce, boot_record: Some(_) } })
-                if self.drops_boot_records() =>
-            {
+            PeerMessage::Gossip(Gossip {
+                cluster,
+                body: Body::Known { nonce, boot_record: Some(_) },
+                ..
+            }) if self.drops_boot_records() => {
                 let body = Body::Known { nonce: *nonce, boot_record: None };
-                Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
+                Some((from, PeerMessage::Gossip(Gossip::new(*cluster, body))))
             }
             // Make every peer appear to report the mean of all clocks, so that the median equals the mean.
-            PeerMessage::Gossip(Gossip { cluster, body: Body::Ack { number, wall: theirs, progress } })
-                if self.is(Planted::ClocksAveraged) =>
-            {
+            PeerMessage::Gossip(Gossip {
+                cluster,
+                body: Body::Ack { number, wall: theirs, progress },
+                ..
+            }) if self.is(Planted::ClocksAveraged) => {
                 let clocks = self.clocks.entry(to).or_default();
                 clocks.insert(from, theirs.offset_from(wall));
                 let mean = clocks.values().sum::<i64>() / (clocks.len() as i64 + 1);
                 let wall = WallTime(wall.0.saturating_add_signed(mean));
                 let body = Body::Ack { number: *number, wall, progress: *progress };
-                Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
+                Some((from, PeerMessage::Gossip(Gossip::new(*cluster, body))))
             }
             // Claim that the sender already counts towards quorums, so that the receiver remembers its boot
             // record.
-            PeerMessage::Gossip(Gossip { cluster, body: Body::BootClaim(claim) })
+            PeerMessage::Gossip(Gossip { cluster, body: Body::BootClaim(claim), .. })
                 if self.is(Planted::AskersRemembered) =>
             {
                 let body = Body::BootClaim(BootClaim { is_confirmed: true, ..claim.clone() });
-                Some((from, PeerMessage::Gossip(Gossip { cluster: *cluster, body })))
+                Some((from, PeerMessage::Gossip(Gossip::new(*cluster, body))))
             }
             PeerMessage::Replicate { record, .. }
                 if self.is(Planted::LimitOnRepairs) && record.siblings().len() > limits.siblings_max =>

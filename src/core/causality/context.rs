@@ -18,8 +18,8 @@ use crate::rng::Rng;
 /// holders of a node certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// Always 1. The id does not select a secret: while secrets are being rotated, a node verifies a token by
-    /// trying each of its secrets in turn.
+    /// Normally 1; see [`Cluster::with_format_12`](crate::wire::gossip::Cluster::with_format_12). The id does not
+    /// select a secret: while secrets are being rotated, a node verifies a token by trying each of them in turn.
     pub key_id: u8,
     key: [u8; 32],
 }

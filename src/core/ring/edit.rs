@@ -50,6 +50,8 @@ pub enum RingEdit {
     },
     /// Changes the replication factor. Of several such edits, the last one counts.
     Replicas(Replicas),
+    /// Enables the newest record format, which shuts out earlier releases. It takes a ring version of its own.
+    FinishUpgrade,
 }
 
 impl RingEdit {
@@ -63,6 +65,7 @@ impl RingEdit {
                 self.leaving().is_some_and(|node| ring.is_retired(node))
             }
             RingEdit::Set { .. } => true,
+            RingEdit::FinishUpgrade => ring.has_format_12(),
             RingEdit::Replicas(count) => ring.replicas(initial) == *count && ring.replica_change().is_none(),
         }
     }
@@ -80,7 +83,9 @@ impl RingEdit {
             RingEdit::Remove { node, .. }
             | RingEdit::GiveUp { node }
             | RingEdit::Replace { old: node, .. } => Some(*node),
-            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) => None,
+            RingEdit::Add { .. } | RingEdit::Set { .. } | RingEdit::Replicas(_) | RingEdit::FinishUpgrade => {
+                None
+            }
         }
     }
 
@@ -119,6 +124,9 @@ pub fn apply(
 ) -> Result<Option<VersionedRing>, BadEdit> {
     if *ring.stage() != RingStage::Stable {
         return Err(BadRingChange::UnderWay.into());
+    }
+    if let Some(next) = ring.finish_upgrade().filter(|_| edits.contains(&RingEdit::FinishUpgrade)) {
+        return Ok(Some(next));
     }
     let mut members = ring.members().as_slice().to_vec();
     let mut replicas = None;
@@ -163,6 +171,7 @@ pub fn apply(
                 member.weight = weight.unwrap_or(member.weight);
             }
             RingEdit::Replicas(to) => replicas = Some(ReplicaChange { from: initial, to: *to }),
+            RingEdit::FinishUpgrade => {}
         }
     }
     let given_up = edits.iter().filter_map(RingEdit::given_up).filter(|node| ring.members().contains(*node));

@@ -167,6 +167,9 @@ pub struct VersionedRing {
     /// Omitted until it is set, so that until then the encoding is the same as in release 0.3.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_maps: bool,
+    /// Omitted until it is set, like `has_maps`, which it implies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_format_12: bool,
 }
 
 /// Why a ring change was rejected. The ring is unchanged.
@@ -208,7 +211,14 @@ impl VersionedRing {
             called_off_at: None,
             replicas: None,
             has_maps: false,
+            has_format_12: false,
         }
+    }
+
+    /// This version with every feature enabled. A cluster starts like this if all its initial members support that.
+    #[must_use]
+    pub fn with_format_12(self) -> VersionedRing {
+        VersionedRing { has_maps: true, has_format_12: true, ..self }
     }
 
     /// The version number.
@@ -470,6 +480,20 @@ impl VersionedRing {
         let next =
             VersionedRing { has_maps: true, ..self.followed_by(self.members.clone(), RingStage::Stable) };
         (self.stage == RingStage::Stable && !self.has_maps).then_some(next)
+    }
+
+    /// Whether records may use [data format 12](crate::causality::Record::format). Releases before 0.5.0 cannot
+    /// use such a version.
+    #[must_use]
+    pub fn has_format_12(&self) -> bool {
+        self.has_format_12
+    }
+
+    /// Enables format 12 and maps for good. Returns `None` if that has been done already, or during a change.
+    #[must_use]
+    pub fn finish_upgrade(&self) -> Option<VersionedRing> {
+        let next = self.followed_by(self.members.clone(), RingStage::Stable).with_format_12();
+        (self.stage == RingStage::Stable && !self.has_format_12).then_some(next)
     }
 
     /// Whether `next` results from this version by one step.

@@ -30,6 +30,7 @@ pub use super::settings::NodeSettings;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
 use crate::causality::{ContextToken, Dot, FieldTag, Item, Revision, Sibling};
 use crate::id::{ClusterId, Incarnation, NodeId};
+use crate::ring::edit::RingEdit;
 use crate::ring::entry::{Entry, Name};
 use crate::ring::replicas::Replicas;
 use crate::ring::slot::Slot;
@@ -108,6 +109,9 @@ impl Request {
         match self {
             Request::Write(write) => write.mutation.feature(),
             Request::Insert(_) => Some(Feature::BulkInserts),
+            Request::Ring(request) if request.edits.contains(&RingEdit::FinishUpgrade) => {
+                Some(Feature::Format12)
+            }
             Request::Ring(request) => {
                 request.edits.iter().any(|edit| edit.sets_replicas()).then_some(Feature::ReplicaChanges)
             }

@@ -8,7 +8,7 @@
 //! | form | bytes | used for |
 //! | --- | --- | --- |
 //! | version 1 | bincode: a header, a `u32` tag, and the fields | the messages of release 0.1.0 |
-//! | extended | MessagePack: the version 1 bytes, and an `Extension` | TTLs, increments and conditions |
+//! | extended | MessagePack: the version 1 bytes, and an `Extension` | TTLs, increments, conditions, and notes between nodes |
 //! | added | a body in MessagePack, or in bincode if speed matters | all newer messages |
 //!
 //! The last two forms require protocol version 2, whose [`envelope`] identifies them by their [`Kind`].
@@ -22,6 +22,7 @@ use crate::codec::{self, DecodeError};
 
 mod client;
 mod extension;
+mod notes;
 mod peer;
 mod write;
 

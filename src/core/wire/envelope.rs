@@ -106,6 +106,8 @@ impl Kind {
     pub const MAP_EDIT: Kind = Kind(21);
     /// Like [`Kind::RING_WITH_REPLICAS`], for ring versions that enable maps, which release 0.3.0 must skip.
     pub const RING_WITH_MAPS: Kind = Kind(22);
+    /// The same for ring versions that enable data format 12, which release 0.4.0 must skip.
+    pub const RING_WITH_FORMAT_12: Kind = Kind(23);
 }
 
 /// A frame with its envelope parsed.

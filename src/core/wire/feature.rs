@@ -12,12 +12,13 @@ pub enum Release {
     V0_1,
     V0_2,
     V0_3,
-    /// This release, or a later one.
     V0_4,
+    /// This release, or a later one.
+    V0_5,
 }
 
 impl Release {
-    pub const NEWEST: Release = Release::V0_4;
+    pub const NEWEST: Release = Release::V0_5;
 
     /// The release of a peer, judging by its protocol version and the version number that it has reported.
     #[must_use]
@@ -29,14 +30,17 @@ impl Release {
             // Release 0.2.0 reports itself as 0.1.0.
             ProtocolVersion::V2 if reports("0.1.") || reports("0.2.") => Release::V0_2,
             ProtocolVersion::V2 if reports("0.3.") => Release::V0_3,
-            ProtocolVersion::V2 => Release::V0_4,
+            ProtocolVersion::V2 if reports("0.4.") => Release::V0_4,
+            ProtocolVersion::V2 => Release::V0_5,
         }
     }
 
     /// The oldest release that can be part of a cluster with this ring.
     #[must_use]
     pub fn required_by(ring: &VersionedRing) -> Release {
-        if ring.has_maps() {
+        if ring.has_format_12() {
+            Feature::Format12.since()
+        } else if ring.has_maps() {
             Feature::Maps.since()
         } else if ring.stated_replicas().is_some() {
             Feature::ReplicaChanges.since()
@@ -53,6 +57,7 @@ impl Release {
             Release::V0_2 => "0.2.0",
             Release::V0_3 => "0.3.0",
             Release::V0_4 => "0.4.0",
+            Release::V0_5 => "0.5.0",
         }
     }
 }
@@ -70,6 +75,7 @@ pub enum Feature {
     IdempotencyKeys,
     ReplicaChanges,
     Maps,
+    Format12,
 }
 
 impl Feature {
@@ -84,6 +90,7 @@ impl Feature {
             | Feature::RingChanges => Release::V0_2,
             Feature::AtomicUpdates | Feature::IdempotencyKeys | Feature::ReplicaChanges => Release::V0_3,
             Feature::Maps => Release::V0_4,
+            Feature::Format12 => Release::V0_5,
         }
     }
 
@@ -99,6 +106,7 @@ impl Feature {
             Feature::IdempotencyKeys => "does not support idempotency keys",
             Feature::ReplicaChanges => "does not support changing the number of replicas",
             Feature::Maps => "cannot store maps",
+            Feature::Format12 => "cannot store records of data format 12",
         }
     }
 }

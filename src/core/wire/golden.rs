@@ -343,7 +343,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
     let (raised, committed, hash) = (GcEpoch(0x44), GcEpoch(0x55), RecordHash(0x66));
     let (record, slot) = (Record::default, Slot::new(258).unwrap());
     let hello = Hello { node: NODE, name: name(), cluster: Some(CLUSTER), incarnation: Incarnation(1) };
-    let gossip = Gossip { cluster: Some(CLUSTER), body: Body::PingRequest { target: NODE } };
+    let gossip = Gossip::new(Some(CLUSTER), Body::PingRequest { target: NODE });
     let gc = GcMessage::Agreed { slot, epoch, proposal: 1, equal: vec![true], writing: DOT.actor };
     let query = HistoryQuery::Snapshot { at: Lsn(1), keys: vec![key()] };
     let messages = [

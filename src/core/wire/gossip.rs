@@ -58,6 +58,17 @@ pub struct Gossip {
     /// The sender's cluster, if it has one. Two clusters never merge, even if their seed lists overlap.
     pub cluster: Option<ClusterId>,
     pub body: Body,
+    /// On a `Confirm`: whether the sender's release supports data format 12. Encoded as a note.
+    #[serde(skip)]
+    pub supports_format_12: bool,
+}
+
+impl Gossip {
+    /// A message without notes.
+    #[must_use]
+    pub fn new(cluster: Option<ClusterId>, body: Body) -> Gossip {
+        Gossip { cluster, body, supports_format_12: false }
+    }
 }
 
 /// The content of a gossip message. The module's diagram shows who sends each.

@@ -117,6 +117,8 @@ pub(super) struct Bootstrap {
     /// cluster with the remaining candidates.
     pub(super) excluded_by: Option<ClusterId>,
     is_creating_cluster: bool,
+    /// Whether this node, and all nodes that have confirmed one of its proposals, support data format 12.
+    pub(super) has_format_12: bool,
     pub(super) diagnosis: BootstrapDiagnosis,
 }
 
@@ -144,6 +146,7 @@ impl Bootstrap {
             yielded_to: None,
             excluded_by: None,
             is_creating_cluster: false,
+            has_format_12: true,
             diagnosis: BootstrapDiagnosis::default(),
         }
     }
@@ -549,11 +552,16 @@ impl Bootstrap {
     fn create_cluster(&mut self, rng: &mut Rng, actions: &mut Vec<BootstrapAction>) {
         let Some(promise) = &self.vote.bound else { return };
         self.is_creating_cluster = true;
-        actions.push(BootstrapAction::SaveCluster(Cluster {
+        let cluster = Cluster {
             id: ClusterId(rng.bits()),
             secret: ClusterSecret::draw(rng),
             replicas: promise.replicas,
             initial_members: promise.initial_members.clone(),
+        };
+        actions.push(BootstrapAction::SaveCluster(if self.has_format_12 {
+            cluster.with_format_12()
+        } else {
+            cluster
         }));
     }
 

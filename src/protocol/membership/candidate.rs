@@ -66,6 +66,7 @@ impl Candidate {
                 bootstrap.on_propose(now, from, promise, &mut actions);
             }
             Body::Confirm { ballot, rival } => {
+                bootstrap.has_format_12 &= message.supports_format_12;
                 bootstrap.on_confirm(now, from, ballot, rival, rng, &mut actions);
             }
             Body::Bound { ballot, proposer } => bootstrap.on_bound(now, ballot, proposer, &mut actions),
@@ -100,7 +101,7 @@ impl Candidate {
             // not learn of this node before it joins.
             NameStatus::Ask(bodies) => out.extend(bodies.map(|body| Effect::Send {
                 to: Destination::Node { id: from, address: None },
-                message: Gossip { cluster: Some(cluster.id), body },
+                message: Gossip::new(Some(cluster.id), body),
             })),
             NameStatus::Wait => {}
             NameStatus::Taken(member) => out.push(Effect::NameTaken(member)),

@@ -232,8 +232,9 @@ impl Membership {
         let initial_size = config.found.or(bootstraps_alone.then_some(1));
         let candidate = cluster.is_none().then(|| {
             let (seeds, period) = (seeds.current().to_vec(), settings.period);
-            let bootstrap =
+            let mut bootstrap =
                 Bootstrap::new(own.clone(), initial_size, config.replicas, seeds, period, bootstrap_vote);
+            bootstrap.has_format_12 = config.bootstraps_format_12;
             Candidate::new(bootstrap, period)
         });
         let initial_members = cluster.as_ref().map(|cluster| cluster.initial_members.clone());
@@ -524,7 +525,9 @@ impl Membership {
 
     fn send_to(&self, to: Destination, body: Body, out: &mut Vec<Effect>) {
         let cluster = self.cluster.as_ref().map(|cluster| cluster.id);
-        out.push(Effect::Send { to, message: Gossip { cluster, body } });
+        let supports_format_12 = matches!(body, Body::Confirm { .. })
+            && self.candidate.as_ref().is_some_and(|candidate| candidate.bootstrap.has_format_12);
+        out.push(Effect::Send { to, message: Gossip { supports_format_12, ..Gossip::new(cluster, body) } });
     }
 
     /// Schedules a member's state to be gossiped shortly, batched with other changes.
@@ -693,7 +696,7 @@ impl Membership {
         self.boot_records.last_recovery(member).filter(|recovery| *recovery > incarnation)?;
         let update = self.table.get(member)?.clone();
         let cluster = self.cluster.as_ref()?.id;
-        Some(Gossip { cluster: Some(cluster), body: Body::Correction { updates: vec![update] } })
+        Some(Gossip::new(Some(cluster), Body::Correction { updates: vec![update] }))
     }
 
     /// This node's wall clock minus node time, in milliseconds: positive if this clock is ahead.

@@ -270,7 +270,7 @@ mod tests {
     fn deliver(member: &mut Membership, entry: Entry) -> Vec<(PersistToken, Entry)> {
         let body = Body::Items { updates: vec![MemberUpdate { entry, health: Health::Alive }] };
         let mut out = Vec::new();
-        member.handle(NOW, NodeId(2), Gossip { cluster: Some(CLUSTER), body }, &mut out);
+        member.handle(NOW, NodeId(2), Gossip::new(Some(CLUSTER), body), &mut out);
         saved(&out)
     }
 

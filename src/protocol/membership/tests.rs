@@ -79,7 +79,7 @@ fn candidate(found: Option<u16>) -> Membership {
 
 fn deliver_from(to: &mut Membership, from: NodeId, cluster: Option<ClusterId>, body: Body) -> Vec<Effect> {
     let mut out = Vec::new();
-    to.handle(now(10), from, Gossip { cluster, body }, &mut out);
+    to.handle(now(10), from, Gossip::new(cluster, body), &mut out);
     out
 }
 
@@ -263,7 +263,7 @@ fn only_pings_sent_by_this_node_make_a_member_reachable() {
     });
     let version = member.version();
     let ack = Body::Ack { number: number.unwrap(), wall: WallTime(1), progress: progress(3, 0) };
-    let gossip = Gossip { cluster: Some(ClusterId(77)), body: ack };
+    let gossip = Gossip::new(Some(ClusterId(77)), ack);
     member.handle(now(2_010), NodeId(3), gossip, &mut Vec::new());
     assert!(member.is_reachable(NodeId(3)));
     assert_ne!(member.version(), version);

@@ -496,7 +496,7 @@ fn process_stops_when_its_identity_was_recovered_elsewhere() {
     let cluster = harness.node.cluster();
     let gossip_of = |entry| {
         let updates = vec![MemberUpdate { entry, health: Health::Alive }];
-        let message = PeerMessage::Gossip(Gossip { cluster, body: Body::Items { updates } });
+        let message = PeerMessage::Gossip(Gossip::new(cluster, Body::Items { updates }));
         Input::Peer { from: PEER, message }
     };
     // An entry with a higher incarnation but the same generation is left over from an earlier run.

@@ -63,8 +63,8 @@ impl RingManager {
     /// Starts the ring agreement, once the initial members are known.
     pub fn begin(&mut self, membership: &Membership, actor: Actor) {
         let Some(cluster) = membership.cluster().filter(|_| self.agreement.is_none()) else { return };
-        let Ok(initial_members) = cluster.initial_members.ring_members() else { return };
-        let (first, saved) = (VersionedRing::bootstrapped(initial_members), std::mem::take(&mut self.saved));
+        let Ok(first) = cluster.first_ring() else { return };
+        let saved = std::mem::take(&mut self.saved);
         self.agreement = Some(Agreement::new(self.own, first, saved, actor, Rng::from_number(actor.0)));
     }
 

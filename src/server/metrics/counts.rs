@@ -188,6 +188,11 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
         "Slots that are unreadable or do not match the log's checksums, and are not served until their \
          corrupt records are dropped.",
     ),
+    (
+        "upgrade_unfinished",
+        "upgrade_unfinished",
+        "1 in an upgraded cluster until `starling members finish-upgrade` has enabled the newest record format.",
+    ),
 ];
 
 #[cfg(test)]

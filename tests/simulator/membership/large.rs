@@ -26,7 +26,7 @@ fn unknown_sender_is_asked_only_for_its_own_entry() {
     let stranger = NodeId(12_345);
     Network::bootstrapped(40, 1).with(Network::id(1), |membership, now, _| {
         let (cluster, mut out) = (membership.cluster().map(|cluster| cluster.id), Vec::new());
-        membership.handle(now, stranger, Gossip { cluster, body: Body::Unknown { nonce: 0 } }, &mut out);
+        membership.handle(now, stranger, Gossip::new(cluster, Body::Unknown { nonce: 0 }), &mut out);
         let [Effect::Send { message, .. }] = &out[..] else { panic!("{out:?}") };
         assert_eq!(message.body, Body::Request { members: vec![stranger] });
     });

@@ -1,6 +1,7 @@
 //! `starling members`: shows one node's view of the membership, and changes the membership.
 
 mod change;
+mod finish_upgrade;
 mod leader;
 pub(crate) mod matrix;
 mod ok_to_stop;
@@ -65,6 +66,7 @@ pub(crate) struct MembersArgs {
 enum MembersCommand {
     #[command(flatten)]
     Change(change::Change),
+    FinishUpgrade(finish_upgrade::FinishUpgradeArgs),
     OkToStop(ok_to_stop::OkToStopArgs),
 }
 
@@ -72,6 +74,7 @@ impl MembersArgs {
     pub(crate) fn run(self) -> CommandResult {
         match self.command {
             Some(MembersCommand::Change(change)) => return change.run(),
+            Some(MembersCommand::FinishUpgrade(finish)) => return finish.run(),
             Some(MembersCommand::OkToStop(check)) => return check.run(),
             None => {}
         }

@@ -43,6 +43,7 @@ pub(super) enum Step {
         are_lost: bool,
     },
     EnableMaps,
+    FinishUpgrade,
 }
 
 impl RingDelta {
@@ -99,6 +100,7 @@ impl Step {
                     release(false),
                     release(true),
                     Step::EnableMaps,
+                    Step::FinishUpgrade,
                 ]
             }
             RingStage::Preparing { next: members } => vec![Step::Prepare {
@@ -125,6 +127,7 @@ impl Step {
             }
             Step::EnterJoint => ring.enter_joint(),
             Step::EnableMaps => ring.enable_maps(),
+            Step::FinishUpgrade => ring.finish_upgrade(),
             Step::Finish => ring.finish(),
             Step::Cancel => ring.cancel(),
             Step::CallOff => ring.call_off(),

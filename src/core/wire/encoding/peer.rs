@@ -2,6 +2,7 @@
 
 use super::client::{answer_v1, request_v1};
 use super::extension::Extension;
+use super::notes::Notes;
 use super::{Encoder, unknown_tag};
 use crate::causality::Record;
 use crate::codec::{self, DecodeError};
@@ -32,7 +33,7 @@ impl Encoder<'_, ()> {
             PeerMessage::Forwarded { request, progress, answer } => {
                 self.with_header((7_u32, request, progress)).answer(answer);
             }
-            PeerMessage::Gossip(gossip) => self.v1(8, gossip),
+            PeerMessage::Gossip(gossip) => self.noted(8, gossip, Notes::of(message)),
             PeerMessage::AntiEntropy(message) => self.v1(9, message),
             PeerMessage::Gc(message) => self.v1(10, message),
             PeerMessage::Hint { request, digest, epoch, target, key, record } => {
@@ -41,6 +42,9 @@ impl Encoder<'_, ()> {
             PeerMessage::Hinted { request, progress } => self.v1(12, &(request, progress)),
             PeerMessage::AskHints { request, slots } => self.v1(13, &(request, slots)),
             PeerMessage::NoHints { request, slots } => self.v1(14, &(request, slots)),
+            PeerMessage::Ring(message) if message.rings().iter().any(|ring| ring.has_format_12()) => {
+                self.named(Kind::RING_WITH_FORMAT_12, message);
+            }
             PeerMessage::Ring(message) if message.rings().iter().any(|ring| ring.has_maps()) => {
                 self.named(Kind::RING_WITH_MAPS, message);
             }
@@ -135,7 +139,7 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
     Ok(ReceivedMessage::Known(match kind {
         Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
         Kind::RELEASE_INFO => return codec::decode_named(body).map(ReceivedMessage::ReleaseInfo),
-        Kind::RING | Kind::RING_WITH_REPLICAS | Kind::RING_WITH_MAPS => {
+        Kind::RING | Kind::RING_WITH_REPLICAS | Kind::RING_WITH_MAPS | Kind::RING_WITH_FORMAT_12 => {
             PeerMessage::Ring(codec::decode_named(body)?)
         }
         Kind::KEYS => PeerMessage::Keys(codec::decode_named(body)?),
@@ -147,7 +151,11 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
         Kind::EQUAL => PeerMessage::Equal(codec::decode(body)?),
         Kind::INSERT => PeerMessage::Insert(codec::decode(body)?),
         _ => match Extension::split(kind, body)? {
-            Some((message, extension)) => message_v1(&message, Some(extension))?,
+            Some((message, extension)) => {
+                let mut message = message_v1(&message, Some(extension))?;
+                Notes::restore(&mut message, body)?;
+                message
+            }
             None => return Ok(ReceivedMessage::Unknown { kind, number }),
         },
     }))

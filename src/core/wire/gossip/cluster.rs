@@ -9,7 +9,7 @@ use crate::id::{ClusterId, NodeId, Place};
 use crate::ring::entry::{Entry, Phase};
 use crate::ring::member::{RingMember, Weight, Zone};
 use crate::ring::replicas::Replicas;
-use crate::ring::version::{BadRingChange, RingMembers};
+use crate::ring::version::{BadRingChange, RingMembers, VersionedRing};
 
 /// A cluster's identity. The proposer creates it once every initial member has confirmed. Each initial member
 /// persists it before serving, and nodes that join later receive a copy.
@@ -23,6 +23,25 @@ pub struct Cluster {
     pub replicas: Replicas,
     #[serde(rename = "founders")]
     pub initial_members: InitialMembers,
+}
+
+/// The id of the secret of a cluster that starts with data format 12. [`Cluster`] has a frozen encoding, and the id
+/// is its only spare byte. Every release stores that byte and passes it on.
+const FORMAT_12_KEY_ID: u8 = 2;
+
+impl Cluster {
+    /// Makes a new cluster start with [format 12](VersionedRing::has_format_12).
+    #[must_use]
+    pub fn with_format_12(mut self) -> Cluster {
+        self.secret.key_id = FORMAT_12_KEY_ID;
+        self
+    }
+
+    /// The first version of the cluster's ring. Fails if there are no initial members.
+    pub fn first_ring(&self) -> Result<VersionedRing, BadRingChange> {
+        let ring = VersionedRing::bootstrapped(self.initial_members.ring_members()?);
+        Ok(if self.secret.key_id == FORMAT_12_KEY_ID { ring.with_format_12() } else { ring })
+    }
 }
 
 /// The initial members of a cluster, with the attributes that determine placement.

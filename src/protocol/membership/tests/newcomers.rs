@@ -9,7 +9,7 @@ fn announce_cluster_and_names(newcomer: &mut Membership) -> Vec<Effect> {
     let initial_members = Body::Request { members: vec![NodeId(1), NodeId(2), NodeId(3)] };
     let asked = [all, initial_members].map(|body| Effect::Send {
         to: Destination::Node { id: PEER, address: None },
-        message: Gossip { cluster: Some(ClusterId(77)), body },
+        message: Gossip::new(Some(ClusterId(77)), body),
     });
     assert_eq!(effects, asked);
     let updates = [1, 2, 3].map(|id| update(id, Health::Alive)).to_vec();

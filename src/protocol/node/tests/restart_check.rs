@@ -107,7 +107,7 @@ impl Harness {
     /// directory.
     fn answer(&mut self, from: NodeId, boot_record: Option<BootRecord>) -> Vec<Output> {
         let nonce = self.node.membership().claim().now.nonce;
-        let gossip = Gossip { cluster: Some(CLUSTER), body: Body::Known { nonce, boot_record } };
+        let gossip = Gossip::new(Some(CLUSTER), Body::Known { nonce, boot_record });
         let out = self.handle(Input::Peer { from, message: PeerMessage::Gossip(gossip) });
         self.run_disk();
         out
@@ -273,7 +273,7 @@ fn confirmed_with_peer_of(peer: &OwnBootRecord) -> Harness {
 impl Harness {
     /// The node's reply to a peer's claim with this boot record.
     fn answer_to_claim_of(&mut self, peer: &OwnBootRecord) -> Option<BootRecord> {
-        let gossip = Gossip { cluster: Some(CLUSTER), body: Body::BootClaim(peer.claim().clone()) };
+        let gossip = Gossip::new(Some(CLUSTER), Body::BootClaim(peer.claim().clone()));
         let out = self.handle(Input::Peer { from: PEER, message: PeerMessage::Gossip(gossip) });
         let known = out.into_iter().find_map(|output| match output {
             Output::Send {
