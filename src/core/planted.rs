@@ -168,6 +168,10 @@ bugs! {
     RequestedSessionForgotten,
     /// Not in the catalogue: found by the simulator's bandwidth test.
     LargeFramesDelayPings,
+    RetriesUnpinned,
+    LiveMarksEvicted,
+    LateIncrementsDropped,
+    LateIncrementsRepeated,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
     /// Not in the catalogue: found by the record tests.

@@ -43,6 +43,8 @@ pub struct LocalSlots<'a> {
     pub gc_epochs: &'a GcTable,
     /// Slots that this node has acquired in a ring change but not yet copied.
     pub gained: &'a SlotSet,
+    /// Whether the ring allows records of data format 12.
+    pub has_format_12: bool,
 }
 
 impl<'a> LocalSlots<'a> {
@@ -77,6 +79,12 @@ impl<'a> LocalSlots<'a> {
     #[must_use]
     pub fn age(&self, key: &[u8], epoch: GcEpoch) -> RecordAge {
         RecordAge { read: epoch, committed: self.gc_epochs.newest(Slot::of_key(key)).committed }
+    }
+
+    /// A merged record, in the format that the ring allows.
+    #[must_use]
+    pub fn storable(&self, record: Record) -> Record {
+        if self.has_format_12 { record } else { record.in_format_11() }
     }
 
     /// Builds this node's reply to a read from the record that the local disk has just returned.
@@ -202,6 +210,10 @@ impl LocalNode<'_> {
     pub fn merge(&mut self, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
         let RecordAtEpoch { record, epoch } = record;
         let age = self.slots.age(key, epoch);
-        self.update(purpose, key, Change::Merge { record, own: self.actor, age });
+        self.update(
+            purpose,
+            key,
+            Change::Merge { record, own: self.actor, age, has_format_12: self.slots.has_format_12 },
+        );
     }
 }

@@ -77,7 +77,7 @@ pub struct OperationMark {
 /// Sets merge by union and are then pruned to the window. Pruning depends only on the set itself, so the
 /// resulting marks are the same for any merge order. The resulting siblings can differ, however: a mark can
 /// cause a retry's sibling to be superseded, and in another merge order that mark may already have been
-/// pruned. See [`Record`](super::Record).
+/// pruned. A [`Record`](super::Record) therefore retains some marks outside the window.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Marks")]
 pub struct Operations(Marks);
@@ -108,8 +108,16 @@ impl Operations {
         other.0.len() <= self.0.len() && other.0.iter().all(|mark| own.any(|own| own == mark))
     }
 
+    pub(super) fn contains(&self, mark: &OperationMark) -> bool {
+        self.0.binary_search(mark).is_ok()
+    }
+
+    pub(super) fn as_slice(&self) -> &[OperationMark] {
+        &self.0
+    }
+
     /// Groups the marks by operation, oldest first. Each group holds the known attempts of one operation.
-    pub(super) fn by_operation(&self) -> impl Iterator<Item = &[OperationMark]> {
+    fn by_operation(&self) -> impl Iterator<Item = &[OperationMark]> {
         self.0.chunk_by(|a, b| a.operation == b.operation)
     }
 
@@ -138,8 +146,13 @@ impl Operations {
 
     /// Drops the marks outside the window.
     pub(super) fn prune(&mut self) {
+        self.evict().for_each(drop);
+    }
+
+    /// Like [`prune`](Operations::prune), but returns the marks.
+    pub(super) fn evict(&mut self) -> impl Iterator<Item = OperationMark> {
         let beyond = self.beyond_window();
-        self.0.drain(..beyond);
+        self.0.drain(..beyond)
     }
 
     /// How many of the oldest marks the window excludes.

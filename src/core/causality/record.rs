@@ -16,12 +16,14 @@ mod counter;
 mod encoding;
 mod expiry;
 mod hash;
+mod late_increments;
 mod map;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod put;
 mod refusal;
 mod register;
+mod retained;
 mod revision;
 mod shown;
 mod size;
@@ -31,11 +33,14 @@ pub use counter::number_in;
 use encoding::DecodedParts;
 use expiry::Expiry;
 pub use hash::RecordHash;
+use late_increments::LateIncrements;
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
 pub use put::{Put, PutKind};
 pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
+pub use retained::PINS_MAX;
+use retained::RetainedMarks;
 pub use revision::{Expected, Revision};
 use size::Size;
 
@@ -70,7 +75,7 @@ pub struct Sibling {
 ///
 /// # Limits
 /// Associativity holds only within the window of [`Operations`]. If a key sees more operations than the
-/// window holds, old marks are dropped, and the merge order can determine whether a retry of such an
+/// window holds, old marks are dropped unless they are [retained], and the merge order can determine whether a retry of such an
 /// operation is recognised as superseded. Even then:
 ///
 /// * merging is commutative, idempotent and absorbing (`b ⊔ (a ⊔ b) = a ⊔ b`);
@@ -106,6 +111,9 @@ struct Parts {
     fields: Vec<FieldTag>,
     /// The Paxos state, if the key is or was a register.
     register: Option<Register>,
+    retained: RetainedMarks,
+    /// Only a register's state has these.
+    late: Option<Box<LateIncrements>>,
 }
 
 /// A change to one key's record. It is sent to the disk as data and executed there by [`Record::apply`].
@@ -122,9 +130,11 @@ pub enum Change {
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
+        /// Whether the result may use [format 12](Record::format).
+        has_format_12: bool,
     },
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
-    /// replicas agreed.
+    /// replicas agreed, unless it only releases pins.
     Compact(Compact),
 }
 
@@ -209,6 +219,8 @@ impl Record {
         match self.parts.siblings.len() {
             // Whether the key exists depends on the time.
             _ if self.has_expiry() => KeyState::Mixed,
+            // A read adds the increments.
+            _ if self.has_late_increments() => KeyState::Mixed,
             0 => KeyState::Deleted,
             all if all == deletions => KeyState::Deleted,
             _ if deletions == 0 => KeyState::Values,
@@ -238,6 +250,7 @@ impl Record {
             + expiries
             + 4 * self.parts.fields.len() as u64
             + register
+            + self.parts.format_12_len()
     }
 
     /// The encoded size of a record with the given numbers of context entries, empty values and operation
@@ -254,10 +267,29 @@ impl Record {
     /// Every change to a stored record goes through this function, on both the real and the simulated disk.
     #[must_use]
     pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
+        let (Change::Put(Put { has_format_12, .. })
+        | Change::Merge { has_format_12, .. }
+        | Change::Compact(Compact { has_format_12, .. })) = change;
+        match Record::apply_in_format_12(change, stored) {
+            Applied::Changed { record, amnesia } if !has_format_12 && record.format() == 12 => {
+                match record.in_format_11() {
+                    record if Some(&record) == stored => Applied::Unchanged { record },
+                    record => Applied::Changed { record, amnesia },
+                }
+            }
+            Applied::Adopted { record, dot, amnesia, changed: true } if !has_format_12 => {
+                let record = record.in_format_11();
+                Applied::Adopted { changed: Some(&record) != stored, record, dot, amnesia }
+            }
+            applied => applied,
+        }
+    }
+
+    fn apply_in_format_12(change: &Change, stored: Option<&Record>) -> Applied {
         let current = || stored.cloned().unwrap_or_default();
         match change {
             Change::Put(put) => Record::apply_put(put, stored),
-            Change::Merge { record, own, age } => {
+            Change::Merge { record, own, age, .. } => {
                 if age.predates_gc(stored) {
                     return Applied::Refused(Refusal::Collected);
                 }
@@ -300,10 +332,14 @@ impl Record {
         if is_register {
             return Applied::Refused(Refusal::Register);
         }
+        if put.pins && record.pins() >= PINS_MAX && !record.is_pinned(put.operation) {
+            return Applied::Refused(Refusal::TooManyPins);
+        }
         // An earlier attempt may have been applied through another coordinator and then overwritten. Applying
         // the put again under a second dot could resurrect its value. Look for that attempt before the
         // refusals below: an operation that was already applied must not be reported as refused.
-        if let Some(dot) = record.operations().find(put.operation) {
+        if let Some(dot) = record.attempt_of(put.operation) {
+            let changed = changed | (put.pins && record.pin(OperationMark { operation: put.operation, dot }));
             return Applied::Adopted { record, dot, changed, amnesia };
         }
         // A put whose context covers its own earlier attempt would supersede itself.
@@ -325,10 +361,13 @@ impl Record {
         if must_catch_up && !record.context().dominates(&put.context) {
             return Applied::Refused(Refusal::Behind);
         }
-        match record.write(put) {
-            Ok(()) => Applied::Changed { record, amnesia: false },
-            Err(refusal) => Applied::Refused(refusal),
+        if let Err(refusal) = record.write(put) {
+            return Applied::Refused(refusal);
         }
+        if put.pins {
+            record.pin(OperationMark { operation: put.operation, dot: put.dot });
+        }
+        Applied::Changed { record, amnesia: false }
     }
 
     /// Creates an empty record for an absent key. The key may have been garbage-collected in round `epoch`,
@@ -380,8 +419,7 @@ impl Record {
         }
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
         put.usable_marks().for_each(|mark| parts.operations.insert(*mark));
-        parts.supersede_all_attempts();
-        parts.operations.prune();
+        parts.settle_marks();
         let expiry = put.expires().map(|at| Expiry { dot: put.dot, at });
         planted!(ExpiryInherited if expiry.is_none() => let expiry = planted::inherit_expiry(parts, put.dot));
         parts.settle_expiries(expiry.as_slice());
@@ -412,7 +450,7 @@ impl Record {
     fn join(&mut self, other: &Record) -> bool {
         // Keep the old marks to compare with the final ones. A mark from `other` that falls outside the
         // window is added and then pruned, and must not count as a change.
-        let marks = self.parts.operations.clone();
+        let (marks, retained) = (self.parts.operations.clone(), self.parts.retained.clone());
         let mut changed = false;
         let (mine, theirs) = (Arc::make_mut(&mut self.parts), &other.parts);
         let held = mine.siblings.len();
@@ -442,12 +480,12 @@ impl Record {
             changed = true;
         }
         mine.operations.insert_all(&theirs.operations);
-        changed |= mine.supersede_all_attempts();
-        mine.operations.prune();
+        mine.retained.join(&theirs.retained);
+        changed |= mine.settle_marks();
         mine.settle_expiries(&theirs.expiries);
         mine.settle_partial_sums(&theirs.partial_sums);
         mine.settle_fields(&theirs.fields);
-        changed | (mine.operations != marks)
+        changed || mine.operations != marks || mine.retained != retained
     }
 
     /// Like [`merge`](Record::merge), but returns a new record.
@@ -482,31 +520,11 @@ impl Record {
                 .iter()
                 .all(|s| self.find(s.dot).map_or(true, |at| mine.siblings[at].value >= s.value))
             && mine.operations.contains_all(&theirs.operations)
+            && mine.includes_retained(&theirs.retained)
     }
 
     fn find(&self, dot: Dot) -> Result<usize, usize> {
         self.parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)
-    }
-}
-
-impl Parts {
-    /// If any attempt of an operation is superseded, supersedes all its attempts. Without this rule, an
-    /// attempt made through another coordinator could arrive after an overwrite or delete and resurrect the
-    /// value. Returns whether any sibling was removed.
-    ///
-    /// One pass is enough, because each dot belongs to one operation. The pass is cheap: few operations have
-    /// a second attempt, and it allocates nothing.
-    fn supersede_all_attempts(&mut self) -> bool {
-        let Parts { context, siblings, operations, .. } = self;
-        let held = siblings.len();
-        for attempts in operations.by_operation().filter(|attempts| attempts.len() > 1) {
-            let is_alive = |mark: &OperationMark| siblings.binary_search_by_key(&mark.dot, |s| s.dot).is_ok();
-            let is_dead = |mark: &OperationMark| context.covers(mark.dot) && !is_alive(mark);
-            if attempts.iter().any(is_dead) && attempts.iter().any(is_alive) {
-                siblings.retain(|sibling| attempts.iter().all(|mark| mark.dot != sibling.dot));
-            }
-        }
-        siblings.len() < held
     }
 }
 

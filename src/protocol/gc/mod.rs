@@ -84,6 +84,8 @@ pub struct GcEnv<'a> {
     pub clocks_agree: bool,
     /// The replicas of every slot.
     pub view: &'a RingView,
+    /// Whether the ring allows records of data format 12.
+    pub has_format_12: bool,
     /// The GC epochs of this node's slots.
     pub epochs: &'a mut GcTable,
     /// The other members.
@@ -491,7 +493,13 @@ impl Collector {
                     self.ask(RequestPurpose::Commit, request, env.out);
                 }
                 for (key, certified) in compacted {
-                    let compact = Compact { certified, epoch, writing: writing.clone(), marks_before };
+                    let compact = Compact {
+                        certified,
+                        epoch,
+                        writing: writing.clone(),
+                        marks_before,
+                        has_format_12: env.has_format_12,
+                    };
                     let request = DiskRequest::Update { slot, key, change: Change::Compact(compact) };
                     self.ask(RequestPurpose::Commit, request, env.out);
                 }

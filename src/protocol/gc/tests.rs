@@ -144,6 +144,7 @@ impl ReplicaGroup {
             now: self.now,
             node_time: WallTime(BEGIN + self.now.0 / 1_000),
             clocks_agree: self.clocks_agree,
+            has_format_12: true,
             view: &self.view,
             epochs: &mut replica.epochs,
             peers: &self.up,
@@ -224,7 +225,12 @@ impl ReplicaGroup {
     }
 
     fn store(&mut self, at: usize, key: &Bytes, record: &Record) {
-        let change = Change::Merge { record: record.clone(), own: Actor(0), age: RecordAge::default() };
+        let change = Change::Merge {
+            record: record.clone(),
+            own: Actor(0),
+            age: RecordAge::default(),
+            has_format_12: true,
+        };
         let slot = Slot::of_key(key);
         let reply = self.execute(at, DiskRequest::Update { slot, key: key.clone(), change });
         if let DiskReply::Applied { applied: Applied::Changed { record, .. }, .. } = reply {
@@ -547,6 +553,7 @@ fn long_context_loses_the_entries_of_former_actors() {
         record: record.clone(),
         own: Actor(0),
         age: RecordAge { read: GcEpoch(read), committed: GcEpoch(1) },
+        has_format_12: true,
     };
     let apply = |read| Record::apply(&merge(read), Some(&compacted));
     assert_eq!(apply(0), Applied::Refused(starling_core::causality::Refusal::Collected));

@@ -128,6 +128,7 @@ impl Node {
             node_time: time.now,
             clocks_agree: time.source == TimeSource::Majority,
             view,
+            has_format_12: self.ring.has_format_12(),
             epochs: &mut self.gc_table,
             peers: &self.membership,
             writing: self.writes.dots.actor(),

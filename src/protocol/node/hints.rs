@@ -88,6 +88,7 @@ impl Node {
                 statuses: self.recovery.slots(),
                 gc_epochs: &self.gc_table,
                 gained: self.synchronisation.gained(),
+                has_format_12: self.ring.has_format_12(),
             },
             peers: &self.membership,
             disk: &mut self.disk_tracker,

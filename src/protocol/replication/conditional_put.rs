@@ -234,7 +234,7 @@ impl ConditionalPut {
         match status {
             QuorumStatus::Pending => Progress::Pending,
             QuorumStatus::Reached => {
-                let replies = read.finish();
+                let replies = read.finish(env);
                 self.on_read(replies, env)
             }
             QuorumStatus::Impossible => {

@@ -272,7 +272,7 @@ impl Get {
             QuorumStatus::Pending => Progress::Pending,
             QuorumStatus::Reached => {
                 let marks = read.unreplicated_marks();
-                let replies = read.finish();
+                let replies = read.finish(env);
                 self.on_replies(replies, &marks, env)
             }
             QuorumStatus::Impossible => {

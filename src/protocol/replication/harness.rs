@@ -196,6 +196,7 @@ macro_rules! local_node {
                 statuses: &$harness.slot_table,
                 gc_epochs: &$harness.gc_epochs,
                 gained: &$harness.gained,
+                has_format_12: true,
             },
             peers: &$harness.peers,
             disk: &mut $harness.disk_tracker,
@@ -242,6 +243,7 @@ impl Harness {
             statuses: &self.slot_table,
             gc_epochs: &self.gc_epochs,
             gained: &self.gained,
+            has_format_12: true,
         }
     }
 

@@ -450,7 +450,7 @@ impl Put {
             // The client has timed out and nothing has been written yet, so do not start now.
             QuorumStatus::Reached if env.node.now.monotonic >= self.deadline => self.on_deadline(env),
             QuorumStatus::Reached => {
-                let (replies, context) = (read.finish(), std::mem::take(context));
+                let (replies, context) = (read.finish(env), std::mem::take(context));
                 self.on_read(replies, context, env)
             }
             QuorumStatus::Impossible
@@ -643,6 +643,8 @@ pub(super) fn issue(
         age: env.node.slots.age(&write.key, epoch),
         limits: *env.limits,
         at_most_once: write.mutation.has_idempotency_key(),
+        pins: false,
+        has_format_12: env.node.slots.has_format_12,
     };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
     Ok(dot)

@@ -341,6 +341,7 @@ impl RegisterProposer {
                     merged.drop_marks_ahead_of(now, self.ballot);
                 }
                 let (state, decision) = merged.next_state(self.ballot, self.write.as_ref(), now);
+                let state = env.node.slots.storable(state);
                 self.may_be_done |= matches!(decision, Some(Decision::Done(_)));
                 self.begin_phase(Phase::Accepting { state, epoch, decision }, env);
                 Step::Pending

@@ -74,6 +74,12 @@ impl RingManager {
         self.agreement.as_ref().map(Agreement::newest)
     }
 
+    /// Whether the version in effect allows records of data format 12.
+    #[must_use]
+    pub fn has_format_12(&self) -> bool {
+        self.current().is_some_and(VersionedRing::has_format_12)
+    }
+
     /// The ring version in effect, if the ring has changed since bootstrap.
     #[must_use]
     pub fn changed(&self) -> Option<&VersionedRing> {

@@ -263,6 +263,7 @@ impl<S: Store> Engine<S> {
         };
         if let (Change::Compact(round), Some(record)) = (change, stored)
             && round.certified != current.hash
+            && !record.has_certified_pins(round.certified)
         {
             return Ok((current.lsn, Applied::Unchanged { record: record.clone() }));
         }

@@ -72,7 +72,12 @@ impl Scene {
     }
 
     fn merges(&mut self, host: usize, other: &Record, result: &Record) {
-        let change = Change::Merge { record: other.clone(), own: Actor(9), age: RecordAge::default() };
+        let change = Change::Merge {
+            record: other.clone(),
+            own: Actor(9),
+            age: RecordAge::default(),
+            has_format_12: true,
+        };
         self.changes(host, change, Applied::Changed { record: result.clone(), amnesia: false });
     }
 

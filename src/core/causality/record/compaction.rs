@@ -14,7 +14,8 @@ use crate::time::WallTime;
 /// can no longer be retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compact {
-    /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged.
+    /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged. If
+    /// this is a [release certificate](Record::release_certificate) instead, the round only releases those pins.
     pub certified: RecordHash,
     /// The GC round. Records read before it are not merged into the compacted record.
     pub epoch: GcEpoch,
@@ -22,6 +23,8 @@ pub struct Compact {
     pub writing: Vec<Actor>,
     /// Marks of operations that started before this node time are dropped.
     pub marks_before: WallTime,
+    /// Whether the result may use [format 12](Record::format).
+    pub has_format_12: bool,
 }
 
 impl Record {
@@ -32,12 +35,13 @@ impl Record {
         if self.is_register() {
             return 0;
         }
-        let Parts { context, siblings, operations, .. } = &*self.parts;
+        let Parts { context, siblings, operations, retained, .. } = &*self.parts;
         let is_needed = |actor: Actor| {
             writing.contains(&actor)
                 || siblings.iter().any(|sibling| sibling.dot.actor == actor)
                 || operations
                     .iter()
+                    .chain(&retained.pins)
                     .any(|mark| mark.dot.actor == actor && mark.operation.started >= marks_before)
         };
         let spare_entries = context.iter().filter(|entry| !is_needed(entry.actor)).count();
@@ -50,26 +54,33 @@ impl Record {
     /// resurrect the superseded writes that it covered: their actor no longer writes, every replica has
     /// already dropped them, and records read before the round are rejected by their [epoch](Record::epoch).
     pub(super) fn compact(&mut self, round: &Compact) -> bool {
-        let is_register = self.is_register();
+        let (is_register, is_release) = (self.is_register(), self.has_certified_pins(round.certified));
+        let before = self.clone();
         let parts = Arc::make_mut(&mut self.parts);
+        if is_release {
+            parts.release_pins(round.certified);
+            parts.epoch = round.epoch.max(parts.epoch);
+            return true;
+        }
         if is_register {
             parts.close_register(round.epoch);
             return true;
         }
         planted!(ClosedPartialSumsReturn => parts.merge_closed_partial_sums(&round.writing));
-        let Parts { epoch, context, siblings, operations, .. } = parts;
-        let before = (*epoch, context.len(), operations.len(), siblings.len());
-        operations.forget_before(round.marks_before);
+        parts.forget_operations_before(round.marks_before);
+        let Parts { epoch, context, siblings, operations, retained, .. } = parts;
+        retained.pins.retain(|pin| pin.operation.started >= round.marks_before);
+        retained.released_before = WallTime::default();
         let is_needed = |actor: Actor| {
             round.writing.contains(&actor)
                 || siblings.iter().any(|sibling| sibling.dot.actor == actor)
-                || operations.iter().any(|mark| mark.dot.actor == actor)
+                || operations.iter().chain(&retained.pins).any(|mark| mark.dot.actor == actor)
         };
         context.retain(is_needed);
         *epoch = round.epoch.max(*epoch);
         // Combine partial sums only after pruning the context. The context must keep the entries for the sums
         // that this step removes.
         parts.merge_closed_partial_sums(&round.writing);
-        before != (parts.epoch, parts.context.len(), parts.operations.len(), parts.siblings.len())
+        *self != before
     }
 }

@@ -13,20 +13,21 @@
 //! covers that dot, so it removes the whole partial sum, including increments that the client has not seen.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{Expiry, FieldTag, Parts, Put, Record, Refusal, Sibling};
 use crate::causality::Dot;
 use crate::id::Actor;
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
 
 /// The partial sum of one actor's increments. When two siblings have the same dot, [`Record::merge`] keeps
 /// the one with the greater bytes. The encoding starts with `through`, so that is the later version of the
 /// sum.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct PartialSum {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct PartialSum {
     /// The timestamp of the latest increment.
-    through: Timestamp,
-    total: i64,
+    pub(super) through: Timestamp,
+    pub(super) total: i64,
 }
 
 /// The encoded size of a partial sum.
@@ -52,7 +53,7 @@ pub fn number_in(value: &Bytes) -> Option<i64> {
 }
 
 /// The number that a client has put, if this sibling is one. A map entry never is.
-fn number_put(sibling: &Sibling, fields: &[FieldTag]) -> Option<i64> {
+pub(super) fn number_put(sibling: &Sibling, fields: &[FieldTag]) -> Option<i64> {
     number_in(sibling.value.as_ref()?).filter(|_| FieldTag::find(fields, sibling.dot).is_none())
 }
 
@@ -144,7 +145,7 @@ impl Parts {
         Ok(())
     }
 
-    fn subtotal(&self, dot: Dot) -> PartialSum {
+    pub(super) fn subtotal(&self, dot: Dot) -> PartialSum {
         let place = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot);
         place.map_or_else(
             |_| PartialSum::default(),
@@ -232,21 +233,33 @@ impl Parts {
         }
         let sum = self.sum();
         let partial_sums = std::mem::take(&mut self.partial_sums);
+        self.siblings.retain(|sibling| !partial_sums.contains(&sibling.dot));
+        let mut numbers = self.take_numbers();
+        if numbers.iter().all(|(_, expires)| expires.is_some()) {
+            numbers.push((0, None));
+        }
+        self.put_numbers(&numbers, sum, ballot);
+    }
+
+    /// Removes the values that are numbers, and returns them with their expiry times.
+    pub(super) fn take_numbers(&mut self) -> Vec<(i64, Option<WallTime>)> {
         let mut numbers = Vec::new();
         let Parts { siblings, expiries, fields, .. } = self;
-        siblings.retain(|sibling| !partial_sums.contains(&sibling.dot));
         siblings.retain(|sibling| {
             let number = number_put(sibling, fields);
             let expiry = expiries.iter().find(|expiry| expiry.dot == sibling.dot);
             numbers.extend(number.map(|number| (number, expiry.map(|expiry| expiry.at))));
             number.is_none()
         });
-        if numbers.iter().all(|(_, expires)| expires.is_some()) {
-            numbers.push((0, None));
-        }
-        for (offset, (number, expires)) in (0..).zip(numbers) {
+        numbers
+    }
+
+    /// Adds `sum` to each number, and stores the results under dots derived from the ballot.
+    pub(super) fn put_numbers(&mut self, numbers: &[(i64, Option<WallTime>)], sum: i128, ballot: Dot) {
+        for (offset, &(number, expires)) in (0..).zip(numbers) {
             let dot = Dot { actor: Actor(ballot.actor.0.wrapping_add(offset)), ..ballot };
-            self.siblings.push(Sibling { dot, value: Some((i128::from(number) + sum).to_string().into()) });
+            self.siblings
+                .push(Sibling { dot, value: Some(sum.saturating_add(number.into()).to_string().into()) });
             self.siblings.sort_by_key(|sibling| sibling.dot);
             self.settle_expiries(expires.map(|at| Expiry { dot, at }).as_slice());
         }

@@ -1,8 +1,8 @@
 //! The canonical encoding of records.
 //!
-//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots are encoded as a
-//! pseudo-sibling at the start of the list. A record that uses no expiry, counter, register or map has exactly
-//! the encoding of format 1.
+//! A sibling is encoded as its dot, a tag byte and its value. A register's ballots, its late increments
+//! and the retained marks are encoded as pseudo-siblings at the start of the list, in that order. A record that has
+//! none of these, and no expiry, counter or map, has exactly the encoding of format 1.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,12 +14,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::counter::PARTIAL_SUM_BYTES;
 use super::expiry::Expiry;
+use super::late_increments::{Counting, LateIncrements};
 use super::register::{Register, ballot_of, dot_of};
+use super::retained::RetainedMarks;
 use super::{FieldTag, Parts, Record, Sibling};
 use crate::causality::short_list::ShortList;
-use crate::causality::{Dot, Operations, VersionVector};
+use crate::causality::{Dot, OperationId, OperationMark, Operations, VersionVector};
 use crate::codec::SharedBytes;
-use crate::id::GcEpoch;
+use crate::id::{Actor, GcEpoch};
 use crate::time::{Timestamp, WallTime};
 
 impl Record {
@@ -27,12 +29,37 @@ impl Record {
     #[must_use]
     pub fn format(&self) -> u32 {
         match () {
+            () if self.parts.late.is_some() || !self.parts.retained.is_empty() => 12,
             () if self.is_map() => 11,
             () if self.has_ballots() => 5,
             () if self.is_counter() => 4,
             () if self.has_expiry() => 3,
             () => 1,
         }
+    }
+
+    /// The record without the parts that need format 12, for a cluster that has not enabled it. Merging records can
+    /// produce those parts, even if none of them had any.
+    #[must_use]
+    pub fn in_format_11(mut self) -> Record {
+        if self.format() == 12 {
+            let parts = Arc::make_mut(&mut self.parts);
+            (parts.late, parts.retained) = Default::default();
+        }
+        self
+    }
+}
+
+impl Parts {
+    /// The encoded size of the pseudo-siblings of format 12.
+    pub(super) fn format_12_len(&self) -> u64 {
+        let RetainedMarks { live, pins, .. } = &self.retained;
+        let retained = 17 + (8 + self.siblings.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
+        let counting = |counting: &Counting| 8 + 16 * counting.base.len() + 16;
+        let late = |late: &LateIncrements| {
+            17 + 8 + 32 * late.sums.len() + 1 + late.counting.as_ref().map_or(0, counting)
+        };
+        (if self.retained.is_empty() { 0 } else { retained } + self.late.as_deref().map_or(0, late)) as u64
     }
 }
 
@@ -51,16 +78,46 @@ const ENTRY: u8 = 5;
 /// The tag of an expiring map entry. The expiry time precedes the length of the name.
 const EXPIRING_ENTRY: u8 = 6;
 
-/// Serialises the siblings of a record that has expiring values, partial sums, ballots or map entries.
+/// The tag of a register's late increments: each sum with its dot, and optionally the base and the included total.
+const LATE_INCREMENTS: u8 = 7;
+
+/// The tag of the retained marks: for each sibling its operation, if that has left the window; the pins; and the
+/// time before which pins are released.
+const RETAINED_MARKS: u8 = 8;
+
+/// Precedes the tags 7 and 8.
+const NO_DOT: Dot = Dot { actor: Actor(0), at: Timestamp(0) };
+
+/// Serialises the siblings of a record that does not have format 1.
 struct EncodedSiblings<'a>(&'a Parts);
 
 impl Serialize for EncodedSiblings<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Parts { siblings, fields, register, .. } = self.0;
-        let elements = siblings.len() + usize::from(register.is_some());
+        let Parts { siblings, fields, register, late, retained, .. } = self.0;
+        let has_parts = [register.is_some(), late.is_some(), !retained.is_empty()];
+        let elements = siblings.len() + has_parts.map(usize::from).iter().sum::<usize>();
         let mut list = serializer.serialize_seq(Some(elements))?;
         if let Some(Register { promised, accepted, closed }) = register {
             list.serialize_element(&(dot_of(*promised), REGISTER, accepted.map(dot_of), closed.map(dot_of)))?;
+        }
+        if let Some(LateIncrements { sums, counting }) = late.as_deref() {
+            let counting = counting.as_ref().map(|counting| (&counting.base, counting.included));
+            list.serialize_element(&(NO_DOT, LATE_INCREMENTS, sums, counting))?;
+        }
+        if !retained.is_empty() {
+            let mut operations: Vec<Option<OperationId>> = vec![None; siblings.len()];
+            for mark in &retained.live {
+                if let Ok(at) = siblings.binary_search_by_key(&mark.dot, |sibling| sibling.dot) {
+                    operations[at] = Some(mark.operation);
+                }
+            }
+            list.serialize_element(&(
+                NO_DOT,
+                RETAINED_MARKS,
+                operations,
+                &retained.pins,
+                retained.released_before,
+            ))?;
         }
         let empty = Bytes::new();
         for sibling in siblings.iter() {
@@ -90,6 +147,7 @@ impl Serialize for Parts {
             && self.partial_sums.is_empty()
             && self.fields.is_empty()
             && self.register.is_none()
+            && self.retained.is_empty()
         {
             record.serialize_field("siblings", &self.siblings)?;
         } else {
@@ -113,6 +171,21 @@ pub(super) struct DecodedParts {
 enum Element {
     Sibling(DecodedSibling),
     Register(Register),
+    LateIncrements(Box<LateIncrements>),
+    /// `live` is still empty, and the list has an element for each sibling.
+    RetainedMarks(Box<(Vec<Option<OperationId>>, RetainedMarks)>),
+}
+
+impl Element {
+    /// The element's place in the list. Only siblings may share one.
+    fn rank(&self) -> u8 {
+        match self {
+            Element::Register(_) => 0,
+            Element::LateIncrements(_) => 1,
+            Element::RetainedMarks(_) => 2,
+            Element::Sibling(_) => 3,
+        }
+    }
 }
 
 struct DecodedSibling {
@@ -122,13 +195,23 @@ struct DecodedSibling {
     name_len: Option<u32>,
 }
 
-impl From<DecodedParts> for Parts {
-    fn from(decoded: DecodedParts) -> Parts {
+impl TryFrom<DecodedParts> for Record {
+    type Error = &'static str;
+
+    fn try_from(decoded: DecodedParts) -> Result<Record, Self::Error> {
         let DecodedParts { epoch, context, siblings: mut elements, operations } = decoded;
-        let mut parts = Parts { epoch, context, operations, ..Parts::default() };
+        let mut is_canonical =
+            elements.windows(2).all(|pair| pair[0].rank() < pair[1].rank() || pair[0].rank() == 3);
+        is_canonical &= elements.is_sorted_by_key(Element::rank);
+        let (mut parts, mut operations_of_siblings) =
+            (Parts { epoch, context, operations, ..Parts::default() }, None);
         for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
+                Element::LateIncrements(late) => parts.late = Some(late),
+                Element::RetainedMarks(both) => {
+                    (operations_of_siblings, parts.retained) = (Some(both.0), both.1)
+                }
                 Element::Sibling(DecodedSibling { sibling, expires, is_partial_sum, name_len }) => {
                     parts.fields.extend(name_len.map(|name_len| FieldTag { dot: sibling.dot, name_len }));
                     parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at }));
@@ -137,27 +220,43 @@ impl From<DecodedParts> for Parts {
                 }
             }
         }
-        parts
-    }
-}
-
-impl TryFrom<DecodedParts> for Record {
-    type Error = &'static str;
-
-    fn try_from(decoded: DecodedParts) -> Result<Record, Self::Error> {
-        let is_register = |element: &Element| matches!(element, Element::Register(_));
-        let is_first = !decoded.siblings.iter().skip(1).any(is_register);
-        let parts = Parts::from(decoded);
+        if let Some(operations) = operations_of_siblings {
+            is_canonical &= parts.restore_live_marks(&operations);
+        }
+        is_canonical &= parts.late.as_ref().is_none_or(|late| {
+            parts.register.is_some_and(|register| register.accepted.is_some())
+                && late.sums.is_sorted_by(|a, b| a.0 < b.0)
+                && **late != LateIncrements::default()
+        });
         let sorted = parts.siblings.windows(2).all(|pair| pair[0].dot < pair[1].dot);
         // Timestamp zero is invalid: every context would cover it, even an empty one.
         let issued = parts.siblings.iter().all(|sibling| sibling.dot.at > Timestamp::default());
         let covered = parts.siblings.iter().all(|sibling| parts.context.covers(sibling.dot))
-            && parts.operations.iter().all(|mark| parts.context.covers(mark.dot));
-        if sorted && issued && covered && is_first {
+            && parts.operations.iter().chain(&parts.retained.pins).all(|mark| parts.context.covers(mark.dot));
+        if sorted && issued && covered && is_canonical {
             Ok(Record { parts: Arc::new(parts) })
         } else {
             Err("a record is not in canonical form")
         }
+    }
+}
+
+impl Parts {
+    /// Pairs the siblings with their operations. Returns whether the retained marks are in canonical form.
+    fn restore_live_marks(&mut self, operations: &[Option<OperationId>]) -> bool {
+        let Parts { siblings, retained, operations: window, .. } = self;
+        let pairs = siblings.iter().zip(operations);
+        retained.live = pairs
+            .filter_map(|(sibling, operation)| {
+                Some(OperationMark { operation: (*operation)?, dot: sibling.dot })
+            })
+            .collect();
+        retained.live.sort_unstable();
+        operations.len() == siblings.len()
+            && !retained.is_empty()
+            && !retained.live.iter().any(|mark| window.contains(mark))
+            && retained.pins.is_sorted_by(|a, b| a < b)
+            && retained.pins.first().is_none_or(|pin| pin.operation.started >= retained.released_before)
     }
 }
 
@@ -186,6 +285,19 @@ impl<'de> Visitor<'de> for ElementVisitor {
             let (promised, accepted) = (ballot_of(dot), accepted.map(ballot_of));
             let closed = closed.map(ballot_of);
             return Ok(Element::Register(Register { promised, accepted, closed }));
+        }
+        if kind == LATE_INCREMENTS && dot == NO_DOT {
+            let sums = fields.next_element()?.ok_or_else(cut_off)?;
+            let counting: Option<(VersionVector, i128)> = fields.next_element()?.ok_or_else(cut_off)?;
+            let counting = counting.map(|(base, included)| Counting { base, included });
+            return Ok(Element::LateIncrements(Box::new(LateIncrements { sums, counting })));
+        }
+        if kind == RETAINED_MARKS && dot == NO_DOT {
+            let operations = fields.next_element()?.ok_or_else(cut_off)?;
+            let pins = fields.next_element()?.ok_or_else(cut_off)?;
+            let released_before = fields.next_element()?.ok_or_else(cut_off)?;
+            let retained = RetainedMarks { live: Vec::new(), pins, released_before };
+            return Ok(Element::RetainedMarks(Box::new((operations, retained))));
         }
         let expires = if matches!(kind, EXPIRING | EXPIRING_ENTRY) { fields.next_element()? } else { None };
         let name_len = if matches!(kind, ENTRY | EXPIRING_ENTRY) { fields.next_element()? } else { None };

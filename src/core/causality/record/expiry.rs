@@ -37,7 +37,7 @@ impl Record {
         let values = siblings.iter().filter(|sibling| sibling.value.is_some()).count();
         planted!(CollectedWithExpiredSibling if self.has_expiry() => let values = expiries.len());
         let last = expiries.iter().map(|expiry| expiry.at).max().unwrap_or_default();
-        (!self.is_empty() && values == expiries.len()).then_some(last)
+        (!self.is_empty() && !self.has_late_increments() && values == expiries.len()).then_some(last)
     }
 
     /// When `value` expires, in node time. Returns `None` if any sibling with this value never expires.

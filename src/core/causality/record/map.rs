@@ -181,8 +181,7 @@ impl Record {
             edit.value.clone().map(|value| Item { field: Some(name.clone()), value, expires: edit.expires });
         parts.add_items([(put.dot, item.as_ref())]);
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
-        parts.supersede_all_attempts();
-        parts.operations.prune();
+        parts.settle_marks();
         parts.settle_expiries(&[]);
         parts.settle_fields(&[]);
         if edit.value.is_some() { self.check_growth(&before, name, put) } else { Ok(()) }

@@ -32,6 +32,10 @@ pub struct Put {
     /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
     /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
     pub at_most_once: bool,
+    /// Whether to [pin](super::retained) the mark that the put writes or adopts, because there may be other attempts.
+    pub pins: bool,
+    /// Whether the result may use [format 12](Record::format).
+    pub has_format_12: bool,
 }
 
 /// The effect of a [`Put`].
@@ -74,6 +78,8 @@ impl Put {
             age: RecordAge::default(),
             limits: Limits::default(),
             at_most_once: false,
+            pins: false,
+            has_format_12: true,
         }
     }
 

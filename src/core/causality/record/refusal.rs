@@ -99,4 +99,10 @@ pub enum Refusal {
     /// The map would exceed this size.
     #[error("the map would exceed {0} bytes; remove some fields, or store large values in their own keys")]
     MapTooLarge(u64),
+    /// A retry needs a pin, and the record has no room for it.
+    #[error(
+        "the key has had too many retried writes while one of its replicas was unavailable, and accepts no more \
+         retries until all replicas are back; read the key, and start a new operation"
+    )]
+    TooManyPins,
 }

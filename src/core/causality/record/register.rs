@@ -17,8 +17,8 @@
 //!
 //! The first promise turns a key into a register, and from then on replicas do not acknowledge plain writes
 //! to it. The register's first state is built from the plain values that a majority held. When a record with
-//! an accepted state is merged with one that has only plain values, the state wins. The key becomes plain
-//! again only through tombstone GC, long after the register is deleted. That takes two GC rounds: the first
+//! an accepted state is merged with one that has only plain values, the state wins, except that it keeps
+//! [late increments](super::late_increments). The key becomes plain again only through tombstone GC, long after the register is deleted. That takes two GC rounds: the first
 //! *closes* the register, and the second removes the record.
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expected, Expiry, Parts, Record, Sibling};
+use super::{Expected, Expiry, Parts, Record, RetainedMarks, Sibling};
 use crate::causality::{Dot, OperationId, OperationMark, VersionVector};
 use crate::causality::{OPERATION_LIFETIME, Operations};
 use crate::consensus::Ballot;
@@ -86,6 +86,13 @@ pub struct ConditionalWrite {
     pub operation: OperationId,
     /// Whether there was an earlier attempt, which may still be in flight.
     pub is_retry: bool,
+}
+
+impl ConditionalWrite {
+    /// Whether this is a delete or an overwrite, which discards concurrent increments as it does on a plain key.
+    fn discards_increments(&self) -> bool {
+        self.value.is_none() || !self.guard.depends_on_values() || matches!(self.guard, Guard::Unchanged(_))
+    }
 }
 
 /// The outcome of a conditional write.
@@ -245,14 +252,20 @@ impl Record {
             // The first state keeps all concurrent values, since a plain write or an increment may have arrived
             // between the coordinator's read and its first ballot.
             let parts = Arc::make_mut(&mut next.parts);
+            parts.retained = RetainedMarks::default();
+            parts.start_counting();
             parts.freeze_counter(dot_of(ballot));
             parts.renew_ambiguous_versions(dot_of(ballot));
             planted!(RegistersBeginWithoutMarks => parts.operations = Default::default());
             planted!(RegistersBeginWithoutExpiries => parts.expiries.clear());
+        } else if self.has_late_increments() {
+            Arc::make_mut(&mut next.parts).add_late_increments(dot_of(ballot), now);
         }
         let shown = next.shown_at(now);
         let parts = Arc::make_mut(&mut next.parts);
         let decision = write.map(|write| parts.decide(ballot, write, &shown));
+        let is_done = decision == Some(Decision::Done(dot_of(ballot)));
+        parts.stop_counting_if(is_done && write.is_some_and(ConditionalWrite::discards_increments), now);
         parts.context = parts.dots().collect();
         parts.register = Some(Register { promised: ballot, accepted: Some(ballot), closed: self.closed() });
         (next, decision)
@@ -269,8 +282,12 @@ impl Record {
         if accepted.is_none() {
             *self = self.plain_part();
             self.merge(&other.plain_part());
-        } else if state_of(self) < accepted {
-            self.parts = Arc::clone(&other.parts);
+        } else {
+            let (newer, older) = if state_of(self) < accepted { (other, &before) } else { (&before, other) };
+            let is_void = older.accepted().is_some() && state_of(older).is_none();
+            let sums = if is_void { Vec::new() } else { older.parts.open_sums() };
+            self.parts = Arc::clone(&newer.parts);
+            Arc::make_mut(&mut self.parts).merge_late_sums(&sums);
         }
         let parts = Arc::make_mut(&mut self.parts);
         parts.register = promised.map(|promised| Register { promised, accepted, closed });

@@ -101,7 +101,7 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
         Refusal::Overloaded => Code::Overloaded,
         Refusal::Amnesia | Refusal::Behind | Refusal::Collected => Code::NotReady,
         Refusal::Lost => Code::RecordLost,
-        Refusal::Forgotten => Code::OperationExpired,
+        Refusal::Forgotten | Refusal::TooManyPins => Code::OperationExpired,
         Refusal::Register
         | Refusal::IsAMap
         | Refusal::NotAMap

@@ -105,7 +105,13 @@ fn register_that_was_collected_before_a_majority_showed_its_deletion_is_undecide
     let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
     let last = &swap(first, 2);
     let (certified, marks_before) = (last.hash(b"k"), WallTime(9));
-    let close = Change::Compact(Compact { certified, epoch: GcEpoch(1), writing: Vec::new(), marks_before });
+    let close = Change::Compact(Compact {
+        certified,
+        epoch: GcEpoch(1),
+        writing: Vec::new(),
+        marks_before,
+        has_format_12: true,
+    });
     let Applied::Changed { record: closed, .. } = Record::apply(&close, Some(last)) else { panic!() };
     assert_eq!(report(&[first, none, none], &[(OWN, last), (OWN, &closed)]), "?");
     assert_eq!(report(&[last, last, none], &[(OWN, &closed)]), "");

@@ -56,7 +56,7 @@ fn flush_batch(engine: &mut Engine<MemoryStore>) {
 }
 
 fn merge(record: Record) -> Change {
-    Change::Merge { record, own: Actor(99), age: RecordAge::default() }
+    Change::Merge { record, own: Actor(99), age: RecordAge::default(), has_format_12: true }
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn overflowing_increment_is_refused() {
 fn compacted(record: &Record, epoch: u64, writing: &[Actor]) -> Record {
     let certified = record.hash(b"k");
     let (epoch, marks_before) = (GcEpoch(epoch), WallTime::default());
-    let round = Compact { certified, epoch, writing: writing.to_vec(), marks_before };
+    let round = Compact { certified, epoch, writing: writing.to_vec(), marks_before, has_format_12: true };
     match Record::apply(&Change::Compact(round), Some(record)) {
         Applied::Changed { record, .. } | Applied::Unchanged { record } => record,
         other => panic!("unexpected GC round result: {other:?}"),

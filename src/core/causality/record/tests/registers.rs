@@ -156,6 +156,7 @@ fn garbage_collected_register_accepts_plain_values_again() {
         epoch: GcEpoch(1),
         writing: Vec::new(),
         marks_before: WallTime::default(),
+        has_format_12: true,
     };
     let Applied::Changed { record: closed, .. } = Record::apply(&Change::Compact(round), Some(&deleted))
     else {

@@ -1,0 +1,121 @@
+//! Plain increments that reach a key after it has become a register.
+//!
+//! A majority turns a counter into a register, but the other side of a partition may go on counting. The register
+//! therefore keeps the counter's partial sums next to its Paxos state, and they merge as before. The state records
+//! the total that its value includes, and each ballot first adds the difference. Paxos chooses the value and that
+//! total together, so each increment counts once.
+//!
+//! ```text
+//! A (cut off)   sum 2 ──▶ sum 22 ─────────────────────────┐
+//! B, C          sum 2 ──▶ value 3, includes 2 of 2 ──▶ merge: includes 2 of 22 ──▶ ballot: value 23, 22 of 22
+//! ```
+
+use super::counter::{PartialSum, number_put};
+use super::{Parts, Record};
+use crate::causality::{Dot, VersionVector};
+use crate::time::WallTime;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct LateIncrements {
+    /// The latest known version of each partial sum, sorted by dot. No sum is ever removed: a late plain delete
+    /// cannot join the register's history, and a state that no longer counts might not be chosen.
+    pub(super) sums: Vec<(Dot, PartialSum)>,
+    /// Part of the Paxos state. `None` once the value has been overwritten or deleted, or is not a number.
+    pub(super) counting: Option<Counting>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Counting {
+    /// The context of the plain values from which the first state was built. A sum that it covers, and that was not
+    /// among them, had been deleted.
+    pub(super) base: VersionVector,
+    /// The part of the sums' total that the value includes.
+    pub(super) included: i128,
+}
+
+impl LateIncrements {
+    fn total(&self) -> i128 {
+        self.sums.iter().map(|(_, sum)| i128::from(sum.total)).sum()
+    }
+
+    /// The amount that the next ballot has to add.
+    fn missing(&self) -> i128 {
+        self.counting.as_ref().map_or(0, |counting| self.total().saturating_sub(counting.included))
+    }
+
+    fn merge(&mut self, sums: &[(Dot, PartialSum)]) {
+        for (dot, sum) in sums {
+            match self.sums.binary_search_by_key(dot, |(dot, _)| *dot) {
+                Ok(at) => self.sums[at].1 = self.sums[at].1.max(*sum),
+                Err(_) if self.counting.as_ref().is_some_and(|counting| counting.base.covers(*dot)) => {}
+                Err(at) => self.sums.insert(at, (*dot, *sum)),
+            }
+        }
+    }
+}
+
+impl Record {
+    /// Whether the key is a register whose value lacks some plain increments. The next ballot adds them.
+    #[must_use]
+    pub fn has_late_increments(&self) -> bool {
+        self.parts.late.as_ref().is_some_and(|late| late.missing() != 0)
+    }
+}
+
+impl Parts {
+    /// The partial sums to which increments may still be added, whether this is a counter or a register.
+    ///
+    /// A sum that a GC round has [combined](Parts::merge_closed_partial_sums) is left out. Every replica had its parts,
+    /// so the first state includes them in one form or the other. Its timestamp is that of no increment.
+    pub(super) fn open_sums(&self) -> Vec<(Dot, PartialSum)> {
+        if let Some(late) = &self.late {
+            return late.sums.clone();
+        }
+        let sums = self.partial_sums.iter().map(|dot| (*dot, self.subtotal(*dot)));
+        sums.filter(|(dot, sum)| self.context.covers(Dot { at: sum.through, ..*dot })).collect()
+    }
+
+    /// Merges the sums of a record whose plain values or older state this state replaces.
+    pub(super) fn merge_late_sums(&mut self, sums: &[(Dot, PartialSum)]) {
+        planted!(LateIncrementsDropped => return);
+        if !sums.is_empty() {
+            self.late.get_or_insert_default().merge(sums);
+        }
+    }
+
+    /// Called on the plain values from which a register's first state is built.
+    pub(super) fn start_counting(&mut self) {
+        let mut late = LateIncrements { sums: self.open_sums(), counting: None };
+        late.counting = Some(Counting { base: self.context.clone(), included: late.total() });
+        self.late = Some(Box::new(late));
+    }
+
+    /// Adds the increments that the value lacks. The new value gets a dot derived from the ballot.
+    pub(super) fn add_late_increments(&mut self, ballot: Dot, now: WallTime) {
+        let Some(late) = &mut self.late else { return };
+        let missing = late.missing();
+        let Some(counting) = late.counting.as_mut().filter(|_| missing != 0) else { return };
+        counting.included = counting.included.saturating_add(missing);
+        planted!(LateIncrementsRepeated => counting.included -= missing);
+        let mut numbers = self.take_numbers();
+        // As in a plain counter, an expired number counts as zero.
+        if numbers.iter().all(|(_, expires)| expires.is_some_and(|at| at <= now)) {
+            numbers = vec![(0, None)];
+        }
+        self.siblings.retain(|sibling| sibling.value.is_some());
+        self.put_numbers(&numbers, missing, ballot);
+    }
+
+    /// Ends the counting after an overwrite or delete, or if there is a value that is not a number.
+    pub(super) fn stop_counting_if(&mut self, is_replaced: bool, now: WallTime) {
+        let mut values = self.siblings.iter().filter(|sibling| sibling.value.is_some());
+        let has_other_value = values.any(|sibling| {
+            self.expiry_of(sibling.dot).is_none_or(|at| at > now)
+                && number_put(sibling, &self.fields).is_none()
+        });
+        if let Some(late) = self.late.as_mut().filter(|_| is_replaced || has_other_value) {
+            late.counting = None;
+            self.late.take_if(|late| late.sums.is_empty());
+        }
+    }
+}
