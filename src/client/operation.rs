@@ -9,8 +9,8 @@
 //!            within `patience`               final error or deadline: the overall outcome
 //! ```
 //!
-//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins. Hedged
-//! reads use the same mechanism. If the node has [stalled](starling_core::latency::Stall) and another replica
+//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins,
+//! unless it is [provisional](Operation::is_provisional). Hedged reads use the same mechanism. If the node has [stalled](starling_core::latency::Stall) and another replica
 //! has not, the next attempt does not wait for `patience`.
 //!
 //! When a node reports that too few replicas are available for the key, the operation keeps trying other
@@ -65,6 +65,12 @@ pub(super) trait Operation {
     /// up to one more [`patience`](Operation::patience) for the response to any attempt that was already
     /// sent. Without that response, the write's outcome would be unknown.
     fn is_write(&self) -> bool {
+        false
+    }
+
+    /// Whether a success of the [request](Operation::request) with this number counts only if no other attempt may
+    /// take effect.
+    fn is_provisional(&self, _attempt: u32) -> bool {
         false
     }
 
@@ -251,12 +257,16 @@ pub(super) async fn run_admitted<O: Operation>(
         unknown_because: None,
         time_refused_by: None,
         too_few_replicas: false,
+        provisional: SmallVec::new(),
+        next_node: None,
         wait_for_replicas_until: None,
     };
     let attempts_max = options.attempts.max(1);
     let mut failures = 0;
     // When the next attempt starts; `None` if there will be no more.
     let mut next_at = Some(started);
+    // A provisional success, and its attempt.
+    let mut held = None;
     loop {
         let now = cluster.now();
         if now >= run.deadline || run.gave_up_on_replicas(&operation, now) {
@@ -292,7 +302,16 @@ pub(super) async fn run_admitted<O: Operation>(
         let mut is_wrong_time = false;
         let (outcome, problem) = match reply {
             Reply::Answer(answer) => match operation.interpret(answer) {
-                Interpretation::Success(value) => return Ok(run.succeeded(value, attempt)),
+                Interpretation::Success(value) if !run.has_rival(attempt) => {
+                    return Ok(run.succeeded(value, attempt));
+                }
+                // The retries may be stuck, so send another one to the node that has just responded.
+                Interpretation::Success(value) => {
+                    run.attempts.record(attempt, AttemptOutcome::Unknown);
+                    (held, run.next_node) = (Some((value, attempt)), Some(run.sent[attempt as usize - 1].0));
+                    next_at = next_at.map(|_| cluster.now());
+                    continue;
+                }
                 Interpretation::Failure(outcome, problem) => (outcome, problem),
                 Interpretation::WrongTime(problem) => {
                     (is_wrong_time, run.time_refused_by) = (true, Some(run.sent[attempt as usize - 1].0));
@@ -303,6 +322,9 @@ pub(super) async fn run_admitted<O: Operation>(
             Reply::NotSent(problem) => (AttemptOutcome::NotSent, problem),
         };
         run.attempts.record(attempt, outcome);
+        if let Some((value, attempt)) = held.take_if(|(_, attempt)| !run.has_rival(*attempt)) {
+            return Ok(run.succeeded(value, attempt));
+        }
         failures += 1;
         let is_from_node = !matches!(outcome, AttemptOutcome::NotSent) && problem.code != Code::Connection;
         if is_from_node && retry::is_retryable(problem.code) {
@@ -376,6 +398,10 @@ struct Run<'a> {
     /// When to stop waiting for replicas, if that is before the deadline. Only set while `too_few_replicas` is
     /// true.
     wait_for_replicas_until: Option<Moment>,
+    /// The attempts whose success is [provisional](Operation::is_provisional).
+    provisional: SmallVec<[u32; 1]>,
+    /// The node for the next attempt, if routing must not choose it.
+    next_node: Option<NodeId>,
 }
 
 impl Run<'_> {
@@ -392,13 +418,15 @@ impl Run<'_> {
             // A node that cannot deduplicate a retry would have to reply that the outcome is unknown.
             () => 1,
         };
+        self.provisional.extend(operation.is_provisional(known_number).then_some(number));
         let attempt = Attempt {
             number,
             request: operation.request(known_number),
             deadline: self.deadline,
             replies: Arc::clone(self.replies.sender()),
         };
-        let former = in_doubt.first().map(|attempt| self.sent[*attempt as usize - 1].0);
+        let former =
+            in_doubt.first().map(|attempt| self.sent[*attempt as usize - 1].0).or(self.next_node.take());
         let kind = RequestKind::of(&attempt.request);
         (self.kind, self.check_at) = (kind, now + STALLED_AFTER_MIN);
         let mut hedge_after = None;
@@ -442,6 +470,13 @@ impl Run<'_> {
         };
         !matches!(self.target, Target::Node(_))
             && self.candidates(RequestKind::Other, &[], now).iter().any(is_untried_replica)
+    }
+
+    /// Whether this attempt's success is provisional, and another attempt may take effect.
+    fn has_rival(&mut self, attempt: u32) -> bool {
+        self.attempts.count() > 1
+            && self.provisional.contains(&attempt)
+            && self.withdraw_unsent() != [attempt]
     }
 
     /// Withdraws the attempts that are still waiting for a connection. Returns the attempts that may have

@@ -170,6 +170,8 @@ bugs! {
     LargeFramesDelayPings,
     RetriesUnpinned,
     LiveMarksEvicted,
+    KeyedDuplicatesUnnoticed,
+    LateFirstReplyCounts,
     LateIncrementsDropped,
     LateIncrementsRepeated,
     /// Not in the catalogue: found by the simulator's failover test.

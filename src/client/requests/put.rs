@@ -548,6 +548,10 @@ impl Operation for WriteOperation<'_> {
         self.first_node
     }
 
+    fn is_provisional(&self, attempt: u32) -> bool {
+        attempt == 1 && self.write.is_unpinned()
+    }
+
     fn is_write(&self) -> bool {
         true
     }

@@ -50,7 +50,7 @@ pub use operation::{
 };
 pub use record::{
     Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard, Item,
-    LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Put, PutKind, Record, RecordHash,
+    LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Pin, Put, PutKind, Record, RecordHash,
     Refusal, Revision, Sibling, number_in,
 };
 pub use session::{Session, is_same_session};

@@ -39,8 +39,8 @@ pub use put::{Put, PutKind};
 pub use refusal::Refusal;
 use register::Register;
 pub use register::{Condition, ConditionalWrite, Decision, Guard};
-pub use retained::PINS_MAX;
 use retained::RetainedMarks;
+pub use retained::{PINS_MAX, Pin};
 pub use revision::{Expected, Revision};
 use size::Size;
 
@@ -332,14 +332,14 @@ impl Record {
         if is_register {
             return Applied::Refused(Refusal::Register);
         }
-        if put.pins && record.pins() >= PINS_MAX && !record.is_pinned(put.operation) {
+        if put.pin == Pin::Required && record.pins() >= PINS_MAX && !record.is_pinned(put.operation) {
             return Applied::Refused(Refusal::TooManyPins);
         }
         // An earlier attempt may have been applied through another coordinator and then overwritten. Applying
         // the put again under a second dot could resurrect its value. Look for that attempt before the
         // refusals below: an operation that was already applied must not be reported as refused.
         if let Some(dot) = record.attempt_of(put.operation) {
-            let changed = changed | (put.pins && record.pin(OperationMark { operation: put.operation, dot }));
+            let changed = changed | record.pin(OperationMark { operation: put.operation, dot }, put.pin);
             return Applied::Adopted { record, dot, changed, amnesia };
         }
         // A put whose context covers its own earlier attempt would supersede itself.
@@ -364,9 +364,7 @@ impl Record {
         if let Err(refusal) = record.write(put) {
             return Applied::Refused(refusal);
         }
-        if put.pins {
-            record.pin(OperationMark { operation: put.operation, dot: put.dot });
-        }
+        record.pin(OperationMark { operation: put.operation, dot: put.dot }, put.pin);
         Applied::Changed { record, amnesia: false }
     }
 

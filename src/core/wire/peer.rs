@@ -45,7 +45,7 @@ use super::insert::InsertMessage;
 use super::keys::KeysMessage;
 use super::release_info::ReleaseInfo;
 use super::ring::RingMessage;
-use crate::causality::{Record, RecordHash};
+use crate::causality::{OperationId, Record, RecordHash};
 use crate::codec::DecodeError;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
 use crate::ring::entry::{Entry, Name};
@@ -76,6 +76,8 @@ pub enum PeerMessage {
         /// The whole merged record rather than a delta, so that a replica's context never covers a write it
         /// has not merged.
         record: Record,
+        /// The attempt that waits for the acknowledgement, if it has an idempotency key and no pin.
+        attempt: Option<KeyedAttempt>,
     },
     /// The record is merged and durable.
     Stored {
@@ -99,6 +101,8 @@ pub enum PeerMessage {
         key: Bytes,
         /// The hash of the sender's record; see [`digest_read`](super::digest_read).
         known: Option<RecordHash>,
+        /// The attempt that reads, if this is the read before a write with an idempotency key.
+        attempt: Option<KeyedAttempt>,
     },
     /// Reply to `Fetch`.
     Fetched {
@@ -175,6 +179,15 @@ pub enum PeerMessage {
     Equal(Equal),
     /// Bulk inserts; see [`insert`](super::insert).
     Insert(InsertMessage),
+}
+
+/// An attempt of a write with an idempotency key. Attempts on one coordinator count as the same, because they find
+/// each other's marks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyedAttempt {
+    pub operation: OperationId,
+    /// The coordinator's actor.
+    pub coordinator: Actor,
 }
 
 impl PeerMessage {
@@ -269,6 +282,9 @@ pub enum PeerRefusal {
     /// it does not count towards read quorums, and at first it refuses writes too.
     #[serde(rename = "Refilling")]
     Rebuilding,
+    /// Another attempt of the same [keyed write](KeyedAttempt) may exist, so the replica acknowledges only a pinned
+    /// record. Unlike with the other refusals, it does merge the record.
+    Contested,
 }
 
 #[cfg(test)]

@@ -35,6 +35,24 @@ impl Write {
     /// How errors refer to a write with an idempotency key.
     pub const KEYED: &str = "a write with an idempotency key";
 
+    /// Whether the sender has made an earlier attempt that may take effect. A write with an idempotency key starts
+    /// at attempt 2, because another client may have sent it before.
+    #[must_use]
+    pub fn is_retry(&self) -> bool {
+        self.attempt > 1 + u32::from(self.mutation.has_idempotency_key())
+    }
+
+    /// Whether this attempt's commit counts only while no retry may take effect. A first attempt pins no mark, so a
+    /// retry that is stranded on a replica could bring the value back after it is deleted.
+    #[must_use]
+    pub fn is_unpinned(&self) -> bool {
+        planted!(LateFirstReplyCounts => return false);
+        self.attempt == 1
+            && self.w != Level::One
+            && !self.mutation.is_conditional()
+            && !self.mutation.is_increment()
+    }
+
     /// Describes the write if it reads a majority first, whatever its consistency level.
     #[must_use]
     pub fn why_it_reads(&self) -> Option<&'static str> {

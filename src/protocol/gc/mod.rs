@@ -1,4 +1,4 @@
-//! Tombstone GC: removes tombstones that no replica needs any more, and compacts causal contexts.
+//! Tombstone GC: removes tombstones that no replica needs any more, compacts causal contexts, and releases pins.
 //!
 //! A tombstone must be kept until no older copy of the deleted value can come back. No timer can guarantee
 //! that, so the replicas of a slot agree on it in a two-phase *round*:
@@ -260,7 +260,8 @@ impl Collector {
     pub fn note(&mut self, slot: Slot, record: &Record, env: &GcEnv<'_>) {
         let will_be_gone = record.gone_from().is_some();
         let is_ahead = round::has_marks_ahead(record, env.node_time);
-        if !will_be_gone && !is_ahead && record.context().len() <= SPARE_ENTRIES {
+        let pins_wait = round::time_until_pins_are_old(record, self.config.rest, env.node_time);
+        if !will_be_gone && !is_ahead && pins_wait.is_none() && record.context().len() <= SPARE_ENTRIES {
             return;
         }
         self.backlog.note(slot, record, self.config.rest, env);
@@ -269,7 +270,7 @@ impl Collector {
         // Every replica tracks values that expire, because the driver may be down by then.
         let may_drive = self.is_driver(slot, env.view, env.peers)
             || record.has_expiry() && env.view.slot(slot).is_replica(self.own);
-        if !(will_be_gone || is_long || is_ahead) || !may_drive {
+        if !(will_be_gone || is_long || is_ahead || pins_wait.is_some()) || !may_drive {
             return;
         }
         // Compact a long context even while its key is still being written. If compaction waited for the key
@@ -282,6 +283,7 @@ impl Collector {
         } else {
             round::time_until_old_enough(record, self.config.rest, env.node_time)
         };
+        let wait = pins_wait.map_or(wait, |pins_wait| pins_wait.min(wait));
         // A value that expires far in the future must not delay tombstones that can be collected sooner.
         let due = env.now + wait;
         let is_sooner = |known: &Candidate| {

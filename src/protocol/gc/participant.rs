@@ -40,7 +40,8 @@ impl RoundParticipant {
     /// Compares the local records with the proposed ones. A record that was not read counts as different.
     pub(super) fn compare(&mut self, found: &[(Bytes, Stored)]) {
         for ((equal, (key, hash)), (read, stored)) in self.equal.iter_mut().zip(&self.keys).zip(found) {
-            *equal = read == key && stored_hash(stored, key) == Some(*hash);
+            let has_pins = matches!(stored, Stored::Present(record) if record.has_certified_pins(*hash));
+            *equal = read == key && (has_pins || stored_hash(stored, key) == Some(*hash));
         }
     }
 

@@ -18,6 +18,9 @@ use crate::storage::op::{DiskRequest, Page, Stored};
 /// Keys per round, and per page of the slot.
 const KEYS_MAX: usize = 256;
 
+/// A record's pins are released once it has more old ones than this. Fewer are not worth a scan of the slot.
+const SPARE_PINS: usize = 8;
+
 /// The timeout for the replicas' replies. Reading has none: the local disk always replies, or the node exits.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -83,6 +86,8 @@ enum Kind {
     DeletedRegister,
     LongContext,
     MarksAhead,
+    /// The round compares only the record's old pins, so the key need not be idle.
+    Pins,
 }
 
 /// The driver's next action.
@@ -202,6 +207,15 @@ impl Round {
             Kind::Tombstone
         } else {
             self.next_ready_in = wait.into_iter().chain(self.next_ready_in).min();
+            match time_until_pins_are_old(record, self.min_age, self.started) {
+                Some(Duration::ZERO) => {
+                    self.repeat_within(self.min_age);
+                    let certificate = record.release_certificate(self.started.minus(self.min_age));
+                    return self.keys.extend(certificate.map(|certificate| ((key, certificate), Kind::Pins)));
+                }
+                Some(wait) => self.repeat_within(wait),
+                None => {}
+            }
             // A value with an expiry time can be rewritten many times, so its context can grow like any
             // other.
             if record.is_tombstone() || record.compactable(&[], self.marks_before) <= spared {
@@ -302,7 +316,7 @@ impl Round {
                 .collect()
         };
         let removed = of_kinds(&[Kind::Tombstone]);
-        let compacted = of_kinds(&[Kind::DeletedRegister, Kind::LongContext, Kind::MarksAhead]);
+        let compacted = of_kinds(&[Kind::DeletedRegister, Kind::LongContext, Kind::MarksAhead, Kind::Pins]);
         if removed.is_empty() && compacted.is_empty() {
             return Step::Failed(GcCause::Unequal);
         }
@@ -386,6 +400,16 @@ impl Round {
 /// Marks merge by union, so only a round of all replicas can drop them.
 pub(super) fn has_marks_ahead(record: &Record, node_time: WallTime) -> bool {
     !record.is_register() && record.operations().are_ahead_of(node_time)
+}
+
+/// How long until the record has enough old pins for a round to release them; `None` if it has too few pins.
+pub(super) fn time_until_pins_are_old(
+    record: &Record,
+    min_age: Duration,
+    node_time: WallTime,
+) -> Option<Duration> {
+    let ready_at = record.start_of_pin(SPARE_PINS).filter(|_| !record.is_register())?.plus(min_age);
+    Some(Duration::from_millis(ready_at.0.saturating_add(1).saturating_sub(node_time.0)))
 }
 
 /// How long until all operations on the record are old enough to be forgotten.

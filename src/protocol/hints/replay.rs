@@ -160,6 +160,7 @@ fn send(replica: NodeId, request: RequestId, hint_key: &HintKey, record: &Record
         actor: env.node.actor,
         key: hint_key.1.clone(),
         record: record.clone(),
+        attempt: None,
     };
     env.node.send(replica, message);
 }

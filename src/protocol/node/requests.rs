@@ -49,18 +49,21 @@ impl Node {
                     self.notify_removed_node(from, out);
                 }
             }
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record } => {
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt } => {
                 self.counts.replicated += 1;
                 match self.replication_if_running(now, out) {
                     Some((_, mut env)) => {
                         let record = RecordAtEpoch { record, epoch };
+                        let request =
+                            replica::unless_contested(from, request, attempt, &record.record, &mut env);
                         replica::on_replicate(from, request, digest, actor, &key, record, &mut env);
                     }
                     None => self.refuse(from, request, out),
                 }
             }
-            PeerMessage::Fetch { request, digest, key, known } => {
+            PeerMessage::Fetch { request, digest, key, known, attempt } => {
                 self.counts.fetched += 1;
+                attempt.into_iter().for_each(|attempt| self.writes.keyed_reads.add(attempt, now.monotonic));
                 match self.replication_if_running(now, out) {
                     Some((_, mut env)) => replica::on_fetch(from, request, digest, &key, known, &mut env),
                     None => self.refuse(from, request, out),

@@ -56,6 +56,7 @@ impl Node {
             return;
         }
         self.ring.on_new_version();
+        self.writes.keyed_reads.on_ring_change(now.monotonic);
         out.extend(self.ring().map(|ring| Output::Notice(Notice::Ring(Box::new(ring.clone())))));
         let own = self.id();
         let (to_synchronise, gained) = self.synchronisation.on_ring_change(own, &view);

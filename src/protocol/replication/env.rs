@@ -125,7 +125,10 @@ impl ReplicationEnv<'_> {
     ) {
         let digest = self.node.slots.of_key(key).digest;
         let (key, record) = (key.clone(), record.clone());
-        self.node.send(replica, PeerMessage::Replicate { request, digest, epoch, actor, key, record });
+        self.node.send(
+            replica,
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None },
+        );
     }
 
     /// The error for a request that was not executed because too few replicas can take part.

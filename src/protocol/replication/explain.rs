@@ -50,8 +50,10 @@ impl Explain {
         let mut replies = Vec::new();
         for replica in &replicas {
             if *replica != env.node.id {
-                env.node
-                    .send(*replica, PeerMessage::Fetch { request, digest, key: key.clone(), known: None });
+                env.node.send(
+                    *replica,
+                    PeerMessage::Fetch { request, digest, key: key.clone(), known: None, attempt: None },
+                );
             } else if env.node.slots.is_readable(&key) {
                 env.node.read_for_operation(request, &key);
             } else {
@@ -148,7 +150,7 @@ impl Operation for Explain {
                     PeerRefusal::Overloaded => Problem::new(Code::Overloaded, "it is overloaded"),
                     PeerRefusal::DiskFull => Problem::new(Code::DiskFull, "its disk is nearly full"),
                     PeerRefusal::Rebuilding => rebuilding(),
-                    PeerRefusal::Lost | PeerRefusal::Collected => {
+                    PeerRefusal::Lost | PeerRefusal::Collected | PeerRefusal::Contested => {
                         Problem::new(Code::RecordLost, "its record is corrupt")
                     }
                 };

@@ -47,6 +47,8 @@ pub(super) struct Forward {
     pause: Duration,
     /// A replica's reply that it cannot deduplicate the write, held back while another replica may commit it.
     expired: Option<Answer>,
+    /// The commit of an [unpinned](Write::is_unpinned) attempt, held back while a retry may take effect.
+    unpinned: Option<Answer>,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,8 @@ struct Asked {
     replica: NodeId,
     requests: u32,
     has_answered: bool,
+    /// Whether any of the requests was an [unpinned](Write::is_unpinned) attempt.
+    is_unpinned: bool,
 }
 
 impl Forward {
@@ -82,6 +86,7 @@ impl Forward {
             check_at: Moment::NEVER,
             pause,
             expired: None,
+            unpinned: None,
         };
         if let Some(replica) = forward.next_unasked(env) {
             forward.send(replica, env);
@@ -149,6 +154,7 @@ impl Forward {
     fn send(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) {
         let asked_before = self.asked.iter().find(|asked| asked.replica == replica);
         let requests = asked_before.map_or(0, |asked| asked.requests);
+        let mut is_unpinned = asked_before.is_some_and(|asked| asked.is_unpinned);
         let mut ask = self.operation.clone();
         // Refused requests do not make this one a retry, which a replica might be unable to deduplicate.
         let earlier_attempts = if self.is_increment() || (requests == 0 && self.is_fully_answered()) {
@@ -158,6 +164,7 @@ impl Forward {
         };
         if let KeyRequest::Write(write) = &mut ask {
             write.attempt = write.attempt.saturating_add(earlier_attempts);
+            is_unpinned |= write.is_unpinned();
         }
         let now = env.node.now.monotonic;
         // Give the replica a slightly earlier deadline, so that its response, which includes the dot, arrives
@@ -166,7 +173,7 @@ impl Forward {
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
         env.node.send(replica, PeerMessage::Forward { request: self.request, deadline_ms, ask: ask.into() });
         self.asked.retain(|asked| asked.replica != replica);
-        self.asked.push(Asked { replica, requests: requests + 1, has_answered: false });
+        self.asked.push(Asked { replica, requests: requests + 1, has_answered: false, is_unpinned });
         self.sends = self.sends.saturating_add(1);
         let round_trip = env.reads.latencies.round_trip_to(replica);
         self.next_send_at = now + self.pause.max(round_trip * ROUND_TRIPS_MAX);
@@ -193,10 +200,17 @@ impl Forward {
         // The client does not retry after this code, and the replica's time may just be wrong.
         let is_expired = matches!(&answer, Answer::Written(written) if written.outcome == Outcome::Unknown)
             && answer.problem().is_some_and(|problem| problem.code == Code::OperationExpired);
+        let is_committed =
+            matches!(&answer, Answer::Written(written) if written.outcome == Outcome::Committed);
         if is_expired {
             self.expired = Some(answer.clone());
+        } else if is_committed && asked.is_unpinned {
+            self.unpinned = Some(answer.clone());
         } else if !answer.is_refusal() {
             return self.finish(answer, env);
+        }
+        if self.unpinned.is_some() {
+            return self.on_unpinned_commit(env);
         }
         if self.expired.is_some() {
             let expired = self.expired.take_if(|_| self.asked.iter().all(|asked| asked.has_answered));
@@ -211,6 +225,20 @@ impl Forward {
         // Pass the refusal on only if no other request is outstanding, because another replica that was asked
         // may still execute the operation.
         if self.is_fully_answered() { self.finish(answer, env) } else { Progress::Pending }
+    }
+
+    /// Passes the first attempt's commit on once every retry has been refused. A retry's commit ends the operation too.
+    fn on_unpinned_commit(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        let is_final = self.is_fully_answered();
+        if let Some(answer) = self.unpinned.take_if(|_| is_final) {
+            return self.finish(answer, env);
+        }
+        if self.asked.iter().any(|asked| !asked.has_answered) {
+            return Progress::Pending;
+        }
+        // A replica was asked twice, and its response does not say to which request. The client's retry will be pinned.
+        let message = "the write is stored, but a delayed retry of it may still be in flight; try again";
+        self.give_up(Problem::new(Code::Timeout, message), env)
     }
 
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {

@@ -17,10 +17,10 @@ use starling_core::ring::view::SlotDigest;
 use starling_core::time::{Moment, Now, WallTime};
 
 /// How long an increment is remembered: [`OPERATION_LIFETIME`], plus a margin for clock skew.
-const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(START_ERROR_MAX);
+pub(super) const REMEMBERED_FOR: Duration = OPERATION_LIFETIME.saturating_add(START_ERROR_MAX);
 
 /// The maximum number of increments remembered. A full table takes about 20 MB.
-const REMEMBERED_MAX: usize = 1 << 18;
+pub(super) const REMEMBERED_MAX: usize = 1 << 18;
 
 /// The increments that this process has recently executed or forwarded.
 #[derive(Debug)]

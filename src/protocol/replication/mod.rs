@@ -35,6 +35,7 @@ pub mod increments;
 pub mod insert;
 pub mod key_pages;
 mod key_request;
+mod keyed_reads;
 pub mod latency;
 mod listing;
 mod local_read;

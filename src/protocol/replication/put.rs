@@ -9,7 +9,7 @@ use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Write};
-use starling_core::wire::peer::PeerRefusal;
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 pub(super) use self::answer::uncommitted;
 use self::answer::{problem_of, with_right_advice};
@@ -31,6 +31,7 @@ mod answer;
 mod check;
 pub(super) mod increment;
 mod map;
+mod pins;
 
 /// A write, coordinated by one of the key's replicas.
 ///
@@ -119,7 +120,13 @@ impl Put {
                 let issued = issue(request, &write, context, None, env)?;
                 return Ok(State::Applying { issued });
             }
-            match QuorumRead::start(request, &write.key, map::read_level(&write, env), env) {
+            match QuorumRead::start_for(
+                pins::keyed_attempt(&write, env),
+                request,
+                &write.key,
+                map::read_level(&write, env),
+                env,
+            ) {
                 Ok(read) => Ok(State::Reading { read: Box::new(read), context }),
                 Err(problem) => Err((Outcome::NotApplied, problem)),
             }
@@ -251,6 +258,7 @@ impl Put {
                                it is deleted; use another key";
                 self.refuse(Problem::new(Code::BadRequest, message), env)
             }
+            Applied::Refused(Refusal::TooManyPins) => self.on_too_many_pins(env),
             Applied::Refused(refusal @ Refusal::Forgotten) => {
                 self.answer(Outcome::Unknown, Some(problem_of(refusal, &env.node)), env)
             }
@@ -290,9 +298,17 @@ impl Put {
     /// Sends the record to every other reachable replica that has not acknowledged it.
     fn replicate(&self, env: &mut ReplicationEnv<'_>) {
         let State::Replicating { record, epoch, dot, quorum, .. } = &self.state else { return };
+        let attempt =
+            pins::keyed_attempt(&self.write, env).filter(|_| !record.is_pinned(self.write.operation));
+        let (request, epoch, actor) = (self.request, *epoch, dot.actor);
         for replica in quorum.unanswered() {
             if replica != env.node.id && env.node.can_reach(replica) {
-                env.replicate(replica, self.request, dot.actor, &self.write.key, record, *epoch);
+                let (key, record) = (self.write.key.clone(), record.clone());
+                let digest = env.node.slots.of_key(&key).digest;
+                env.node.send(
+                    replica,
+                    PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt },
+                );
             }
         }
     }
@@ -521,6 +537,9 @@ impl Operation for Put {
                 }
                 Progress::Pending
             }
+            (State::Replicating { .. }, Event::Refused { from, reason: PeerRefusal::Contested }) => {
+                self.on_contested(from, env)
+            }
             (State::Replicating { .. }, Event::Fetched { from, reply })
                 if from != env.node.id || self.withdrawal.is_some() =>
             {
@@ -643,7 +662,7 @@ pub(super) fn issue(
         age: env.node.slots.age(&write.key, epoch),
         limits: *env.limits,
         at_most_once: write.mutation.has_idempotency_key(),
-        pins: false,
+        pin: pins::pin_of(write, env),
         has_format_12: env.node.slots.has_format_12,
     };
     env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));

@@ -9,7 +9,7 @@ use starling_core::causality::{ContextToken, OperationMark, Record, RecordHash};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Problem};
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{KeyedAttempt, PeerMessage, PeerRefusal};
 
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
@@ -27,6 +27,8 @@ pub(super) struct QuorumRead {
     request: RequestId,
     key: Bytes,
     quorum: Quorum,
+    /// The write that this read precedes, if the replicas must remember it.
+    attempt: Option<KeyedAttempt>,
     /// The replicas asked so far.
     asked: ReplicaIds,
     /// The replicas that have refused. They are asked again later, but the read does not wait for them.
@@ -69,7 +71,20 @@ impl QuorumRead {
         level: Level,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
-        let mut read = QuorumRead::new(request, key, level, env)?;
+        QuorumRead::start_for(None, request, key, level, env)
+    }
+
+    /// Like [`start`](QuorumRead::start), for a write that may have an idempotency key; see
+    /// [`keyed_reads`](super::keyed_reads).
+    pub(super) fn start_for(
+        attempt: Option<KeyedAttempt>,
+        request: RequestId,
+        key: &Bytes,
+        level: Level,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<QuorumRead, Problem> {
+        let mut read = QuorumRead { attempt, ..QuorumRead::new(request, key, level, env)? };
+        attempt.into_iter().for_each(|attempt| env.writes.keyed_reads.add(attempt, env.node.now.monotonic));
         read.ask_deferred(None, env);
         Ok(read)
     }
@@ -122,6 +137,7 @@ impl QuorumRead {
             request,
             key: key.clone(),
             quorum,
+            attempt: None,
             asked: SmallVec::new(),
             refused: Vec::new(),
             deferred: chosen,
@@ -142,7 +158,7 @@ impl QuorumRead {
         level: Level,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
-        QuorumRead::start(request, &self.key, level, env)
+        QuorumRead::start_for(self.attempt, request, &self.key, level, env)
     }
 
     /// Handles an event, ignoring any that do not concern the read.
@@ -377,7 +393,13 @@ impl QuorumRead {
             let digest = env.node.slots.of_key(&self.key).digest;
             env.node.send(
                 replica,
-                PeerMessage::Fetch { request: self.request, digest, key: self.key.clone(), known },
+                PeerMessage::Fetch {
+                    request: self.request,
+                    digest,
+                    key: self.key.clone(),
+                    known,
+                    attempt: self.attempt,
+                },
             );
         }
     }

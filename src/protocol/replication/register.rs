@@ -376,7 +376,10 @@ impl RegisterProposer {
                 self.restart_soon(env);
                 Step::Pending
             }
-            PeerRefusal::OtherRing(_) | PeerRefusal::NotReady | PeerRefusal::Overloaded => Step::Pending,
+            PeerRefusal::OtherRing(_)
+            | PeerRefusal::NotReady
+            | PeerRefusal::Overloaded
+            | PeerRefusal::Contested => Step::Pending,
         }
     }
 

@@ -8,6 +8,7 @@ use super::dot_issuer::DotIssuer;
 use super::forward_progress::ForwardProgress;
 use super::increments::RecentIncrements;
 use super::insert::replica::PendingAcks;
+use super::keyed_reads::KeyedReads;
 use super::latency::PeerLatencies;
 use super::staleness::Staleness;
 
@@ -20,6 +21,8 @@ pub struct WriteState {
     pub ballots: BallotIssuer,
     /// Recently executed increments, for deduplicating retries.
     pub increments: RecentIncrements,
+    /// The recent reads of writes with an idempotency key.
+    pub keyed_reads: KeyedReads,
     /// Bulk insert acknowledgements that are waiting for the local disk.
     pub insert_acks: PendingAcks,
 }
@@ -32,6 +35,7 @@ impl WriteState {
             dots: DotIssuer::new(actor),
             ballots: BallotIssuer::for_registers(actor),
             increments: RecentIncrements::new(now),
+            keyed_reads: KeyedReads::new(now.monotonic),
             insert_acks: PendingAcks::default(),
         }
     }

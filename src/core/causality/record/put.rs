@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{MapWrite, Record};
+use super::{MapWrite, Pin, Record};
 use crate::causality::{Dot, OperationId, OperationMark, RecordAge, START_ERROR_MAX, VersionVector};
 use crate::config::Limits;
 use crate::time::WallTime;
@@ -32,8 +32,8 @@ pub struct Put {
     /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
     /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
     pub at_most_once: bool,
-    /// Whether to [pin](super::retained) the mark that the put writes or adopts, because there may be other attempts.
-    pub pins: bool,
+    /// Whether to pin the mark that the put writes or adopts.
+    pub pin: Pin,
     /// Whether the result may use [format 12](Record::format).
     pub has_format_12: bool,
 }
@@ -78,7 +78,7 @@ impl Put {
             age: RecordAge::default(),
             limits: Limits::default(),
             at_most_once: false,
-            pins: false,
+            pin: Pin::No,
             has_format_12: true,
         }
     }

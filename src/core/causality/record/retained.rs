@@ -22,6 +22,17 @@ use crate::time::WallTime;
 /// The number of pins at which a record accepts no more retries. Merges are exempt, and no pin is ever evicted.
 pub const PINS_MAX: usize = 1_024;
 
+/// Whether a put pins its mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pin {
+    /// A first attempt.
+    No,
+    /// Probably a first attempt. It pins its mark while the record has less than half of [`PINS_MAX`].
+    IfRoom,
+    /// A retry, which is refused if the record has no room.
+    Required,
+}
+
 /// Both lists are sorted, and merge by union.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RetainedMarks {
@@ -82,10 +93,12 @@ impl Record {
     }
 
     /// Pins a mark, unless its operation has a pin. Returns whether the record changed.
-    pub(super) fn pin(&mut self, mark: OperationMark) -> bool {
+    pub(super) fn pin(&mut self, mark: OperationMark, pin: Pin) -> bool {
         planted!(RetriesUnpinned => return false);
-        let is_new =
-            !self.is_pinned(mark.operation) && mark.operation.started >= self.parts.retained.released_before;
+        let is_wanted = pin == Pin::Required || (pin == Pin::IfRoom && self.pins() < PINS_MAX / 2);
+        let is_new = is_wanted
+            && !self.is_pinned(mark.operation)
+            && mark.operation.started >= self.parts.retained.released_before;
         if is_new {
             add_all(&mut Arc::make_mut(&mut self.parts).retained.pins, &[mark]);
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Encoder;
 use crate::codec::{self, DecodeError};
 use crate::wire::envelope::{self, Kind};
-use crate::wire::peer::PeerMessage;
+use crate::wire::peer::{KeyedAttempt, PeerMessage};
 
 /// Each field is documented on the message that has it.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -17,6 +17,8 @@ use crate::wire::peer::PeerMessage;
 pub(super) struct Notes {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     supports_format_12: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempt: Option<KeyedAttempt>,
 }
 
 #[derive(Serialize)]
@@ -35,17 +37,27 @@ struct OnlyNotes {
 
 impl Notes {
     pub(super) fn of(message: &PeerMessage) -> Notes {
-        match message {
-            PeerMessage::Gossip(gossip) => Notes { supports_format_12: gossip.supports_format_12 },
-            _ => Notes::default(),
+        let none = Notes::default();
+        match *message {
+            PeerMessage::Gossip(ref gossip) => {
+                Notes { supports_format_12: gossip.supports_format_12, ..none }
+            }
+            PeerMessage::Replicate { attempt, .. } | PeerMessage::Fetch { attempt, .. } => {
+                Notes { attempt, ..none }
+            }
+            _ => none,
         }
     }
 
     /// Fills in the fields of `message` from the body of the frame that carried it.
     pub(super) fn restore(message: &mut PeerMessage, body: &[u8]) -> Result<(), DecodeError> {
         let notes = || codec::decode_named(body).map(|body: OnlyNotes| body.notes);
-        if let PeerMessage::Gossip(gossip) = message {
-            Notes { supports_format_12: gossip.supports_format_12 } = notes()?;
+        match message {
+            PeerMessage::Gossip(gossip) => gossip.supports_format_12 = notes()?.supports_format_12,
+            PeerMessage::Replicate { attempt, .. } | PeerMessage::Fetch { attempt, .. } => {
+                *attempt = notes()?.attempt
+            }
+            _ => {}
         }
         Ok(())
     }

@@ -15,14 +15,18 @@ impl Encoder<'_, ()> {
     fn peer_message(self, message: &PeerMessage) {
         match message {
             PeerMessage::Hello(hello) => self.v1(0, hello),
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record } => {
-                self.v1(1, &(request, digest, epoch, actor, key, record));
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, .. } => {
+                self.noted(1, &(request, digest, epoch, actor, key, record), Notes::of(message));
             }
             PeerMessage::Stored { request, entry, progress } => self.v1(2, &(request, entry, progress)),
-            PeerMessage::Fetch { request, digest, key, known: Some(known) } if self.is_v2() => {
+            PeerMessage::Fetch { request, digest, key, known: Some(known), attempt: None }
+                if self.is_v2() =>
+            {
                 self.fixed(Kind::FETCH_UNLESS_EQUAL, &(request, digest, key, known));
             }
-            PeerMessage::Fetch { request, digest, key, known: _ } => self.v1(3, &(request, digest, key)),
+            PeerMessage::Fetch { request, digest, key, .. } => {
+                self.noted(3, &(request, digest, key), Notes::of(message))
+            }
             PeerMessage::Fetched { request, raised, committed, progress, record } => {
                 self.v1(4, &(request, raised, committed, progress, record));
             }
@@ -146,7 +150,7 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
         Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
         Kind::FETCH_UNLESS_EQUAL => {
             let (request, digest, key, known) = codec::decode(body)?;
-            PeerMessage::Fetch { request, digest, key, known: Some(known) }
+            PeerMessage::Fetch { request, digest, key, known: Some(known), attempt: None }
         }
         Kind::EQUAL => PeerMessage::Equal(codec::decode(body)?),
         Kind::INSERT => PeerMessage::Insert(codec::decode(body)?),
@@ -167,7 +171,7 @@ fn message_v1(bytes: &[u8], extension: Option<Extension>) -> Result<PeerMessage,
         0 => PeerMessage::Hello(codec::decode(fields)?),
         1 => {
             let (request, digest, epoch, actor, key, record) = codec::decode(fields)?;
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record }
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None }
         }
         2 => {
             let (request, entry, progress) = codec::decode(fields)?;
@@ -175,7 +179,7 @@ fn message_v1(bytes: &[u8], extension: Option<Extension>) -> Result<PeerMessage,
         }
         3 => {
             let (request, digest, key) = codec::decode(fields)?;
-            PeerMessage::Fetch { request, digest, key, known: None }
+            PeerMessage::Fetch { request, digest, key, known: None, attempt: None }
         }
         4 => {
             let (request, raised, committed, progress, record) = codec::decode(fields)?;
