@@ -16,7 +16,7 @@ use starling_core::causality::{Refusal, Revision, number_in};
 use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Problem};
 
-use self::call::{Access, Call, CallResult, Function};
+use self::call::{Access, Call, CallResult, Finished, Function};
 pub use self::entry::AtomicEntry;
 pub(crate) use self::queue::Queues;
 use crate::cluster::lock;
@@ -186,7 +186,29 @@ impl AtomicKey {
     /// If the key has never been written, this writes a tombstone. Without one, a key that was created,
     /// deleted and garbage-collected in between would look untouched.
     pub async fn revision(&self) -> Result<Revision, WriteError> {
-        self.call(Access::Update, Box::new(|entry| entry.is_changed |= entry.revision.is_none())).await
+        self.call(Access::Update, Box::new(|entry| entry.is_changed |= entry.revision.is_none()))
+            .await
+            .map(|finished| finished.revision)
+    }
+
+    /// Like [`increment`](AtomicKey::increment), in place of a plain increment that a register has refused.
+    /// As on a plain key, it neither expires nor discards a value.
+    pub(crate) async fn increment_for_put(&self, amount: i64) -> Result<Finished, WriteError> {
+        let last_error = Arc::new(Mutex::new(None));
+        let error = Arc::clone(&last_error);
+        let refuse =
+            |why: &str| Some(WriteError::NotApplied { problem: Problem::new(Code::BadRequest, why) });
+        let run = move |entry: &mut AtomicEntry| {
+            *lock(&error) = match () {
+                () if entry.expires().is_some() => refuse(&Refusal::ExpiringNumber.to_string()),
+                () if entry.has_siblings && !entry.is_changed => refuse(
+                    "the key has concurrent values: read it, and write back one value with the context from that read",
+                ),
+                () => add(entry, amount, None).err(),
+            };
+        };
+        let finished = self.call(Access::Update, Box::new(run)).await?;
+        lock(&last_error).take().map_or(Ok(finished), Err)
     }
 
     async fn call(&self, access: Access, function: Function) -> CallResult {

@@ -417,6 +417,9 @@ impl Client {
     /// until its hints are delivered. [`Put::strict`] counts only replicas, and so does `w(Level::All)`.
     /// [`Receipt::acks`] lists the replicas that have the increment, and [`Receipt::hinted`] the nodes with a hint.
     ///
+    /// Once the key has had an [atomic update](Client::atomic) or a conditional write, increments run as atomic ones
+    /// too, and need a majority whatever their consistency level.
+    ///
     /// To reset a counter, subtract the value you read. A delete, or a put with the context of a read,
     /// discards the counter along with any concurrent increments. A put without a context is rejected.
     ///

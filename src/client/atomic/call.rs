@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use futures_lite::future;
-use starling_core::causality::Revision;
+use smallvec::SmallVec;
+use starling_core::causality::{Dot, Revision};
+use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
 
@@ -18,8 +20,18 @@ use crate::{UnknownOutcome, WriteError};
 /// its error says more than a timeout.
 const GRACE: Duration = Duration::from_millis(50);
 
-/// The key's revision after the call's batch.
-pub(super) type CallResult = Result<Revision, WriteError>;
+pub(super) type CallResult = Result<Finished, WriteError>;
+
+/// The result of a call's batch.
+#[derive(Clone, Debug)]
+pub(crate) struct Finished {
+    /// The key's revision afterwards.
+    pub(super) revision: Revision,
+    /// The write, unless the batch only read.
+    pub(crate) dot: Option<Dot>,
+    /// The replicas that accepted the write.
+    pub(crate) acks: SmallVec<[NodeId; 3]>,
+}
 
 pub(super) type Function = Box<dyn FnMut(&mut AtomicEntry) + Send>;
 

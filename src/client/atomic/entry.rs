@@ -19,6 +19,8 @@ pub struct AtomicEntry {
     /// The revision of the stored state that the entry started from, if it has a value or a tombstone.
     pub(super) revision: Option<Revision>,
     pub(super) is_changed: bool,
+    /// Whether a change would also replace other, older values.
+    pub(super) has_siblings: bool,
 }
 
 impl AtomicEntry {
@@ -26,12 +28,16 @@ impl AtomicEntry {
     #[must_use]
     pub fn new(value: Option<Bytes>, expires: Option<WallTime>, now: WallTime) -> AtomicEntry {
         let expires = expires.filter(|_| value.is_some());
-        AtomicEntry { value, expires, now, revision: None, is_changed: false }
+        AtomicEntry { value, expires, now, revision: None, is_changed: false, has_siblings: false }
     }
 
     pub(super) fn of(snapshot: &Snapshot, now: WallTime) -> AtomicEntry {
         let revision = snapshot.is_written().then_some(snapshot.revision);
-        AtomicEntry { revision, ..AtomicEntry::new(snapshot.value.clone(), snapshot.expires, now) }
+        AtomicEntry {
+            revision,
+            has_siblings: snapshot.has_siblings,
+            ..AtomicEntry::new(snapshot.value.clone(), snapshot.expires, now)
+        }
     }
 
     /// Applies the changes that a function made to a copy of this entry. The function may also have assigned

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::Boxed;
-use starling_core::wire::client::{Code, Mutation, Replace};
+use starling_core::wire::client::{Code, Mutation, Replace, Written};
 
 use super::AtomicEntry;
-use super::call::{Access, Call, CallResult};
+use super::call::{Access, Call, CallResult, Finished};
 use super::updater::Updater;
 use crate::cluster::node_time::NodeTime;
 use crate::cluster::{Cluster, lock};
@@ -140,11 +140,11 @@ impl KeyTask {
 
     async fn write(&mut self, size: usize, request: Replace, time: NodeTime) {
         match self.send(size, request, Some(time)).await {
-            Ok(true) => {
+            Ok(Some(written)) => {
                 self.batch_max = self.batch_max.saturating_mul(2);
-                self.finish_successfully(size);
+                self.finish_successfully(size, Some(&written));
             }
-            Ok(false) => self.dissolve(size),
+            Ok(None) => self.dissolve(size),
             Err(WriteError::NotApplied { problem }) if problem.code == Code::ValueTooLarge && size > 1 => {
                 self.batch_max = size / 2;
                 self.dissolve(size);
@@ -163,7 +163,7 @@ impl KeyTask {
     async fn finish_reads(&mut self, size: usize) {
         self.dissolve(size);
         let served = self.calls.iter().take(size).take_while(|queued| queued.precedes_snapshot).count();
-        self.finish_successfully(served);
+        self.finish_successfully(served, None);
         if served < size {
             self.fetch().await;
         }
@@ -177,13 +177,13 @@ impl KeyTask {
     }
 
     /// Sends a request on behalf of the first `size` calls, and retries for as long as any of them waits.
-    /// `time` is the estimate that their functions have used. Returns whether the request was applied.
+    /// `time` is the estimate that their functions have used. Returns the response if the request was applied.
     async fn send(
         &mut self,
         size: usize,
         request: Replace,
         time: Option<NodeTime>,
-    ) -> Result<bool, WriteError> {
+    ) -> Result<Option<Written>, WriteError> {
         let (now, batch) = (self.cluster.now(), &self.calls.make_contiguous()[..size]);
         let deadline = batch.iter().map(|queued| queued.call.deadline.since(now)).max();
         let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
@@ -193,12 +193,13 @@ impl KeyTask {
         let put = time.into_iter().fold(put, Put::computed_at);
         let response = put.final_response().await.inspect_err(|_| self.updater = Updater::default())?;
         self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);
-        Ok(self.updater.on_response(request, &response))
+        Ok(self.updater.on_response(request, &response).then_some(response))
     }
 
-    fn finish_successfully(&mut self, size: usize) {
+    fn finish_successfully(&mut self, size: usize, written: Option<&Written>) {
         let snapshot = self.updater.snapshot().expect("every final response yields a snapshot");
-        self.finish(size, &Ok(snapshot.revision));
+        let (dot, acks) = written.map(|written| (written.dot, written.acks[..].into())).unwrap_or_default();
+        self.finish(size, &Ok(Finished { revision: snapshot.revision, dot, acks }));
     }
 
     /// Makes the calls of a batch that had no effect wait for the next one.

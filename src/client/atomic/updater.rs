@@ -29,6 +29,8 @@ pub(super) struct Snapshot {
     /// When the value expires, in node time.
     pub(super) expires: Option<WallTime>,
     pub(super) revision: Revision,
+    /// Whether the key has other values besides `value`, its newest.
+    pub(super) has_siblings: bool,
 }
 
 impl Snapshot {
@@ -76,12 +78,17 @@ impl Updater {
         self.snapshot = match &response.found {
             Some(found) => {
                 let value = found.values.last().and_then(|newest| newest.value.clone());
-                found.revision.map(|revision| Snapshot { value, expires: found.expires, revision })
+                found.revision.map(|revision| Snapshot {
+                    value,
+                    expires: found.expires,
+                    revision,
+                    has_siblings: found.values.len() > 1,
+                })
             }
             None => {
                 let Replace { value, expires, .. } = request;
                 let revision = response.dot.map(|dot| Revision::of_writes(&[(dot, value.is_some())]));
-                revision.map(|revision| Snapshot { value, expires, revision })
+                revision.map(|revision| Snapshot { value, expires, revision, has_siblings: false })
             }
         };
         is_applied

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use futures_lite::future;
 use starling_core::causality::{Dot, OPERATION_LIFETIME, OperationId};
 use starling_core::id::NodeId;
-use starling_core::time::WallTime;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Request, Write, Written};
 use starling_core::wire::frame::LARGE_BYTES;
 
 use super::conditional_put::Decided;
 use super::get::Get;
 use super::receipt::Receipt;
+use crate::Client;
 use crate::cluster::Cluster;
 use crate::cluster::node_time::NodeTime;
 use crate::cluster::topology_refresh::resynchronise;
@@ -289,6 +290,12 @@ impl Put {
                 result => return result,
             };
             let Failure { outcome, problem, time_refused_by, .. } = &failed.failure;
+            if let Mutation::Increment { by } = self.mutation
+                && *outcome == OperationOutcome::NotApplied
+                && problem.is_key_a_register()
+            {
+                return Box::pin(self.increment_atomically(by, until)).await;
+            }
             let is_crowded =
                 problem.code == Code::TooManySiblings && *outcome == OperationOutcome::NotApplied;
             if is_crowded && self.may_reread && cluster.now() + RESTART_AFTER < until {
@@ -329,6 +336,37 @@ impl Put {
                 self.expiry = Some(Expiry::After(ttl.saturating_sub(now.since(started))));
             }
         }
+    }
+
+    /// Repeats an increment that a register has refused. No attempt of it has been logged.
+    async fn increment_atomically(
+        self,
+        by: i64,
+        until: Moment,
+    ) -> Result<(Bytes, Success<Written>), FailedWrite> {
+        let started = self.cluster.now();
+        let key =
+            Client { cluster: Arc::clone(&self.cluster) }.atomic(&self.key).deadline(until.since(started));
+        let result = key.wait_for_owners(self.options.common.wait_for_owners).increment_for_put(by).await;
+        let finished = result.map_err(|error| {
+            let is_unknown = matches!(error, WriteError::Unknown(_));
+            let outcome = if is_unknown { OperationOutcome::Unknown } else { OperationOutcome::NotApplied };
+            let failure = Failure { outcome, attempts: 1, ..Failure::unsent(error.problem().clone()) };
+            FailedWrite { failure, reported: ReportedCopies::default(), found: None }
+        })?;
+        let value = Written {
+            outcome: Outcome::Committed,
+            context: None,
+            dot: finished.dot,
+            siblings: 1,
+            acks: finished.acks.to_vec(),
+            hinted: Vec::new(),
+            problem: None,
+            found: None,
+        };
+        let (node, latency) =
+            (value.acks.first().copied().unwrap_or(NodeId(0)), self.cluster.now().since(started));
+        Ok((self.key, Success { value, node, attempt: 1, latency }))
     }
 
     /// Reads the write's context. If each coordinator of a map edit read it instead, a late attempt could remove a

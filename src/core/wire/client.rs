@@ -489,6 +489,13 @@ impl Problem {
         self.code == Code::BadRequest && self.message.starts_with("the key is a map")
     }
 
+    /// Whether a plain write was refused because its key is a register.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_key_a_register(&self) -> bool {
+        self.code == Code::BadRequest && self.message.starts_with("the key is a CAS register")
+    }
+
     /// The advice that ends a message about unreachable replicas, if some are reachable.
     #[doc(hidden)]
     pub const TRY_A_LOWER_LEVEL: &str = ", or at a lower consistency level";

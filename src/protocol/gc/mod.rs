@@ -113,7 +113,7 @@ pub enum Effect {
     },
     /// Delete the key's values that the context covers, because they have expired.
     Delete { key: Bytes, context: VersionVector },
-    /// Read the register from a majority, which replaces its abandoned promise with a completed ballot.
+    /// Read the register from a majority, which completes an abandoned ballot and adds any late increments.
     Settle { key: Bytes },
 }
 
@@ -258,6 +258,17 @@ impl Collector {
     /// Inspects a record that was just changed locally, and makes its slot a candidate if there is something
     /// to collect.
     pub fn note(&mut self, slot: Slot, record: &Record, env: &GcEnv<'_>) {
+        // Watches and reads of one replica show late increments only once a ballot has added them.
+        if record.has_late_increments() && self.is_driver(slot, env.view, env.peers) {
+            let is_later = |known: &Candidate| {
+                matches!(known.why, GcCause::Young) && known.due > env.now + RECHECK_AFTER
+            };
+            if let Some(round) = self.rounds.get_mut(&slot) {
+                round.repeat_within(RECHECK_AFTER);
+            } else if self.candidates.get(&slot).is_none_or(is_later) {
+                self.schedule(slot, env.now + RECHECK_AFTER, RETRY_MIN, GcCause::Young);
+            }
+        }
         let will_be_gone = record.gone_from().is_some();
         let is_ahead = round::has_marks_ahead(record, env.node_time);
         let pins_wait = round::time_until_pins_are_old(record, self.config.rest, env.node_time);

@@ -50,7 +50,7 @@ pub(super) struct Round {
     marks_before: WallTime,
     /// The records that the round proposes to remove or to compact.
     keys: Vec<(CertifiedKey, Kind)>,
-    /// Deleted registers that cannot be closed yet, because their last ballot has not completed.
+    /// Registers that need a ballot: deleted ones whose last ballot has not completed, and those with late increments.
     unsettled: Vec<Bytes>,
     /// How long until the first of the tombstones that were too recent for this round can be collected.
     next_ready_in: Option<Duration>,
@@ -193,6 +193,9 @@ impl Round {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));
             Kind::MarksAhead
+        } else if record.has_late_increments() {
+            self.repeat_within(self.min_age);
+            return self.unsettled.push(key);
         } else if wait == Some(Duration::ZERO) && record.is_register() && !record.is_settled() {
             // A delayed proposal could still be chosen at the promised ballot, and closing the register would
             // void it.
@@ -231,7 +234,7 @@ impl Round {
         self.next_ready_in = self.next_ready_in.into_iter().chain([wait]).min();
     }
 
-    /// The registers found since the last call that need a ballot before they can be closed.
+    /// The registers found since the last call that need a ballot.
     pub(super) fn take_unsettled(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.unsettled)
     }

@@ -261,6 +261,9 @@ impl ConditionalPut {
         if shown.is_map() && self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite() {
             return self.refuse(Outcome::NotApplied, record, env);
         }
+        if record.has_late_increments() {
+            return self.propose(&record, env);
+        }
         let only_reads =
             matches!(self.change.guard, Guard::Atomic(Expected::Nothing | Expected::AlreadyApplied));
         // An atomic update could lose to plain writes for ever. Turning the key into a register stops them.

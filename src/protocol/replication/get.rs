@@ -143,7 +143,7 @@ impl Get {
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
         let (request, key) = (self.request, &self.read.key);
-        self.state = if record.is_settled() {
+        self.state = if record.is_settled() && !record.has_late_increments() {
             State::Confirming(Box::new(RegisterProposer::confirm(request, key, (record, epoch), env)), from)
         } else if let Some(at) = self.rereads.next(key, env) {
             State::Waiting(at)
@@ -427,7 +427,8 @@ fn up_to_date(key: &[u8], from: &[NodeId], stale: &[NodeId], env: &ReplicationEn
     quorum
 }
 
-/// Whether a majority of the replicas holds this register state and has promised no higher ballot.
+/// Whether a majority of the replicas holds this register state, has promised no higher ballot, and has no
+/// increments that the state lacks.
 fn is_chosen(
     record: &Record,
     key: &[u8],
@@ -436,7 +437,9 @@ fn is_chosen(
     env: &ReplicationEnv<'_>,
 ) -> bool {
     planted!(UnsettledStatesShown => return true);
-    record.is_settled() && up_to_date(key, from, stale, env).status() == QuorumStatus::Reached
+    record.is_settled()
+        && !record.has_late_increments()
+        && up_to_date(key, from, stale, env).status() == QuorumStatus::Reached
 }
 
 /// Read Repair: sends the merged record to a stale replica. No client waits for it, so it is skipped if the

@@ -72,7 +72,7 @@ pub enum Refusal {
     /// A put or delete of a counter, with a context that does not cover all of its partial sums.
     #[error("the key is a counter: increment it, or read it and write with the context from that read")]
     UnseenCounter,
-    /// A plain write to a register.
+    /// A plain write to a register. Clients match the start of the message, and repeat an increment as an atomic one.
     #[error(
         "the key is a CAS register, so it accepts neither blind puts nor plain increments: use if-absent, \
          if-value, if-version or an atomic increment, or pass the context from a read"
