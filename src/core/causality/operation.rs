@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Dot;
 use super::short_list::ShortList;
+use crate::config::CLOCK_SKEW_MAX;
 use crate::time::WallTime;
 
 /// How long an operation can be retried. A later attempt is refused with the outcome *unknown*.
@@ -203,6 +204,15 @@ impl Operations {
     pub fn are_ahead_of(&self, now: WallTime) -> bool {
         let started = now.plus(START_ERROR_MAX);
         self.newest() > Some(started) && self.may_have_forgotten(OperationId { started, nonce: u64::MAX })
+    }
+
+    /// Whether a new operation has to wait, because it is ahead of node time `now` and so is half of the window.
+    /// Otherwise one client with a fast clock would push everyone else's operations out as soon as they start.
+    #[must_use]
+    pub fn is_too_early(&self, operation: OperationId, now: WallTime) -> bool {
+        let latest = now.plus(CLOCK_SKEW_MAX);
+        let ahead = || self.by_operation().filter(|marks| marks[0].operation.started > latest);
+        operation.started > latest && ahead().count() >= OPERATIONS_MAX / 2
     }
 
     /// All marks, oldest operation first.

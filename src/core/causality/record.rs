@@ -347,6 +347,9 @@ impl Record {
         if covers_itself || (put.at_most_once && record.operations().may_have_forgotten(put.operation)) {
             return Applied::Refused(Refusal::Forgotten);
         }
+        if put.now.is_some_and(|now| record.operations().is_too_early(put.operation, now)) {
+            return Applied::Refused(Refusal::TooEarly);
+        }
         // The client's context may cover writes that the record is missing. That is no proof of data loss
         // ("amnesia"), because tombstone GC may have removed those writes from this replica. But the context
         // can never legitimately cover the dot that was just issued.

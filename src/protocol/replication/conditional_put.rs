@@ -363,6 +363,9 @@ impl ConditionalPut {
                 self.refuse(Outcome::Committed, record, env)
             }
             Step::Chosen(record, Some(Decision::Refused)) => self.refuse(Outcome::NotApplied, record, env),
+            Step::Chosen(_, Some(Decision::TooEarly)) => {
+                self.give_up(Problem::new(Code::NotReady, Refusal::TooEarly.to_string()), env)
+            }
             Step::Chosen(_, Some(Decision::Forgotten)) if !self.change.is_retry && !self.may_be_done() => {
                 let message = "retries cannot be deduplicated, because the key has changed too many times \
                                since the operation started; start a new operation";

@@ -638,7 +638,8 @@ pub(super) fn issue(
     env: &mut ReplicationEnv<'_>,
 ) -> Result<Dot, (Outcome, Problem)> {
     check_operation_is_remembered(write, env)?;
-    let Some(dot) = env.writes.dots.issue(env.node.time().for_dots(env.node.now.wall)) else {
+    let time = env.node.time();
+    let Some(dot) = env.writes.dots.issue(time.for_dots(env.node.now.wall)) else {
         let message =
             "the node is switching to a new actor id and cannot coordinate writes for a moment; try again";
         return Err((Outcome::NotApplied, Problem::new(Code::NotReady, message)));
@@ -662,6 +663,7 @@ pub(super) fn issue(
         age: env.node.slots.age(&write.key, epoch),
         limits: *env.limits,
         at_most_once: write.mutation.has_idempotency_key(),
+        now: (write.mutation.has_idempotency_key() && time.is_known()).then_some(time.now),
         pin: pins::pin_of(write, env),
         has_format_12: env.node.slots.has_format_12,
     };

@@ -32,6 +32,8 @@ pub struct Put {
     /// Whether to refuse the put if the record may have dropped the mark of an earlier attempt. The
     /// coordinator cannot decide this from `base`, because merging it into the stored record can evict marks.
     pub at_most_once: bool,
+    /// Node time, if the operation's start comes from a client's own clock and has to be checked against it.
+    pub now: Option<WallTime>,
     /// Whether to pin the mark that the put writes or adopts.
     pub pin: Pin,
     /// Whether the result may use [format 12](Record::format).
@@ -78,6 +80,7 @@ impl Put {
             age: RecordAge::default(),
             limits: Limits::default(),
             at_most_once: false,
+            now: None,
             pin: Pin::No,
             has_format_12: true,
         }

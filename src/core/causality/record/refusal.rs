@@ -105,4 +105,10 @@ pub enum Refusal {
          retries until all replicas are back; read the key, and start a new operation"
     )]
     TooManyPins,
+    /// See [`Operations::is_too_early`](crate::causality::Operations::is_too_early).
+    #[error(
+        "the key has too many recent writes whose idempotency keys are from the future; correct the client's \
+         clock, or try again in a moment"
+    )]
+    TooEarly,
 }

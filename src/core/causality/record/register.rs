@@ -105,6 +105,8 @@ pub enum Decision {
     /// The outcome is unknown. If an earlier attempt of this operation was applied, later writes may have
     /// pushed its mark out of the record.
     Forgotten,
+    /// Nothing was changed, because the operation [is too early](Operations::is_too_early).
+    TooEarly,
 }
 
 impl Register {
@@ -263,7 +265,7 @@ impl Record {
         }
         let shown = next.shown_at(now);
         let parts = Arc::make_mut(&mut next.parts);
-        let decision = write.map(|write| parts.decide(ballot, write, &shown));
+        let decision = write.map(|write| parts.decide(ballot, write, &shown, now));
         let is_done = decision == Some(Decision::Done(dot_of(ballot)));
         parts.stop_counting_if(is_done && write.is_some_and(ConditionalWrite::discards_increments), now);
         parts.context = parts.dots().collect();
@@ -344,7 +346,13 @@ impl Parts {
     /// If a retry fails its precondition, the failure is recorded too, as a mark with timestamp zero. The
     /// earlier attempt may still be in flight on another node, and must not succeed after the client has been
     /// told that the condition failed.
-    fn decide(&mut self, ballot: Ballot, write: &ConditionalWrite, shown: &Record) -> Decision {
+    fn decide(
+        &mut self,
+        ballot: Ballot,
+        write: &ConditionalWrite,
+        shown: &Record,
+        now: WallTime,
+    ) -> Decision {
         if write.guard == Guard::Atomic(Expected::Nothing) {
             return Decision::Refused;
         }
@@ -358,6 +366,10 @@ impl Parts {
         let latest = has_session.then(|| self.operations.of_session(write.operation)).flatten();
         if latest > Some(write.operation) || self.operations.may_have_forgotten(write.operation) {
             return Decision::Forgotten;
+        }
+        // Every attempt with an idempotency key counts as a retry.
+        if write.is_retry && latest.is_none() && self.operations.is_too_early(write.operation, now) {
+            return Decision::TooEarly;
         }
         let dot = dot_of(ballot);
         // A map can become a register in a race. Only an overwrite may then replace it with a value.

@@ -99,7 +99,7 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
             return Problem::new(Code::DiskFull, message);
         }
         Refusal::Overloaded => Code::Overloaded,
-        Refusal::Amnesia | Refusal::Behind | Refusal::Collected => Code::NotReady,
+        Refusal::Amnesia | Refusal::Behind | Refusal::Collected | Refusal::TooEarly => Code::NotReady,
         Refusal::Lost => Code::RecordLost,
         Refusal::Forgotten | Refusal::TooManyPins => Code::OperationExpired,
         Refusal::Register
