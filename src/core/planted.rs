@@ -172,6 +172,7 @@ bugs! {
     LiveMarksEvicted,
     KeyedDuplicatesUnnoticed,
     LateFirstReplyCounts,
+    EveryNodeVotesOnTime,
     LateIncrementsDropped,
     LateIncrementsRepeated,
     /// Not in the catalogue: found by the simulator's failover test.

@@ -30,6 +30,7 @@ mod bootstrap;
 mod bootstrap_diagnosis;
 mod bootstrap_messages;
 mod candidate;
+mod clock_groups;
 mod detector;
 mod dissemination;
 mod member_index;
@@ -56,6 +57,7 @@ use bytes::Bytes;
 use starling_core::config::NodeConfig;
 use starling_core::id::{Incarnation, Lsn, NodeId};
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
+use starling_core::ring::member::RingMember;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now};
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
@@ -69,6 +71,7 @@ use self::bootstrap::{Bootstrap, BootstrapAction};
 pub use self::bootstrap::{BootstrapPromise, BootstrapVote};
 use self::bootstrap_messages as messages;
 use self::candidate::Candidate;
+use self::clock_groups::ClockGroups;
 use self::detector::DetectorAction;
 use self::dissemination::Dissemination;
 use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
@@ -711,9 +714,10 @@ impl Membership {
         self.clocks.time(now)
     }
 
-    /// Sets the number of ring members, which determines how many clocks must agree.
-    pub fn set_ring_size(&mut self, members: usize, now: Now) {
-        self.clocks.set_members(members, now);
+    /// Sets the ring's members, which determine whose clocks must agree.
+    pub fn set_ring_members(&mut self, members: &[RingMember], now: Now) {
+        let groups = ClockGroups::of(self.id, members, |node| Some(self.address(node)?.ip()));
+        self.clocks.set_members(members.len(), groups, now);
     }
 
     /// The other members whose clocks count towards [`clock_offset`](Membership::clock_offset).
@@ -1112,7 +1116,12 @@ impl Membership {
             }
         }
         // Ping a random unwatched member, so that a broken link is found even if no request uses it.
-        let unwatched: Vec<NodeId> = live.into_iter().filter(|id| !self.prober.is_watched(*id)).collect();
+        // Prefer one whose clock this node needs.
+        let mut unwatched = self.clocks.wanted();
+        unwatched.retain(|id| self.health(*id) == Some(Health::Alive) && !self.prober.is_watched(*id));
+        if unwatched.is_empty() {
+            unwatched.extend(live.into_iter().filter(|id| !self.prober.is_watched(*id)));
+        }
         if let Some(&id) = self.rng.pick(&unwatched) {
             self.ping(id, out);
         }

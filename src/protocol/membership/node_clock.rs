@@ -8,6 +8,8 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
 use starling_core::time::{Moment, Now, WallTime};
 
+use super::clock_groups::ClockGroups;
+
 /// Samples older than this are dropped.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -101,10 +103,19 @@ pub(super) struct NodeClock {
     jumped_at: Moment,
     /// The number of ring members, if the ring is known.
     members: Option<usize>,
+    /// If the ring has at least three zones or hosts, these vote instead of the nodes.
+    groups: Option<ClockGroups>,
 }
 
 fn offset_of(wall: WallTime, monotonic: Moment) -> Offset {
     i128::from(wall.0) - i128::from(monotonic.0 / 1_000)
+}
+
+/// The median of a group's clocks. Of two middle ones, the one closer to what this node believes.
+fn vote_of(mut clocks: Vec<Offset>, believed: Offset) -> Offset {
+    clocks.sort_unstable();
+    let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
+    if (low - believed).abs() <= (high - believed).abs() { low } else { high }
 }
 
 impl NodeClock {
@@ -118,7 +129,8 @@ impl NodeClock {
         }
     }
 
-    pub(super) fn set_members(&mut self, members: usize, now: Now) {
+    pub(super) fn set_members(&mut self, members: usize, groups: Option<ClockGroups>, now: Now) {
+        self.groups = groups;
         self.observe(now);
         self.started.get_or_insert(now.monotonic);
         self.members = Some(members);
@@ -140,6 +152,11 @@ impl NodeClock {
 
     pub(super) fn sampled(&self) -> impl Iterator<Item = NodeId> {
         self.samples.keys().copied()
+    }
+
+    /// The members whose clocks would add a vote, if there are too few.
+    pub(super) fn wanted(&self) -> Vec<NodeId> {
+        self.groups.as_ref().map_or_else(Vec::new, |groups| groups.unsampled(self.sampled(), ELECTORATE_MAX))
     }
 
     /// Drops the clock of a node that has left.
@@ -180,12 +197,18 @@ impl NodeClock {
     /// Moves node time to the median of the clocks, if a majority of them agree.
     fn update(&mut self, now: Moment) {
         let believed = self.agreed.filter(|agreed| (self.own - agreed).abs() > SKEW_MS).unwrap_or(self.own);
-        let closest =
-            |(bounds, _): &(RangeInclusive<Offset>, _)| believed.clamp(*bounds.start(), *bounds.end());
-        let mut clocks: Vec<Offset> = self.samples.values().map(closest).chain([self.own]).collect();
+        let closest = |bounds: &RangeInclusive<Offset>| believed.clamp(*bounds.start(), *bounds.end());
+        let peers = self.samples.iter().map(|(node, (bounds, _))| (*node, closest(bounds)));
+        let (mut clocks, voters): (Vec<Offset>, usize) = match &self.groups {
+            Some(groups) => (
+                groups.sort(peers, self.own).map(|clocks| vote_of(clocks, believed)).collect(),
+                groups.count(),
+            ),
+            // Until the ring is known, the node must assume that it is not alone.
+            None => (peers.map(|(_, clock)| clock).chain([self.own]).collect(), self.members.unwrap_or(2)),
+        };
         clocks.sort_unstable();
-        // Until the ring is known, the node must assume that it is not alone.
-        let majority = clocks.len().max(self.members.unwrap_or(2).min(ELECTORATE_MAX)) / 2 + 1;
+        let majority = clocks.len().max(voters.min(ELECTORATE_MAX)) / 2 + 1;
         self.has_majority = clocks.windows(majority).any(|group| group[majority - 1] - group[0] <= SKEW_MS);
         if self.has_majority {
             // A majority includes the middle of the list, so these two clocks agree.
@@ -214,7 +237,7 @@ mod tests {
     impl Node {
         fn new(members: usize, error: i64) -> Node {
             let mut node = Node { clock: NodeClock::default(), ms: 1_000, error };
-            node.clock.set_members(members, node.now());
+            node.clock.set_members(members, None, node.now());
             node
         }
 
@@ -250,6 +273,26 @@ mod tests {
         let mut joining = Node { clock: NodeClock::default(), ms: 0, error: HOUR };
         joining.wait(1);
         assert_eq!(joining.error(), None);
+    }
+
+    #[test]
+    fn nodes_of_one_zone_or_host_share_one_vote() {
+        use starling_core::ring::member::{RingMember, Zone};
+        let in_zone = |id: u64| RingMember {
+            zone: Zone::new(format!("z{}", id % 3)).unwrap(),
+            ..RingMember::new(NodeId(id))
+        };
+        let zones = ClockGroups::of(NodeId(0), &Vec::from_iter((0..9).map(in_zone)), |_| None);
+        let members = Vec::from_iter((0..9).map(|id| RingMember::new(NodeId(id))));
+        let hosts = ClockGroups::of(NodeId(0), &members, |node| Some([10, 0, 0, node.0 as u8 % 3].into()));
+        for groups in [zones, hosts] {
+            let mut node = Node::new(9, HOUR);
+            node.clock.set_members(9, groups, node.now());
+            [3, 6].into_iter().for_each(|neighbour| node.hear(neighbour, HOUR));
+            assert_eq!((node.error(), node.clock.wanted().len()), (None, 6));
+            [1, 2].into_iter().for_each(|other| node.hear(other, 0));
+            assert_eq!((node.error(), node.clock.wanted().len()), (Some(0), 0));
+        }
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl Node {
             self.antientropy.on_ring_change(now.monotonic, &view);
             self.collector.begin(now.monotonic);
         }
-        self.membership.set_ring_size(view.ring().members().len(), now);
+        self.membership.set_ring_members(view.ring().members(), now);
         let before = self.view.replace(view);
         self.on_new_replicas(now, before.as_ref(), out);
         self.notify_recovery(now, Event::RingChanged, out);
