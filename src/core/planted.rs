@@ -173,6 +173,8 @@ bugs! {
     KeyedDuplicatesUnnoticed,
     LateFirstReplyCounts,
     EveryNodeVotesOnTime,
+    ReplicaTimesIgnored,
+    OneReplicaExpiresValues,
     LateIncrementsDropped,
     LateIncrementsRepeated,
     /// Not in the catalogue: found by the simulator's failover test.

@@ -11,7 +11,7 @@ use starling_core::causality::{Dot, Record, RecordHash};
 use starling_core::id::{Actor, GcEpoch, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
-use starling_core::time::Timestamp;
+use starling_core::time::{Timestamp, WallTime};
 use starling_core::wire::digest_read::FetchUnlessEqual;
 use starling_core::wire::insert::InsertReply;
 use starling_core::wire::keys::KeyPage;
@@ -153,6 +153,8 @@ pub struct Reply {
     pub raised: GcEpoch,
     /// The latest GC round that the replica has completed.
     pub committed: GcEpoch,
+    /// The node time of another replica, if it knows it.
+    pub time: Option<WallTime>,
 }
 
 /// A [`Reply`] that carries only a hash, because the coordinator already has the same record.
@@ -164,6 +166,8 @@ pub struct EqualReply {
     pub raised: GcEpoch,
     /// As in [`Reply`].
     pub committed: GcEpoch,
+    /// As in [`Reply`].
+    pub time: Option<WallTime>,
 }
 
 /// A [direct read](crate::replication::direct_read) in progress.
@@ -199,6 +203,8 @@ pub enum SyncWaiter {
         request: RequestId,
         /// The merged record's context entry for the actor named in the request.
         entry: Timestamp,
+        /// Whether the coordinator needs the node time, because a value expires.
+        wants_time: bool,
     },
     /// A coordinator waits for a `Fetched`.
     Fetched {
@@ -217,6 +223,8 @@ pub enum SyncWaiter {
         request: RequestId,
         /// The reply.
         reply: EqualReply,
+        /// Whether the coordinator has asked for the node time.
+        wants_time: bool,
     },
     /// A direct read is waiting for the record that it read to become durable.
     DirectRead(PendingDirectRead, HashedRecord),

@@ -91,7 +91,7 @@ impl<'a> LocalSlots<'a> {
     #[must_use]
     pub fn reply(&self, slot: Slot, record: Option<Record>) -> Reply {
         let committed = self.gc_epochs.newest(slot).committed;
-        Reply { record, raised: self.read_epoch(slot), committed }
+        Reply { record, raised: self.read_epoch(slot), committed, time: None }
     }
 }
 

@@ -28,6 +28,7 @@ mod ring;
 mod start;
 mod status;
 
+use crate::membership::ReportedTime;
 use std::net::SocketAddr;
 
 use starling_core::causality::Keyring;
@@ -436,6 +437,10 @@ impl Node {
 }
 
 impl Peers for Membership {
+    fn reported_time(&self, node: NodeId) -> Option<ReportedTime> {
+        Membership::reported_time(self, node)
+    }
+
     fn is_reachable(&self, node: NodeId) -> bool {
         planted!(HearsayRoutes => return planted::is_alive_by_gossip(self, node));
         Membership::is_reachable(self, node)

@@ -296,7 +296,7 @@ impl BugInjector {
         };
         let message = if is_silent { without_progress(message) } else { message };
         match message {
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record }
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, .. }
                 if self.is(Planted::BareWrite) =>
             {
                 let newest = record.siblings().iter().filter_map(|sibling| self.puts.get(&sibling.dot));
@@ -305,7 +305,7 @@ impl BugInjector {
                     Some(Applied::Changed { record, .. }) => record,
                     _ => record,
                 };
-                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record })
+                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None })
             }
             PeerMessage::Replicate { request, digest, actor, key, record, .. }
                 if self.has(ExtraFault::AgelessHints)
@@ -314,7 +314,7 @@ impl BugInjector {
                         .is_some_and(|view| view.slot(Slot::of_key(&key)).is_replica(sender.id())) =>
             {
                 let epoch = GcEpoch(u64::MAX);
-                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record })
+                Some(PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None })
             }
             PeerMessage::Forward { request, deadline_ms, ask: Request::Write(mut write) }
                 if self.is(Planted::PutCoordinatedTwice) =>
@@ -366,7 +366,7 @@ impl BugInjector {
         let PeerMessage::Replicate { request, .. } = message else { return None };
         let (entry, progress) = Default::default();
         (self.has(ExtraFault::UnmergedAcks) && in_safety_phase && self.rng.chance(100))
-            .then_some(PeerMessage::Stored { request: *request, entry, progress })
+            .then_some(PeerMessage::Stored { request: *request, entry, progress, time: None })
     }
 
     /// Called when a message arrives at host `to`. Returns the sender and message to deliver, if any.

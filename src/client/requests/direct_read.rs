@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::time::Moment;
@@ -108,7 +109,12 @@ impl DirectRequests {
             Reply::Answer(answer) => Some(answer),
             Reply::Lost(_) | Reply::NotSent(_) => None,
         });
-        agreed(answers).map_or(DirectResult::Failed, DirectResult::Agreed)
+        // Only one replica has judged the expiry times, and its node time may be behind.
+        let is_current = |answer: &ReadAnswer| {
+            let mut expiries = answer.others_expire.iter().chain([&answer.expires]).flatten();
+            expiries.all(|at| at.plus(CLOCK_SKEW_MAX) > cluster.time().at(cluster.now()))
+        };
+        agreed(answers).filter(is_current).map_or(DirectResult::Failed, DirectResult::Agreed)
     }
 
     /// The replica that was asked for the values.

@@ -17,6 +17,7 @@ use super::boot::LogProgress;
 use crate::causality::RecordHash;
 use crate::id::{GcEpoch, RequestId};
 use crate::ring::view::SlotDigest;
+use crate::time::WallTime;
 
 /// A [`Fetch`](super::peer::PeerMessage::Fetch) that includes the hash of the coordinator's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub struct FetchUnlessEqual {
     pub key: Bytes,
     /// The hash of the sender's record.
     pub known: RecordHash,
+    /// Whether the reply must include the replica's node time, because the record has a value that expires.
+    pub wants_time: bool,
 }
 
 /// Sent instead of [`Fetched`](super::peer::PeerMessage::Fetched) when the replica's record has the hash
@@ -42,4 +45,7 @@ pub struct Equal {
     pub committed: GcEpoch,
     /// The replica's log position, which covers this record.
     pub progress: LogProgress,
+    /// The replica's node time, if the request asked for it. It follows the other fields, in a kind of its own.
+    #[serde(skip)]
+    pub time: Option<WallTime>,
 }

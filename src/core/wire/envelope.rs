@@ -12,7 +12,7 @@
 //!              expected
 //! ```
 //!
-//! Kinds 13, 14 and 16 have a bincode body. Kind 15 has a bincode body between nodes, but a MessagePack body
+//! Kinds 13, 14, 16 and 24 have a bincode body. Kind 15 has a bincode body between nodes, but a MessagePack body
 //! between a client and a node. Integers are little-endian. To evolve the protocol:
 //!
 //! * Give each new message a new kind. If a receiver does not know a message's kind, it replies "unsupported"
@@ -108,6 +108,8 @@ impl Kind {
     pub const RING_WITH_MAPS: Kind = Kind(22);
     /// The same for ring versions that enable data format 12, which release 0.4.0 must skip.
     pub const RING_WITH_FORMAT_12: Kind = Kind(23);
+    /// [`Kind::EQUAL`], followed by the node time.
+    pub const EQUAL_WITH_TIME: Kind = Kind(24);
 }
 
 /// A frame with its envelope parsed.

@@ -360,13 +360,26 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
                 attempt: None,
             },
         ),
-        ("stored", PeerMessage::Stored { request, entry: DOT.at, progress }),
-        ("fetch", PeerMessage::Fetch { request, digest, key: key(), known: None, attempt: None }),
+        ("stored", PeerMessage::Stored { request, entry: DOT.at, progress, time: None }),
+        (
+            "fetch",
+            PeerMessage::Fetch { request, digest, key: key(), known: None, attempt: None, wants_time: false },
+        ),
         (
             "fetch-unless-equal",
-            PeerMessage::Fetch { request, digest, key: key(), known: Some(hash), attempt: None },
+            PeerMessage::Fetch {
+                request,
+                digest,
+                key: key(),
+                known: Some(hash),
+                attempt: None,
+                wants_time: false,
+            },
         ),
-        ("fetched", PeerMessage::Fetched { request, raised, committed, progress, record: Some(record()) }),
+        (
+            "fetched",
+            PeerMessage::Fetched { request, raised, committed, progress, record: Some(record()), time: None },
+        ),
         ("refused", PeerMessage::Refused { request, reason: PeerRefusal::Collected }),
         ("gossip", PeerMessage::Gossip(gossip)),
         ("exchange", PeerMessage::AntiEntropy(AntiEntropyMessage::Nudge { slots: vec![slot] })),
@@ -379,7 +392,7 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("ring-with-replicas", PeerMessage::Ring(RingMessage::Snapshot { ring: ring_with_replicas() })),
         ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
         ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
-        ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress })),
+        ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time: None })),
         ("insert", PeerMessage::Insert(InsertMessage::Probe { request, keys: vec![(digest, key())] })),
     ];
     let forward =

@@ -61,13 +61,16 @@ pub struct Gossip {
     /// On a `Confirm`: whether the sender's release supports data format 12. Encoded as a note.
     #[serde(skip)]
     pub supports_format_12: bool,
+    /// On a `Ping` or `Ack`: the sender's node time, if it knows it. Encoded as a note.
+    #[serde(skip)]
+    pub time: Option<WallTime>,
 }
 
 impl Gossip {
     /// A message without notes.
     #[must_use]
     pub fn new(cluster: Option<ClusterId>, body: Body) -> Gossip {
-        Gossip { cluster, body, supports_format_12: false }
+        Gossip { cluster, body, supports_format_12: false, time: None }
     }
 }
 

@@ -51,7 +51,7 @@ use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
 use crate::ring::entry::{Entry, Name};
 use crate::ring::slot::Slot;
 use crate::ring::view::SlotDigest;
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
 
 /// How often an otherwise silent connection between two nodes carries a keep-alive. A node has a connection to
 /// every member, so a short interval would dominate the idle traffic of a large cluster.
@@ -92,6 +92,8 @@ pub enum PeerMessage {
         entry: Timestamp,
         /// The replica's log position, which covers this record.
         progress: LogProgress,
+        /// The replica's node time, if it knows it and the record has a value that expires.
+        time: Option<WallTime>,
     },
     /// Asks a replica for its record of a key.
     Fetch {
@@ -101,6 +103,8 @@ pub enum PeerMessage {
         key: Bytes,
         /// The hash of the sender's record; see [`digest_read`](super::digest_read).
         known: Option<RecordHash>,
+        /// Whether an `Equal` must include the replica's node time. Older releases then reply with `Fetched`.
+        wants_time: bool,
         /// The attempt that reads, if this is the read before a write with an idempotency key.
         attempt: Option<KeyedAttempt>,
     },
@@ -115,6 +119,8 @@ pub enum PeerMessage {
         progress: LogProgress,
         /// `None` if the key is absent.
         record: Option<Record>,
+        /// The replica's node time, if it knows it.
+        time: Option<WallTime>,
     },
     /// The request was refused. Nothing was changed.
     Refused { request: RequestId, reason: PeerRefusal },
@@ -299,8 +305,8 @@ mod tests {
         let (raised, committed, entry) = (GcEpoch(4), GcEpoch(5), Timestamp(6));
         let answer = Answer::Refused(Problem::new(Code::Timeout, ""));
         for message in [
-            PeerMessage::Stored { request, entry, progress },
-            PeerMessage::Fetched { request, raised, committed, progress, record: None },
+            PeerMessage::Stored { request, entry, progress, time: None },
+            PeerMessage::Fetched { request, raised, committed, progress, record: None, time: None },
             PeerMessage::Hinted { request, progress },
             PeerMessage::Forwarded { request, progress, answer },
         ] {

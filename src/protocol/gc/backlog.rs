@@ -162,8 +162,7 @@ impl Scan {
         let Some(wait) = time_until_deletable(record, grace, env) else { return };
         // The delete may fail, so the next scan checks for it.
         self.found.due = self.found.due.min(env.now + if wait.is_zero() { grace } else { wait });
-        // With one node down and one wrong clock among three, nothing is deleted until either is fixed.
-        if wait.is_zero() && env.clocks_agree {
+        if wait.is_zero() && record.gone_from() <= Some(env.expired_by(self.slot)) {
             // All of the record's values have expired, so its context covers no other value.
             env.out.push(Effect::Delete { key, context: record.context().clone() });
             self.resume_at = self.resume_at + PAUSE_PER_DELETE;

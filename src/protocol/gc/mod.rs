@@ -80,8 +80,10 @@ pub struct GcEnv<'a> {
     pub now: Moment,
     /// The time that operation ids are compared with.
     pub node_time: WallTime,
-    /// Whether a majority of the clocks currently agree on `node_time`.
-    pub clocks_agree: bool,
+    /// Whether `node_time` is known, rather than just the local clock.
+    pub knows_time: bool,
+    /// This node.
+    pub own: NodeId,
     /// The replicas of every slot.
     pub view: &'a RingView,
     /// Whether the ring allows records of data format 12.
@@ -100,6 +102,13 @@ pub struct GcEnv<'a> {
     pub out: &'a mut Vec<Effect>,
 }
 
+impl GcEnv<'_> {
+    /// See [`Peers::expired_by`].
+    fn expired_by(&self, slot: Slot) -> WallTime {
+        self.peers.expired_by(&self.view.slot(slot), (self.own, self.knows_time.then_some(self.node_time)))
+    }
+}
+
 /// An action that the node executes on behalf of tombstone GC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
@@ -115,6 +124,8 @@ pub enum Effect {
     Delete { key: Bytes, context: VersionVector },
     /// Read the register from a majority, which completes an abandoned ballot and adds any late increments.
     Settle { key: Bytes },
+    /// Ping a replica, to learn its node time.
+    AskTime(NodeId),
 }
 
 /// Counters since startup.
@@ -377,6 +388,11 @@ impl Collector {
             return self.forget(slot);
         }
         let view = env.view.slot(slot);
+        let stale = view
+            .read_set()
+            .iter()
+            .filter(|node| **node != self.own && env.peers.needs_report(**node, env.now));
+        env.out.extend(stale.copied().map(Effect::AskTime));
         let away = view.read_set().iter().find(|node| **node != self.own && !env.peers.is_reachable(**node));
         planted!(GcWithoutAll => let away = None);
         let why = match ((env.obstacle)(slot), away) {

@@ -21,6 +21,9 @@ const KEYS_MAX: usize = 256;
 /// A record's pins are released once it has more old ones than this. Fewer are not worth a scan of the slot.
 const SPARE_PINS: usize = 8;
 
+/// How long to wait for the other replicas to confirm that a value has expired.
+const UNCONFIRMED_EXPIRY_WAIT: Duration = Duration::from_secs(10);
+
 /// The timeout for the replicas' replies. Reading has none: the local disk always replies, or the node exits.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -43,6 +46,8 @@ pub(super) struct Round {
     /// When the round began, in node time. All ages count up to this time, so that `marks_before` is later than
     /// every ballot that the round removes.
     started: WallTime,
+    /// Only values that had expired by this time, on which a majority of the replicas agree, may be removed.
+    expired_by: WallTime,
     /// The minimum age of operations that may be forgotten.
     min_age: Duration,
     /// Operations that started before this node time may be forgotten, along with their *marks*, the entries
@@ -123,6 +128,7 @@ impl Round {
             digest,
             min_age,
             started: env.node_time,
+            expired_by: env.expired_by(slot),
             marks_before: env.node_time.minus(min_age),
             keys: Vec::new(),
             unsettled: Vec::new(),
@@ -188,7 +194,10 @@ impl Round {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
         // Each replica may have one live actor, whose context entry must be kept.
         let spared = SPARE_ENTRIES + self.replicas.len();
-        let wait = record.gone_from().map(|_| time_until_old_enough(record, self.min_age, self.started));
+        let wait = record.gone_from().map(|gone_from| {
+            let wait = time_until_old_enough(record, self.min_age, self.started);
+            if wait.is_zero() && gone_from > self.expired_by { UNCONFIRMED_EXPIRY_WAIT } else { wait }
+        });
         let kind = if has_marks_ahead(record, node_time) {
             let newest = record.operations().newest().unwrap_or_default();
             self.marks_before = self.marks_before.max(newest.plus(Duration::from_millis(1)));

@@ -15,7 +15,7 @@ use starling_core::ring::replicas::Replicas;
 use starling_core::time::Timestamp;
 
 use super::*;
-use crate::membership::{NodeTime, TimeSource};
+use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
 use crate::storage::op::{DiskRequest, Ticket};
@@ -36,9 +36,14 @@ struct Replica {
 
 type Act<'a> = Box<dyn FnOnce(&mut Collector, &mut GcEnv<'_>) + 'a>;
 
-struct Up(Vec<NodeId>);
+/// The reachable nodes, and the node time that all nodes have reported.
+struct Up(Vec<NodeId>, Option<WallTime>);
 
 impl Peers for Up {
+    fn reported_time(&self, _: NodeId) -> Option<ReportedTime> {
+        self.1.map(|time| ReportedTime { time, at: Moment::NEVER, delay_max: None })
+    }
+
     fn is_reachable(&self, node: NodeId) -> bool {
         self.0.contains(&node)
     }
@@ -73,7 +78,7 @@ struct ReplicaGroup {
     /// Messages in flight: sender, receiver, message.
     network: VecDeque<(usize, usize, GcMessage)>,
     available_at: Moment,
-    clocks_agree: bool,
+    others_report_time: bool,
     /// The deletes of expired values, and the nodes that started them.
     deletes: Vec<(usize, Bytes, VersionVector)>,
     /// The registers that drivers have asked to settle.
@@ -117,10 +122,10 @@ impl ReplicaGroup {
             replicas: replicas.collect(),
             view: view(),
             now: Moment(1_000_000),
-            up: Up((1..=3).map(NodeId).collect()),
+            up: Up((1..=3).map(NodeId).collect(), None),
             network: VecDeque::new(),
             available_at: Moment::default(),
-            clocks_agree: true,
+            others_report_time: true,
             deletes: Vec::new(),
             unsettled: Vec::new(),
             waiting_reads: None,
@@ -140,10 +145,13 @@ impl ReplicaGroup {
         let mut effects = Vec::new();
         let replica = &mut self.replicas[at];
         let obstacle = replica.obstacle.clone();
+        let node_time = WallTime(BEGIN + self.now.0 / 1_000);
+        self.up.1 = self.others_report_time.then_some(node_time);
         let mut env = GcEnv {
             now: self.now,
-            node_time: WallTime(BEGIN + self.now.0 / 1_000),
-            clocks_agree: self.clocks_agree,
+            node_time,
+            knows_time: true,
+            own: NodeId(at as u64 + 1),
             has_format_12: true,
             view: &self.view,
             epochs: &mut replica.epochs,
@@ -158,6 +166,7 @@ impl ReplicaGroup {
             match effect {
                 Effect::Send { to, message } => self.network.push_back((at, to.0 as usize - 1, message)),
                 Effect::Delete { key, context } => self.deletes.push((at, key, context)),
+                Effect::AskTime(_) => {}
                 Effect::Settle { key } => self.unsettled.push(key),
                 Effect::Disk { token, request: request @ DiskRequest::ReadMany { may_wait: true, .. } }
                     if let Some(reads) = &mut self.waiting_reads =>
@@ -379,7 +388,7 @@ fn round_waits_for_unreachable_replicas_hints_and_recent_operations() {
     replicas.pass(LONG, |_, _, _| true);
     let slot = Slot::of_key(&key());
     assert!(matches!(replicas.cause(driver, slot), GcCause::Unreachable(_)));
-    replicas.up = Up((1..=3).map(NodeId).collect());
+    replicas.up.0 = (1..=3).map(NodeId).collect();
     let other = (driver + 1) % 3;
     let hints = Obstacle::Hints(vec![NodeId(9)]);
     replicas.replicas[other].obstacle = Some(hints.clone());

@@ -38,6 +38,7 @@ mod member_table;
 mod name_check;
 mod node_clock;
 mod packing;
+mod peer_times;
 mod persistence;
 mod prober;
 mod reachability;
@@ -77,6 +78,8 @@ use self::dissemination::Dissemination;
 use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
 use self::node_clock::NodeClock;
 pub use self::node_clock::{NodeTime, TimeSource};
+use self::peer_times::PeerTimes;
+pub use self::peer_times::ReportedTime;
 use self::persistence::{MetadataWriter, WritePurpose};
 use self::prober::Prober;
 pub use self::recovered::{RecoverError, Recovered};
@@ -184,6 +187,7 @@ pub struct Membership {
     prober: Prober,
     dissemination: Dissemination,
     clocks: NodeClock,
+    peer_times: PeerTimes,
     /// See [`take_acked_ping`](Membership::take_acked_ping).
     acked_ping: Option<(NodeId, Moment)>,
     warnings: Warnings,
@@ -257,6 +261,7 @@ impl Membership {
             prober: Prober::new(settings, rng.bits()),
             dissemination: Dissemination::default(),
             clocks: NodeClock::default(),
+            peer_times: PeerTimes::default(),
             acked_ping: None,
             warnings: Warnings::default(),
             rng,
@@ -530,7 +535,12 @@ impl Membership {
         let cluster = self.cluster.as_ref().map(|cluster| cluster.id);
         let supports_format_12 = matches!(body, Body::Confirm { .. })
             && self.candidate.as_ref().is_some_and(|candidate| candidate.bootstrap.has_format_12);
-        out.push(Effect::Send { to, message: Gossip { supports_format_12, ..Gossip::new(cluster, body) } });
+        let time =
+            self.time(self.now).if_known().filter(|_| matches!(body, Body::Ping { .. } | Body::Ack { .. }));
+        out.push(Effect::Send {
+            to,
+            message: Gossip { supports_format_12, time, ..Gossip::new(cluster, body) },
+        });
     }
 
     /// Schedules a member's state to be gossiped shortly, batched with other changes.
@@ -714,6 +724,23 @@ impl Membership {
         self.clocks.time(now)
     }
 
+    /// The node time that a member has last reported, if it knows the time.
+    #[must_use]
+    pub fn reported_time(&self, member: NodeId) -> Option<ReportedTime> {
+        self.peer_times.get(member)
+    }
+
+    /// The number of reachable members whose node time contradicts this node's.
+    #[must_use]
+    pub fn time_disputes(&self, now: Now) -> usize {
+        let contradicts =
+            |report: ReportedTime| report.contradiction_ms(self.time(now), now.monotonic).is_some();
+        self.peer_times
+            .iter()
+            .filter(|(node, report)| contradicts(*report) && self.is_reachable(*node))
+            .count()
+    }
+
     /// Sets the ring's members, which determine whose clocks must agree.
     pub fn set_ring_members(&mut self, members: &[RingMember], now: Now) {
         let groups = ClockGroups::of(self.id, members, |node| Some(self.address(node)?.ip()));
@@ -756,7 +783,7 @@ impl Membership {
                 let who = self.name(from).map_or_else(|| format!("node {from}"), ToString::to_string);
                 self.warn(messages::other_cluster(&who, theirs, mine.id), out);
             }
-            (Some(_), Some(_)) => self.receive_from_member(from, message.body, out),
+            (Some(_), Some(_)) => self.receive_from_member(from, message, out),
             // The sender has no cluster, so tell it about this one. If the sender meant to bootstrap another
             // cluster, it will warn its operator.
             (Some(cluster), None) => self.send(from, Body::Bootstrapped(cluster.clone()), out),
@@ -769,7 +796,12 @@ impl Membership {
         }
     }
 
-    fn receive_from_member(&mut self, from: NodeId, body: Body, out: &mut Vec<Effect>) {
+    fn receive_from_member(
+        &mut self,
+        from: NodeId,
+        Gossip { body, time, .. }: Gossip,
+        out: &mut Vec<Effect>,
+    ) {
         let now = self.now.monotonic;
         if self.table.get(from).is_some() {
             self.prober.links.on_message(now, from);
@@ -787,6 +819,12 @@ impl Membership {
             Body::Ping { number, incarnation, version, health } => {
                 let progress = self.boot_records.claim().now.progress();
                 self.send(from, Body::Ack { number, wall: self.now.wall, progress }, out);
+                // However long the ping took, a later time proves a difference. This is how a node that was paused
+                // finds out before it serves anything.
+                let report = time.map(|time| ReportedTime { time, at: now, delay_max: None });
+                if report.is_some_and(|report| report.contradiction_ms(self.time(self.now), now).is_some()) {
+                    self.peer_times.set(from, report);
+                }
                 self.on_ping(from, (incarnation, version), health, out);
                 return;
             }
@@ -797,6 +835,15 @@ impl Membership {
                 let has_left = self.entry(from).is_some_and(|entry| entry.phase >= Phase::RETIRED);
                 if let Some(answer) = self.prober.links.on_ack(now, from, number).filter(|_| !has_left) {
                     self.clocks.sample(self.now.monotonic, answer.sent, from, wall);
+                    let report = time.map(|time| ReportedTime {
+                        time,
+                        at: now,
+                        delay_max: Some(now.since(answer.sent)),
+                    });
+                    self.peer_times.set(from, report);
+                    if let Some(report) = report {
+                        self.clocks.slew(now, report.ahead_ms(self.time(self.now).now, now));
+                    }
                     self.acked_ping = Some((from, answer.sent));
                 }
                 if let Some(requester) = self.prober.take_requester(from, number) {
@@ -1091,6 +1138,7 @@ impl Membership {
     fn gossip_round(&mut self, out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
         self.clocks.expire(now);
+        self.peer_times.expire(now);
         self.prober.begin_period(now, &self.table);
         let live = self.sample_live_members();
         let reachable: Vec<NodeId> =

@@ -33,6 +33,12 @@ const FIRST_REPLIES: Duration = Duration::from_secs(1);
 
 const SKEW_MS: i128 = CLOCK_SKEW_MAX.as_millis() as i128;
 
+/// Without a majority, node time moves towards that of a peer by at most a millisecond in this time.
+const SLEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Smaller differences, in milliseconds, are left alone.
+const SLEW_FROM_MS: i128 = 100;
+
 /// How far the timestamp of a new dot may be ahead of node time.
 const DOTS_AHEAD_MAX: Duration = Duration::from_secs(60);
 
@@ -70,6 +76,12 @@ impl NodeTime {
         wall.min(self.now.plus(DOTS_AHEAD_MAX))
     }
 
+    /// The node time, unless it is unknown.
+    #[must_use]
+    pub fn if_known(&self) -> Option<WallTime> {
+        self.is_known().then_some(self.now)
+    }
+
     /// Whether a majority of the clocks has agreed at some point since this process started.
     #[must_use]
     pub fn is_known(&self) -> bool {
@@ -101,6 +113,8 @@ pub(super) struct NodeClock {
     started: Option<Moment>,
     /// When `agreed` was first set, or last jumped.
     jumped_at: Moment,
+    /// When `agreed` was last [slewed](NodeClock::slew).
+    slewed_at: Moment,
     /// The number of ring members, if the ring is known.
     members: Option<usize>,
     /// If the ring has at least three zones or hosts, these vote instead of the nodes.
@@ -147,6 +161,19 @@ impl NodeClock {
                 self.samples.remove(&oldest);
             }
             self.update(now);
+        }
+    }
+
+    /// Counters the drift between monotonic clocks while there is no majority, so that two nodes that agree keep
+    /// agreeing. A peer that is further ahead or behind may be wrong, and is not followed.
+    pub(super) fn slew(&mut self, now: Moment, peer_ahead_ms: i64) {
+        let ahead = i128::from(peer_ahead_ms);
+        let is_due = !self.has_majority && now >= self.slewed_at + SLEW_INTERVAL;
+        if let Some(agreed) =
+            self.agreed.as_mut().filter(|_| is_due && (SLEW_FROM_MS..=SKEW_MS).contains(&ahead.abs()))
+        {
+            *agreed += ahead.signum();
+            self.slewed_at = now;
         }
     }
 
@@ -292,6 +319,20 @@ mod tests {
             assert_eq!((node.error(), node.clock.wanted().len()), (None, 6));
             [1, 2].into_iter().for_each(|other| node.hear(other, 0));
             assert_eq!((node.error(), node.clock.wanted().len()), (Some(0), 0));
+        }
+    }
+
+    #[test]
+    fn without_a_majority_time_slews_only_towards_a_peer_that_agrees() {
+        let mut node = Node::new(3, 0);
+        node.hear(2, 0);
+        node.wait(61);
+        for (peer_ahead_ms, error) in [(30_000, 0), (300, 10)] {
+            for _ in 0..10 {
+                node.wait(1);
+                (0..5).for_each(|_| node.clock.slew(node.now().monotonic, peer_ahead_ms));
+            }
+            assert_eq!(node.error(), Some(error));
         }
     }
 

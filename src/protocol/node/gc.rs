@@ -14,7 +14,6 @@ use starling_core::wire::peer::PeerMessage;
 use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
 use crate::gc::{Collector, Effect, GcEnv};
-use crate::membership::TimeSource;
 use crate::output::{Notice, Output};
 use crate::replication::coordinator::Event;
 use crate::replication::env::{DrivenGcRounds, Origin};
@@ -126,7 +125,8 @@ impl Node {
         let mut env = GcEnv {
             now: now.monotonic,
             node_time: time.now,
-            clocks_agree: time.source == TimeSource::Majority,
+            knows_time: time.is_known(),
+            own: self.membership.own().id,
             view,
             has_format_12: self.ring.has_format_12(),
             epochs: &mut self.gc_table,
@@ -144,6 +144,7 @@ impl Node {
                     self.disk_tracker.ask(DiskPurpose::Gc(token), request, out);
                 }
                 Effect::Delete { key, context } => self.delete_expired(now, key, &context, out),
+                Effect::AskTime(node) => self.reports.unmeasured.push(node),
                 Effect::Settle { key } => self.settle_register(now, key, out),
             }
         }

@@ -61,11 +61,13 @@ impl Node {
                     None => self.refuse(from, request, out),
                 }
             }
-            PeerMessage::Fetch { request, digest, key, known, attempt } => {
+            PeerMessage::Fetch { request, digest, key, known, wants_time, attempt } => {
                 self.counts.fetched += 1;
                 attempt.into_iter().for_each(|attempt| self.writes.keyed_reads.add(attempt, now.monotonic));
                 match self.replication_if_running(now, out) {
-                    Some((_, mut env)) => replica::on_fetch(from, request, digest, &key, known, &mut env),
+                    Some((_, mut env)) => {
+                        replica::on_fetch(from, request, digest, &key, known, wants_time, &mut env)
+                    }
                     None => self.refuse(from, request, out),
                 }
             }
@@ -98,15 +100,15 @@ impl Node {
             PeerMessage::Stored { request, .. } if is_replay(request) => {
                 self.on_replay_stored(now, from, request, out);
             }
-            PeerMessage::Stored { request, entry, .. } => {
-                self.notify_operation(now, request, Event::Stored { from, entry }, out);
+            PeerMessage::Stored { request, entry, time, .. } => {
+                self.notify_operation(now, request, Event::Stored { from, entry, time }, out);
             }
-            PeerMessage::Fetched { request, raised, committed, record, .. } => {
-                let reply = Reply { record, raised, committed };
+            PeerMessage::Fetched { request, raised, committed, record, time, .. } => {
+                let reply = Reply { record, raised, committed, time };
                 self.notify_operation(now, request, Event::Fetched { from, reply }, out);
             }
-            PeerMessage::Equal(Equal { request, hash, raised, committed, .. }) => {
-                let reply = EqualReply { hash, raised, committed };
+            PeerMessage::Equal(Equal { request, hash, raised, committed, time, .. }) => {
+                let reply = EqualReply { hash, raised, committed, time };
                 self.notify_operation(now, request, Event::Equal { from, reply }, out);
             }
             PeerMessage::Refused { request, reason } => self.on_refused(now, from, request, reason, out),

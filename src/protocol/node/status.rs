@@ -132,6 +132,7 @@ impl Node {
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
         let counts = [
             ("time_unknown", u64::from(!self.membership.time(now).is_known())),
+            ("time_disputes", self.membership.time_disputes(now) as u64),
             ("upgrade_unfinished", u64::from(self.ring().is_some_and(|ring| !ring.has_format_12()))),
             ("actor_changes", self.counts.actor_changes),
             ("exchange_bytes_received", antientropy.bytes_received),

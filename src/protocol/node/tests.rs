@@ -183,8 +183,14 @@ fn sends_anything(out: &[Output]) -> bool {
 
 fn fetch(digest: u64) -> Input {
     let digest = starling_core::ring::view::SlotDigest(digest);
-    let message =
-        PeerMessage::Fetch { request: RequestId(5), digest, key: Bytes::from_static(b"k"), known: None };
+    let message = PeerMessage::Fetch {
+        request: RequestId(5),
+        digest,
+        key: Bytes::from_static(b"k"),
+        known: None,
+        attempt: None,
+        wants_time: false,
+    };
     Input::Peer { from: PEER, message }
 }
 
@@ -298,6 +304,7 @@ fn stopping_node_acknowledges_replicated_record() {
         actor: Actor(9),
         key,
         record: Record::default(),
+        attempt: None,
     };
     harness.handle(Input::Peer { from: PEER, message });
     harness.handle(Input::Stop);
@@ -363,6 +370,7 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
         actor: Actor(9),
         key,
         record,
+        attempt: None,
     };
     harness.handle(Input::Peer { from: PEER, message: message.clone() });
     let out = harness.run_disk();

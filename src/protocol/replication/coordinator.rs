@@ -13,7 +13,7 @@ use starling_core::id::{Incarnation, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
-use starling_core::time::{Moment, Timestamp};
+use starling_core::time::{Moment, Timestamp, WallTime};
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
 use starling_core::wire::gc::GcWait;
 use starling_core::wire::history::HistoryReply;
@@ -65,6 +65,8 @@ pub enum Event {
         /// The replica's version-vector entry for the actor named in the request; see
         /// [`accepts_ack`](super::dot_issuer::DotIssuer::accepts_ack).
         entry: Timestamp,
+        /// The replica's node time, if it knows it and the record has a value that expires.
+        time: Option<WallTime>,
     },
     /// A peer or the local disk refused a request.
     Refused {
@@ -294,9 +296,14 @@ impl Coordinator {
             return env.answer(origin, operation.refusal(problem));
         }
         if let (Origin::Client { .. }, Some(write)) = (origin, write)
-            && let Err(problem) = time::check_write(write, &env.node)
+            && let Err(problem) = time::check_write(write, &mut env.node)
         {
             return env.answer(origin, Answer::Refused(problem));
+        }
+        if let (Origin::Peer { .. }, Some(write)) = (origin, write)
+            && let Err(problem) = time::check_replicas_agree(write, &mut env.node)
+        {
+            return env.answer(origin, operation.refusal(problem));
         }
         if let Some(write) = write.filter(|write| !write.mutation.is_increment())
             && let Err(problem) = time::check_not_ahead(write.operation, &env.node)

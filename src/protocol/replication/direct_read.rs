@@ -15,15 +15,16 @@
 //! replies, but a client cannot, so those reads are never direct.
 
 use starling_core::causality::Record;
-use starling_core::id::{Lsn, SessionId};
+use starling_core::id::{Lsn, NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotView;
+use starling_core::time::WallTime;
 use starling_core::wire::client::{Answer, Level, ReadAnswer};
 use starling_core::wire::direct_read::{DirectRead, DirectReply, Shown};
 
 use super::env::ReplicationEnv;
 use super::get::{check_key, shown};
-use super::time;
+use super::time::Dispute;
 use crate::disk_tracker::{DiskPurpose, PendingDirectRead, SyncWaiter};
 use crate::local_node::LocalNode;
 use crate::output::Output;
@@ -69,7 +70,7 @@ pub fn on_read(
 /// can no longer serve reads for it.
 pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut ReplicationEnv<'_>) {
     let PendingDirectRead { session, id, key, slot, digest, wants_values } = pending;
-    let can_show = found.record.as_ref().is_none_or(|record| time::check_expiry(record, &env.node).is_ok());
+    let can_show = found.record.as_ref().is_none_or(|record| can_judge_alone(record, slot, &env.node));
     let reply =
         countable(slot, &env.node).filter(|slot| slot.digest == digest && can_show).map(|slot| DirectReply {
             node: env.node.id,
@@ -84,6 +85,16 @@ pub fn on_durable(pending: PendingDirectRead, found: HashedRecord, env: &mut Rep
             }),
         });
     respond(session, id, reply, env);
+}
+
+/// Whether this node may decide by itself which values have expired, because the other replica returns only a hash. It
+/// says that none has only if no replica is known to dispute its time, and the client checks that against its own
+/// estimate. To say that one has, it needs a coordinator.
+fn can_judge_alone(record: &Record, slot: Slot, node: &LocalNode<'_>) -> bool {
+    let is_disputed = |replica: &NodeId| Dispute::known(*replica, node).is_some();
+    !record.has_expiry()
+        || node.time().if_known().is_some_and(|now| !record.expires_within(WallTime::default()..=now))
+            && !node.slots.view.slot(slot).read_set().iter().any(is_disputed)
 }
 
 /// Returns the slot's view if a client may count this node towards a majority. During the joint stage of a

@@ -52,7 +52,14 @@ impl Explain {
             if *replica != env.node.id {
                 env.node.send(
                     *replica,
-                    PeerMessage::Fetch { request, digest, key: key.clone(), known: None, attempt: None },
+                    PeerMessage::Fetch {
+                        request,
+                        digest,
+                        key: key.clone(),
+                        known: None,
+                        attempt: None,
+                        wants_time: false,
+                    },
                 );
             } else if env.node.slots.is_readable(&key) {
                 env.node.read_for_operation(request, &key);

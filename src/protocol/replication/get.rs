@@ -349,7 +349,7 @@ impl Get {
 impl Operation for Get {
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
         match (&mut self.state, event) {
-            (State::WritingBack { newest, .. }, Event::Stored { from, entry }) => {
+            (State::WritingBack { newest, .. }, Event::Stored { from, entry, .. }) => {
                 if env.writes.dots.accepts_ack(*newest, entry) {
                     self.on_stored(from, env)
                 } else {

@@ -39,7 +39,7 @@ use crate::hints::holders::HintHolders;
 use crate::hints::store::{self, HintStore, IncomingHint};
 use crate::hints::{comparison, replay, scan};
 use crate::local_node::{LocalNode, LocalSlots, PeerReports, RecordAtEpoch};
-use crate::membership::{NodeTime, TimeSource};
+use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::repair_budget::RepairBudget;
@@ -80,9 +80,14 @@ pub(super) struct TestPeers {
     pub(super) clock_offset: i64,
     pub(super) is_time_unknown: bool,
     pub(super) awaits_first_pings: bool,
+    pub(super) reported_times: Vec<(NodeId, ReportedTime)>,
 }
 
 impl Peers for TestPeers {
+    fn reported_time(&self, node: NodeId) -> Option<ReportedTime> {
+        self.reported_times.iter().find(|(peer, _)| *peer == node).map(|(_, report)| *report)
+    }
+
     fn is_reachable(&self, node: NodeId) -> bool {
         !self.unreachable.contains(&node)
     }
@@ -356,14 +361,16 @@ impl Harness {
     /// A peer sends a message.
     pub(super) fn receive(&mut self, from: NodeId, message: PeerMessage) -> Vec<Output> {
         let (request, event) = match message {
-            PeerMessage::Replicate { request, digest, epoch, actor, key, record } => {
+            PeerMessage::Replicate { request, digest, epoch, actor, key, record, .. } => {
                 let record = RecordAtEpoch { record, epoch };
                 return self.with_env(|_, env| {
                     replica::on_replicate(from, request, digest, actor, &key, record, env);
                 });
             }
-            PeerMessage::Fetch { request, digest, key, known } => {
-                return self.with_env(|_, env| replica::on_fetch(from, request, digest, &key, known, env));
+            PeerMessage::Fetch { request, digest, key, known, wants_time, .. } => {
+                return self.with_env(|_, env| {
+                    replica::on_fetch(from, request, digest, &key, known, wants_time, env)
+                });
             }
             PeerMessage::Stored { request, .. } if store::is_replay(request) => {
                 return self.with_hints_env(|env| replay::on_delivered(from, request, env));
@@ -390,12 +397,14 @@ impl Harness {
                 (request, Event::GcWaitReceived { from, wait })
             }
             PeerMessage::Hinted { request, .. } => (request, Event::Hinted(from)),
-            PeerMessage::Stored { request, entry, .. } => (request, Event::Stored { from, entry }),
-            PeerMessage::Fetched { request, raised, committed, record, .. } => {
-                (request, Event::Fetched { from, reply: Reply { record, raised, committed } })
+            PeerMessage::Stored { request, entry, time, .. } => {
+                (request, Event::Stored { from, entry, time })
             }
-            PeerMessage::Equal(Equal { request, hash, raised, committed, .. }) => {
-                (request, Event::Equal { from, reply: EqualReply { hash, raised, committed } })
+            PeerMessage::Fetched { request, raised, committed, record, time, .. } => {
+                (request, Event::Fetched { from, reply: Reply { record, raised, committed, time } })
+            }
+            PeerMessage::Equal(Equal { request, hash, raised, committed, time, .. }) => {
+                (request, Event::Equal { from, reply: EqualReply { hash, raised, committed, time } })
             }
             PeerMessage::Refused { request, reason } => (request, Event::Refused { from, reason }),
             PeerMessage::Forwarded { request, answer, .. } => (request, Event::Forwarded { from, answer }),

@@ -20,6 +20,7 @@ use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
+use super::time::Dispute;
 use crate::disk_tracker::DiskPurpose;
 use crate::hints::fallback::{FallbackNodes, HintedWrite};
 use crate::hints::holders::HintHolders;
@@ -97,6 +98,7 @@ enum State {
         /// Replicas acknowledge with their context entry for the dot's actor.
         dot: Dot,
         quorum: Quorum,
+        began: Moment,
         resend_at: Moment,
         /// The current resend interval. Doubles with each resend.
         pause: Duration,
@@ -287,6 +289,7 @@ impl Put {
             epoch: env.node.slots.read_epoch(Slot::of_key(&self.write.key)),
             dot,
             quorum,
+            began: env.node.now.monotonic,
             resend_at: env.node.now.monotonic + pause,
             pause,
         };
@@ -520,7 +523,17 @@ impl Operation for Put {
             }
             (State::Recalling { .. }, Event::Applied(applied)) => self.on_recalled(applied, env),
             (State::Replicating { .. }, Event::Logged) => self.on_stored(env.node.id, env),
-            (State::Replicating { dot, .. }, Event::Stored { from, entry }) => {
+            (State::Replicating { quorum, began, .. }, Event::Stored { from, time, .. })
+                if self.write.expires().is_some()
+                    && let Some(dispute) = Dispute::of_reply(from, time, *began, &env.node) =>
+            {
+                quorum.decline(from);
+                if self.is_answered || can_commit(quorum, &self.write, &env.node) {
+                    return Progress::Pending;
+                }
+                self.give_up(dispute.problem(&env.node), env)
+            }
+            (State::Replicating { dot, .. }, Event::Stored { from, entry, .. }) => {
                 // The acknowledgement proves that the replica has merged the write only if the replica's
                 // version-vector entry covers the dot.
                 let is_proof = env.writes.dots.accepts_ack(*dot, entry);

@@ -14,6 +14,7 @@ use starling_core::wire::peer::{KeyedAttempt, PeerMessage, PeerRefusal};
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, QuorumStatus, ReplicaIds};
+use super::time::Dispute;
 use crate::disk_tracker::{EqualReply, Reply};
 
 /// If the local record is not durable after this long, the disk may be hung, and all replicas are asked. They
@@ -42,6 +43,9 @@ pub(super) struct QuorumRead {
     /// Replicas that were asked again because their first reply was outdated: it came from before a GC round
     /// that another replica has completed.
     outdated: Vec<NodeId>,
+    /// The last replica whose reply was discarded because of its node time.
+    dispute: Option<Dispute>,
+    started: Moment,
     /// When to ask all remaining replicas.
     hedge_at: Moment,
     /// When to resend to replicas that have not replied.
@@ -144,6 +148,8 @@ impl QuorumRead {
             known: None,
             replies: SmallVec::new(),
             outdated: Vec::new(),
+            dispute: None,
+            started: now,
             hedge_at: now + hedge_after,
             resend_at: now + pause,
             pause,
@@ -204,16 +210,24 @@ impl QuorumRead {
             self.replies.push((from, reply));
             self.quorum.accept(from);
             self.withdraw_outdated_replies(env);
+            while let Some(dispute) = Dispute::among(&self.replies, self.started, false, &env.node) {
+                self.dispute = Some(dispute);
+                self.replies.retain(|(replica, _)| *replica != dispute.replica);
+                self.quorum.withdraw(dispute.replica);
+                self.quorum.decline(dispute.replica);
+                self.refused.push(dispute.replica);
+                self.ask_replacements(env);
+            }
         }
         self.quorum.status()
     }
 
     /// Handles a replica's confirmation that its record matches our hash.
     fn on_equal(&mut self, from: NodeId, reply: EqualReply, env: &mut ReplicationEnv<'_>) -> QuorumStatus {
-        let EqualReply { hash, raised, committed } = reply;
+        let EqualReply { hash, raised, committed, time } = reply;
         match self.known.as_ref().filter(|(known, _)| *known == hash) {
             Some((_, record)) => {
-                self.on_reply(from, Reply { record: Some(record.clone()), raised, committed }, env)
+                self.on_reply(from, Reply { record: Some(record.clone()), raised, committed, time }, env)
             }
             None => QuorumStatus::Pending,
         }
@@ -303,6 +317,9 @@ impl QuorumRead {
 
     /// The error that explains why the quorum is impossible.
     pub(super) fn problem(&self, env: &ReplicationEnv<'_>) -> Problem {
+        if let Some(dispute) = self.dispute {
+            return dispute.problem(&env.node);
+        }
         if !self.quorum.declined().is_empty() {
             return copies_lost(&self.quorum, env);
         }
@@ -391,16 +408,10 @@ impl QuorumRead {
         } else {
             env.reads.latencies.on_read_sent(replica, self.request, env.node.now.monotonic);
             let digest = env.node.slots.of_key(&self.key).digest;
-            env.node.send(
-                replica,
-                PeerMessage::Fetch {
-                    request: self.request,
-                    digest,
-                    key: self.key.clone(),
-                    known,
-                    attempt: self.attempt,
-                },
-            );
+            let wants_time =
+                known.is_some() && self.known.as_ref().is_some_and(|(_, record)| record.has_expiry());
+            let (request, key, attempt) = (self.request, self.key.clone(), self.attempt);
+            env.node.send(replica, PeerMessage::Fetch { request, digest, key, known, wants_time, attempt });
         }
     }
 }

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, QuorumStatus};
-use super::time;
+use super::time::{self, Dispute};
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
 use crate::membership::NodeTime;
@@ -274,6 +274,9 @@ impl RegisterProposer {
                     self.quorum.accept(from);
                 }
                 self.withdraw_outdated_replies(env);
+                if let Some(problem) = self.withdraw_disputed_replies(env) {
+                    return Step::Failed(problem);
+                }
             }
             Phase::Accepting { .. }
                 if record.promised() == Some(self.ballot) && record.accepted() == Some(self.ballot) =>
@@ -299,6 +302,25 @@ impl RegisterProposer {
             outdated.into_iter().for_each(|replica| self.quorum.withdraw(replica));
             self.restart_soon(env);
         }
+    }
+
+    /// Discards the promises of replicas that [dispute](Dispute) the time, if the decision depends on it. Returns the
+    /// error if too few replicas are left.
+    fn withdraw_disputed_replies(&mut self, env: &ReplicationEnv<'_>) -> Option<Problem> {
+        let Phase::Preparing { replies } = &mut self.phase else { return None };
+        let writes_ttl = self.write.as_ref().is_some_and(|write| write.expires.is_some());
+        if !writes_ttl && self.write.as_ref().is_some_and(|write| !write.guard.depends_on_values()) {
+            return None;
+        }
+        while let Some(dispute) = Dispute::among(replies, self.phase_began, writes_ttl, &env.node) {
+            replies.retain(|(replica, _)| *replica != dispute.replica);
+            self.quorum.withdraw(dispute.replica);
+            self.quorum.decline(dispute.replica);
+            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+                return Some(dispute.problem(&env.node));
+            }
+        }
+        None
     }
 
     /// Advances to the next phase if a quorum has agreed.

@@ -114,7 +114,7 @@ pub fn on_replicated(
         let gone = partial_sum.filter(|partial_sum| record.is_dead(*partial_sum));
         planted!(IncrementsToTheDead => let gone = None);
         let entry = gone.map_or_else(|| record.context().get(actor), |partial_sum| partial_sum.at);
-        let stored = SyncWaiter::Stored { to: from, request, entry };
+        let stored = SyncWaiter::Stored { to: from, request, entry, wants_time: record.has_expiry() };
         // If `gone` is set, the counter was deleted or replaced on this replica, and the actor's partial sum
         // with it. Later increments to that partial sum are lost, even though the context now covers them. So
         // also send the record: the coordinator must learn of the deletion before the increment can be
@@ -196,6 +196,7 @@ pub fn on_fetch(
     digest: SlotDigest,
     key: &Bytes,
     known: Option<RecordHash>,
+    wants_time: bool,
     env: &mut ReplicationEnv<'_>,
 ) {
     let is_readable =
@@ -203,7 +204,7 @@ pub fn on_fetch(
     match (check_request(digest, key, &env.node).and_then(is_readable), known) {
         (Ok(()), None) => env.node.read(DiskPurpose::Fetch { from, request, slot: Slot::of_key(key) }, key),
         (Ok(()), Some(known)) => {
-            let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known };
+            let fetch = FetchUnlessEqual { request, digest, key: key.clone(), known, wants_time };
             let compare =
                 DiskRequest::Compare { records: [(key.clone(), known)].into(), verifies_values: false };
             env.node.ask_disk(DiskPurpose::FetchUnlessEqual(from, fetch), compare);
@@ -216,19 +217,20 @@ pub fn on_fetch(
 /// once its record is durable. If they differ, the request is handled again as a full read.
 pub fn on_fetch_compared(
     from: NodeId,
-    FetchUnlessEqual { request, digest, key, known }: FetchUnlessEqual,
+    FetchUnlessEqual { request, digest, key, known, wants_time }: FetchUnlessEqual,
     is_equal: bool,
     lsn: Lsn,
     env: &mut ReplicationEnv<'_>,
 ) {
     planted!(AnyRecordIsEqual => let is_equal = true);
     if !is_equal {
-        return on_fetch(from, request, digest, &key, None, env);
+        return on_fetch(from, request, digest, &key, None, false, env);
     }
     let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
-    let reply = EqualReply { hash: known, raised, committed };
+    let reply = EqualReply { hash: known, raised, committed, time: None };
     planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply }) {
+    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply, wants_time })
+    {
         on_durable(waiter, env);
     }
 }
@@ -260,16 +262,20 @@ pub fn on_read(
 
 /// Sends a reply that was waiting for the log to be synced.
 pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
-    let progress = env.node.log_progress;
+    let (progress, time) = (env.node.log_progress, env.node.time().if_known());
     match waiter {
-        SyncWaiter::Stored { to, request, entry } => {
-            env.node.send(to, PeerMessage::Stored { request, entry, progress });
+        SyncWaiter::Stored { to, request, entry, wants_time } => {
+            env.node.send(
+                to,
+                PeerMessage::Stored { request, entry, progress, time: time.filter(|_| wants_time) },
+            );
         }
-        SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed } } => {
-            env.node.send(to, PeerMessage::Fetched { request, raised, committed, progress, record });
+        SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed, .. } } => {
+            env.node.send(to, PeerMessage::Fetched { request, raised, committed, progress, record, time });
         }
-        SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed } } => {
-            env.node.send(to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress }));
+        SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed, .. }, wants_time } => {
+            let time = time.filter(|_| wants_time);
+            env.node.send(to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time }));
         }
         SyncWaiter::Compared { to, request, answers } => {
             env.node.send(to, PeerMessage::Ring(RingMessage::Compared { request, answers, progress }));

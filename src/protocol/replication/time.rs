@@ -3,25 +3,108 @@
 
 use starling_core::causality::{OperationId, Record, START_ERROR_MAX};
 use starling_core::config::CLOCK_SKEW_MAX;
-use starling_core::wire::client::{Code, Problem, Write};
+use starling_core::id::NodeId;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{Code, Level, Problem, Write};
 
+use super::quorum::Quorum;
+use crate::disk_tracker::Reply;
 use crate::local_node::LocalNode;
-use crate::membership::TimeSource;
+use crate::membership::{ReportedTime, TimeSource};
 
 /// Refuses a write whose client has a wrong estimate of node time, or whose expiry time cannot be verified.
 ///
 /// Only the node that the client is connected to checks this, because the client can resynchronise with that
 /// node. If a replica repeated all of it for a forwarded write, it might refuse every attempt.
-pub(super) fn check_write(write: &Write, node: &LocalNode<'_>) -> Result<(), Problem> {
+pub(super) fn check_write(write: &Write, node: &mut LocalNode<'_>) -> Result<(), Problem> {
     let time = node.time();
     if !time.is_known() && write.expires().is_some() {
         return Err(unknown_time("write a TTL", node));
     }
+    // Before the client's estimate is judged, because the client would adopt this node's time.
+    check_replicas_agree(write, node)?;
     let error_ms = write.sent.filter(|_| time.is_known()).map_or(0, |sent| sent.offset_from(time.now));
     if u128::from(error_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
         return Err(wrong_estimate(error_ms));
     }
     check_start(write.operation, write.attempt, node)
+}
+
+/// Refuses to write a TTL if the quorum would need a replica whose node time is known to contradict this node's.
+pub(super) fn check_replicas_agree(write: &Write, node: &mut LocalNode<'_>) -> Result<(), Problem> {
+    if write.expires().is_none() || (write.w == Level::One && !write.mutation.is_conditional()) {
+        return Ok(());
+    }
+    let quorum = Quorum::of_writes(&node.slots.of_key(&write.key), Level::Majority);
+    let Some(dispute) = quorum.members().find_map(|replica| Dispute::known(replica, node)) else {
+        return Ok(());
+    };
+    node.reports.unmeasured.push(dispute.replica);
+    let agrees = |replica| node.can_reach(replica) && Dispute::known(replica, node).is_none();
+    if quorum.is_possible(agrees) { Ok(()) } else { Err(dispute.problem(node)) }
+}
+
+/// A replica whose node time contradicts this node's. Neither can tell which of them is wrong, so the replica does not
+/// count towards a quorum that depends on the time. A replica that does not know the time always counts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dispute {
+    pub(super) replica: NodeId,
+    /// How far the replica is ahead; negative if it is behind.
+    ahead_ms: i64,
+}
+
+impl Dispute {
+    /// According to the time in the reply to a request that was sent at `asked` or later.
+    pub(super) fn of_reply(
+        replica: NodeId,
+        time: Option<WallTime>,
+        asked: Moment,
+        node: &LocalNode<'_>,
+    ) -> Option<Dispute> {
+        let at = node.now.monotonic;
+        Dispute::of(replica, ReportedTime { time: time?, at, delay_max: Some(at.since(asked)) }, node)
+    }
+
+    /// According to the latest pings.
+    pub(super) fn known(replica: NodeId, node: &LocalNode<'_>) -> Option<Dispute> {
+        Dispute::of(replica, node.peers.reported_time(replica).filter(|_| node.can_reach(replica))?, node)
+    }
+
+    fn of(replica: NodeId, report: ReportedTime, node: &LocalNode<'_>) -> Option<Dispute> {
+        Some(Dispute { replica, ahead_ms: report.contradiction_ms(node.time(), node.now.monotonic)? })
+    }
+
+    /// Finds a reply whose sender disagrees with this node about which of the values in the replies have expired. If
+    /// a TTL is being written, any disagreement about the time counts.
+    pub(super) fn among(
+        replies: &[(NodeId, Reply)],
+        asked: Moment,
+        writes_ttl: bool,
+        node: &LocalNode<'_>,
+    ) -> Option<Dispute> {
+        let records = || replies.iter().filter_map(|(_, reply)| reply.record.as_ref());
+        if !writes_ttl && !records().any(Record::has_expiry) {
+            return None;
+        }
+        let own = node.node_time();
+        let mut disputes =
+            replies.iter().filter_map(|(from, reply)| Dispute::of_reply(*from, reply.time, asked, node));
+        disputes.find(|dispute| {
+            let theirs = WallTime(own.0.saturating_add_signed(dispute.ahead_ms));
+            writes_ttl || records().any(|record| record.expires_within(own.min(theirs)..=own.max(theirs)))
+        })
+    }
+
+    pub(super) fn problem(self, node: &LocalNode<'_>) -> Problem {
+        let message = format!(
+            "{} and {} disagree about the time by {} ms, so they cannot agree on when the value expires; correct \
+             their clocks, or start the nodes that are down",
+            node.peers.name(node.id),
+            node.peers.name(self.replica),
+            self.ahead_ms.unsigned_abs()
+        );
+        Problem::new(Code::NotReady, message)
+    }
 }
 
 /// Refuses to coordinate an operation from the future, whose mark would evict the record's other marks.

@@ -172,6 +172,11 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
         "Sampled reads not checked because no majority replied. These are the most likely to be stale.",
     ),
     (
+        "time_disputes",
+        "time_disputes",
+        "Reachable members whose node time contradicts this node's. Their replies may not count for values with a TTL.",
+    ),
+    (
         "time_unknown",
         "time_unknown",
         "1 until the node has heard a majority of clocks that agree. Meanwhile it refuses values with a TTL.",

@@ -40,6 +40,7 @@ mod tests {
             committed: Default::default(),
             progress: Default::default(),
             record: Some(record(&[(1, value)])),
+            time: None,
         };
         let bytes = encode(&fetched(1));
         assert_eq!(check_message(&fetched(1), &bytes), None);

@@ -221,7 +221,8 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     let reply = DiskReply::Read { ticket, lsn: Lsn(1), stored: Stored::Present(own.clone()) };
     scene.happens(0, Input::Disk(reply));
     let hash = own.hash(&KEY);
-    let fetch = PeerMessage::Fetch { request, digest, key: KEY, known: Some(hash) };
+    let fetch =
+        PeerMessage::Fetch { request, digest, key: KEY, known: Some(hash), attempt: None, wants_time: false };
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
     let (raised, committed, progress) = Default::default();
     let fetched = if own == other {
@@ -231,9 +232,10 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
             raised,
             committed,
             progress,
+            time: None,
         })
     } else {
-        PeerMessage::Fetched { request, raised, committed, progress, record: Some(other.clone()) }
+        PeerMessage::Fetched { request, raised, committed, progress, record: Some(other.clone()), time: None }
     };
     scene.happens(0, Input::Peer { from: NodeId(2), message: fetched });
     let secret = ClusterSecret::draw(&mut Rng::from_number(1));
@@ -271,7 +273,8 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
         let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
         scene.happens(0, Input::Peer { from: NodeId(2), message });
-        let fetch = PeerMessage::Fetch { request, digest, key: KEY, known: None };
+        let fetch =
+            PeerMessage::Fetch { request, digest, key: KEY, known: None, attempt: None, wants_time: false };
         scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
     }
     let fetched = PeerMessage::Fetched {
@@ -280,6 +283,7 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
         committed: Default::default(),
         progress: Default::default(),
         record: None,
+        time: None,
     };
     scene.happens(0, Input::Peer { from: NodeId(2), message: fetched });
     let answer = |available, of: &Record| {
@@ -314,12 +318,20 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
     let explain = Request::Explain { key: KEY };
     scene.happens(0, Input::Client { session, id: 2, deadline_ms: 1, request: explain });
-    let fetch = |request| PeerMessage::Fetch { request, digest, key: KEY, known: None };
+    let fetch = |request| PeerMessage::Fetch {
+        request,
+        digest,
+        key: KEY,
+        known: None,
+        attempt: None,
+        wants_time: false,
+    };
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(5)), None);
     scene.happens(0, Input::Deadline);
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(6)), None);
     let (raised, committed, progress) = Default::default();
-    let fetched = PeerMessage::Fetched { request: RequestId(6), raised, committed, progress, record: None };
+    let fetched =
+        PeerMessage::Fetched { request: RequestId(6), raised, committed, progress, record: None, time: None };
     scene.happens(0, Input::Peer { from: NodeId(2), message: fetched });
     let answer = ReadAnswer {
         available: true,
@@ -344,7 +356,14 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
         let (session, replica) = (SessionId(1), NodeId(2));
         let request = Request::Read(Read { key: KEY, r: Level::One, atomic: true });
         scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request });
-        let fetch = |request| PeerMessage::Fetch { request, digest, key: KEY, known: None };
+        let fetch = |request| PeerMessage::Fetch {
+            request,
+            digest,
+            key: KEY,
+            known: None,
+            attempt: None,
+            wants_time: false,
+        };
         scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(5)), None);
         scene.happens(0, Input::Deadline);
         let reads = &mut scene.observer.hosts[0].reads;
@@ -385,7 +404,14 @@ fn read_is_still_checked_after_its_duplicate_was_refused() {
         })
     };
     scene.happens(0, Input::Peer { from, message: message.clone() });
-    let fetch = PeerMessage::Fetch { request: RequestId(5), digest, key: KEY, known: None };
+    let fetch = PeerMessage::Fetch {
+        request: RequestId(5),
+        digest,
+        key: KEY,
+        known: None,
+        attempt: None,
+        wants_time: false,
+    };
     scene.observer.sent(0, from, Moment(1), &fetch, None);
     scene.happens(0, Input::Peer { from, message });
     scene.observer.answered(0, Origin::Node(from, request), Moment(1), &answer(false), None);

@@ -29,7 +29,7 @@ use starling_core::wire::antientropy::AntiEntropyMessage;
 
 use starling_core::time::Now;
 use starling_protocol::antientropy::{AntiEntropy, Effect};
-use starling_protocol::membership::{NodeTime, TimeSource};
+use starling_protocol::membership::{NodeTime, ReportedTime, TimeSource};
 use starling_protocol::peers::Peers;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::log::{LogId, Scanner};
@@ -146,6 +146,10 @@ impl Host {
 struct Neighbours<'a>(&'a BTreeMap<NodeId, u64>);
 
 impl Peers for Neighbours<'_> {
+    fn reported_time(&self, _: NodeId) -> Option<ReportedTime> {
+        None
+    }
+
     fn is_reachable(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }

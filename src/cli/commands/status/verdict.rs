@@ -37,6 +37,12 @@ impl Verdict {
                     status.name
                 ));
             }
+            if counter(status, "time_disputes") > Some(0) {
+                problems.push(format!(
+                    "{} disagrees with other nodes about the time, and may refuse values with a TTL: correct the clocks",
+                    status.name
+                ));
+            }
             if days_until_expiry(status).is_some() {
                 problems.push(format!("the certificate of {} needs renewal", status.name));
             }

@@ -6,6 +6,7 @@
 //! The expiry time is the start of the operation plus the TTL, so it is the same for all attempts of a write.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -27,6 +28,12 @@ impl Record {
     #[must_use]
     pub fn has_expiry(&self) -> bool {
         !self.parts.expiries.is_empty()
+    }
+
+    /// Whether any value expires within this span of node time.
+    #[must_use]
+    pub fn expires_within(&self, span: RangeInclusive<WallTime>) -> bool {
+        self.parts.expiries.iter().any(|expiry| span.contains(&expiry.at))
     }
 
     /// The node time at which the last value expires, or zero for a tombstone. Returns `None` if any value

@@ -7,8 +7,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Encoder;
+use crate::causality::RecordHash;
 use crate::codec::{self, DecodeError};
+use crate::time::WallTime;
 use crate::wire::envelope::{self, Kind};
+use crate::wire::gossip::Gossip;
 use crate::wire::peer::{KeyedAttempt, PeerMessage};
 
 /// Each field is documented on the message that has it.
@@ -19,6 +22,11 @@ pub(super) struct Notes {
     supports_format_12: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<KeyedAttempt>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<WallTime>,
+    /// The hash of a `Fetch` that wants the time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    known: Option<RecordHash>,
 }
 
 #[derive(Serialize)]
@@ -39,12 +47,14 @@ impl Notes {
     pub(super) fn of(message: &PeerMessage) -> Notes {
         let none = Notes::default();
         match *message {
-            PeerMessage::Gossip(ref gossip) => {
-                Notes { supports_format_12: gossip.supports_format_12, ..none }
+            PeerMessage::Gossip(Gossip { supports_format_12, time, .. }) => {
+                Notes { supports_format_12, time, ..none }
             }
-            PeerMessage::Replicate { attempt, .. } | PeerMessage::Fetch { attempt, .. } => {
-                Notes { attempt, ..none }
+            PeerMessage::Replicate { attempt, .. } => Notes { attempt, ..none },
+            PeerMessage::Fetch { attempt, known, wants_time, .. } => {
+                Notes { attempt, known: known.filter(|_| wants_time), ..none }
             }
+            PeerMessage::Stored { time, .. } | PeerMessage::Fetched { time, .. } => Notes { time, ..none },
             _ => none,
         }
     }
@@ -53,10 +63,15 @@ impl Notes {
     pub(super) fn restore(message: &mut PeerMessage, body: &[u8]) -> Result<(), DecodeError> {
         let notes = || codec::decode_named(body).map(|body: OnlyNotes| body.notes);
         match message {
-            PeerMessage::Gossip(gossip) => gossip.supports_format_12 = notes()?.supports_format_12,
-            PeerMessage::Replicate { attempt, .. } | PeerMessage::Fetch { attempt, .. } => {
-                *attempt = notes()?.attempt
+            PeerMessage::Gossip(gossip) => {
+                Notes { supports_format_12: gossip.supports_format_12, time: gossip.time, .. } = notes()?
             }
+            PeerMessage::Replicate { attempt, .. } => *attempt = notes()?.attempt,
+            PeerMessage::Fetch { attempt, known, wants_time, .. } => {
+                Notes { attempt: *attempt, known: *known, .. } = notes()?;
+                *wants_time = known.is_some();
+            }
+            PeerMessage::Stored { time, .. } | PeerMessage::Fetched { time, .. } => *time = notes()?.time,
             _ => {}
         }
         Ok(())

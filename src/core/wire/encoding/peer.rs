@@ -7,6 +7,7 @@ use super::{Encoder, unknown_tag};
 use crate::causality::Record;
 use crate::codec::{self, DecodeError};
 use crate::wire::antientropy::AntiEntropyMessage;
+use crate::wire::digest_read::Equal;
 use crate::wire::envelope::{self, Frame, Kind, ProtocolVersion};
 use crate::wire::peer::{PeerMessage, ReceivedMessage};
 use crate::wire::release_info::ReleaseInfo;
@@ -18,17 +19,24 @@ impl Encoder<'_, ()> {
             PeerMessage::Replicate { request, digest, epoch, actor, key, record, .. } => {
                 self.noted(1, &(request, digest, epoch, actor, key, record), Notes::of(message));
             }
-            PeerMessage::Stored { request, entry, progress } => self.v1(2, &(request, entry, progress)),
-            PeerMessage::Fetch { request, digest, key, known: Some(known), attempt: None }
-                if self.is_v2() =>
-            {
+            PeerMessage::Stored { request, entry, progress, .. } => {
+                self.noted(2, &(request, entry, progress), Notes::of(message))
+            }
+            PeerMessage::Fetch {
+                request,
+                digest,
+                key,
+                known: Some(known),
+                wants_time: false,
+                attempt: None,
+            } if self.is_v2() => {
                 self.fixed(Kind::FETCH_UNLESS_EQUAL, &(request, digest, key, known));
             }
             PeerMessage::Fetch { request, digest, key, .. } => {
                 self.noted(3, &(request, digest, key), Notes::of(message))
             }
-            PeerMessage::Fetched { request, raised, committed, progress, record } => {
-                self.v1(4, &(request, raised, committed, progress, record));
+            PeerMessage::Fetched { request, raised, committed, progress, record, .. } => {
+                self.noted(4, &(request, raised, committed, progress, record), Notes::of(message));
             }
             PeerMessage::Refused { request, reason } => self.v1(5, &(request, reason)),
             PeerMessage::Forward { request, deadline_ms, ask } => {
@@ -60,7 +68,10 @@ impl Encoder<'_, ()> {
             PeerMessage::Ring(message) => self.named(Kind::RING, message),
             PeerMessage::Keys(message) => self.named(Kind::KEYS, message),
             PeerMessage::History(message) => self.named(Kind::CHANGES, message),
-            PeerMessage::Equal(equal) => self.fixed(Kind::EQUAL, equal),
+            PeerMessage::Equal(equal) => match equal.time {
+                Some(time) => self.fixed(Kind::EQUAL_WITH_TIME, &(equal, time)),
+                None => self.fixed(Kind::EQUAL, equal),
+            },
             PeerMessage::Insert(message) => self.fixed(Kind::INSERT, message),
         }
     }
@@ -150,9 +161,13 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
         Kind::CHANGES => PeerMessage::History(codec::decode_named(body)?),
         Kind::FETCH_UNLESS_EQUAL => {
             let (request, digest, key, known) = codec::decode(body)?;
-            PeerMessage::Fetch { request, digest, key, known: Some(known), attempt: None }
+            PeerMessage::Fetch { request, digest, key, known: Some(known), attempt: None, wants_time: false }
         }
         Kind::EQUAL => PeerMessage::Equal(codec::decode(body)?),
+        Kind::EQUAL_WITH_TIME => {
+            let (equal, time) = codec::decode(body)?;
+            PeerMessage::Equal(Equal { time: Some(time), ..equal })
+        }
         Kind::INSERT => PeerMessage::Insert(codec::decode(body)?),
         _ => match Extension::split(kind, body)? {
             Some((message, extension)) => {
@@ -175,15 +190,15 @@ fn message_v1(bytes: &[u8], extension: Option<Extension>) -> Result<PeerMessage,
         }
         2 => {
             let (request, entry, progress) = codec::decode(fields)?;
-            PeerMessage::Stored { request, entry, progress }
+            PeerMessage::Stored { request, entry, progress, time: None }
         }
         3 => {
             let (request, digest, key) = codec::decode(fields)?;
-            PeerMessage::Fetch { request, digest, key, known: None, attempt: None }
+            PeerMessage::Fetch { request, digest, key, known: None, attempt: None, wants_time: false }
         }
         4 => {
             let (request, raised, committed, progress, record) = codec::decode(fields)?;
-            PeerMessage::Fetched { request, raised, committed, progress, record }
+            PeerMessage::Fetched { request, raised, committed, progress, record, time: None }
         }
         5 => {
             let (request, reason) = codec::decode(fields)?;

@@ -42,13 +42,13 @@ fn nothing_is_deleted_while_gc_works() {
 }
 
 #[test]
-fn delete_waits_until_a_majority_of_the_clocks_agree_and_is_repeated_until_it_succeeds() {
+fn delete_waits_until_a_majority_of_the_replicas_agree_on_the_time_and_is_repeated_until_it_succeeds() {
     let (mut replicas, _, order) = with_expiring_value();
     take_down(&mut replicas, order[2]);
-    replicas.clocks_agree = false;
+    replicas.others_report_time = false;
     replicas.pass(LONG, |_, _, _| true);
     assert_eq!(replicas.deletes, []);
-    replicas.clocks_agree = true;
+    replicas.others_report_time = true;
     replicas.pass(SECOND * 126, |_, _, _| true);
     assert_eq!(replicas.deletes.len(), 2);
 }

@@ -294,9 +294,9 @@ fn copy_that_predates_an_acknowledgement_is_rejected_without_a_heartbeat() {
     let (raised, committed, problem) = (GcEpoch(0), GcEpoch(0), Problem::new(Code::Timeout, "late"));
     let answer = Answer::Refused(problem);
     for acknowledgement in [
-        PeerMessage::Stored { request, entry, progress },
+        PeerMessage::Stored { request, entry, progress, time: None },
         PeerMessage::Hinted { request, progress },
-        PeerMessage::Fetched { request, raised, committed, progress, record: None },
+        PeerMessage::Fetched { request, raised, committed, progress, record: None, time: None },
         PeerMessage::Forwarded { request, progress, answer },
     ] {
         let mut harness = confirmed_with_peer_of(&peer);
@@ -319,7 +319,7 @@ fn acknowledgement_carries_log_position_of_the_record() {
     let (request, actor, record) = (RequestId(5), Actor(9), Record::default());
     let epoch = GcEpoch::default();
     let before = harness.node.membership().progress();
-    let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record };
+    let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None };
     harness.handle(Input::Peer { from: PEER, message });
     harness.execute();
     let executed = harness.log;

@@ -77,6 +77,7 @@ impl Harness {
             actor,
             key: key(),
             record: record.clone(),
+            attempt: None,
         };
         send(to, message)
     }
@@ -84,13 +85,33 @@ impl Harness {
     /// A `Fetch` being sent to `to`.
     pub(crate) fn fetch(&self, to: NodeId) -> Output {
         let request = self.last_request();
-        send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key(), known: None })
+        send(
+            to,
+            PeerMessage::Fetch {
+                request,
+                digest: self.digest(),
+                key: key(),
+                known: None,
+                attempt: None,
+                wants_time: false,
+            },
+        )
     }
 
     /// A digest read being sent to `to`, with the hash of `record`.
     pub(crate) fn fetch_unless(&self, to: NodeId, record: &Record) -> Output {
         let (request, known) = (self.last_request(), Some(record.hash(&key())));
-        send(to, PeerMessage::Fetch { request, digest: self.digest(), key: key(), known })
+        send(
+            to,
+            PeerMessage::Fetch {
+                request,
+                digest: self.digest(),
+                key: key(),
+                known,
+                attempt: None,
+                wants_time: false,
+            },
+        )
     }
 
     /// The operation being forwarded to `to`, with a timeout of `left`.
@@ -138,17 +159,17 @@ pub(crate) fn fetched(request: RequestId, record: Option<&Record>) -> PeerMessag
 /// The reply of a replica that has agreed to GC rounds up to `raised` and completed none.
 pub(crate) fn fetched_under(request: RequestId, raised: GcEpoch, record: Option<&Record>) -> PeerMessage {
     let (committed, progress) = Default::default();
-    PeerMessage::Fetched { request, raised, committed, progress, record: record.cloned() }
+    PeerMessage::Fetched { request, raised, committed, progress, record: record.cloned(), time: None }
 }
 
 /// The reply of a replica whose record matches the coordinator's.
 pub(crate) fn equal(request: RequestId, record: &Record) -> PeerMessage {
     let (raised, committed, progress) = Default::default();
-    PeerMessage::Equal(Equal { request, hash: record.hash(&key()), raised, committed, progress })
+    PeerMessage::Equal(Equal { request, hash: record.hash(&key()), raised, committed, progress, time: None })
 }
 
 pub(crate) fn stored(request: RequestId, entry: Timestamp) -> PeerMessage {
-    PeerMessage::Stored { request, entry, progress: LogProgress::default() }
+    PeerMessage::Stored { request, entry, progress: LogProgress::default(), time: None }
 }
 
 pub(crate) fn send(to: NodeId, message: PeerMessage) -> Output {

@@ -7,10 +7,8 @@
 use std::time::Duration;
 
 use starling_core::causality::MapWrite;
-use starling_core::time::WallTime;
 use starling_core::wire::client::{Code, Level, MapEdit, Problem, Write};
 
-use crate::membership::TimeSource;
 use crate::replication::env::ReplicationEnv;
 
 /// How long after its expiry an edit drops an entry. The other nodes' time may be slightly behind.
@@ -21,17 +19,22 @@ pub(super) fn write_of(
     write: &Write,
     edit: &MapEdit,
     has_read_all: bool,
-    env: &ReplicationEnv<'_>,
+    env: &mut ReplicationEnv<'_>,
 ) -> Box<MapWrite> {
-    // One wrong clock must never destroy data.
-    let time = env.node.time();
-    let clocks_agree = time.source == TimeSource::Majority;
+    let node = &mut env.node;
+    let slot = node.slots.of_key(&write.key);
+    let (own, time) = (node.id, node.time());
+    let stale = slot
+        .read_set()
+        .iter()
+        .filter(|peer| **peer != own && node.peers.needs_report(**peer, node.now.monotonic));
+    node.reports.unmeasured.extend(stale);
     Box::new(MapWrite {
         target: edit.target.clone(),
         value: edit.value.clone(),
         expires: write.expires(),
         needs_whole_context: edit.is_exact && edit.name().is_some() && !has_read_all,
-        expired_by: if clocks_agree { time.now.minus(EXPIRY_GRACE) } else { WallTime::default() },
+        expired_by: node.peers.expired_by(&slot, (own, time.if_known())).min(time.now.minus(EXPIRY_GRACE)),
     })
 }
 

@@ -18,11 +18,19 @@ fn replicate(harness: &Harness, record: &starling_core::causality::Record) -> Pe
         actor: OTHER,
         key: key(),
         record: record.clone(),
+        attempt: None,
     }
 }
 
 fn fetch(harness: &Harness) -> PeerMessage {
-    PeerMessage::Fetch { request: REQUEST, digest: harness.digest(), key: key(), known: None }
+    PeerMessage::Fetch {
+        request: REQUEST,
+        digest: harness.digest(),
+        key: key(),
+        known: None,
+        attempt: None,
+        wants_time: false,
+    }
 }
 
 fn refused(reason: PeerRefusal) -> Output {
@@ -74,7 +82,8 @@ fn read_repair_is_merged_without_an_ack() {
     else {
         unreachable!()
     };
-    let repair = PeerMessage::Replicate { request: RequestId(0), digest, epoch, actor, key, record };
+    let repair =
+        PeerMessage::Replicate { request: RequestId(0), digest, epoch, actor, key, record, attempt: None };
     harness.receive(B, repair);
     harness.run_disk();
     assert_eq!(harness.sync_disk(), []);
@@ -106,7 +115,17 @@ fn digest_read_confirms_a_matching_record_once_durable_and_otherwise_sends_the_r
     let (own, digest) = (harness.stored(), harness.digest());
     for named in [&own, &written(5, Some("v0"))] {
         let known = Some(named.hash(&key()));
-        harness.receive(B, PeerMessage::Fetch { request: REQUEST, digest, key: key(), known });
+        harness.receive(
+            B,
+            PeerMessage::Fetch {
+                request: REQUEST,
+                digest,
+                key: key(),
+                known,
+                attempt: None,
+                wants_time: false,
+            },
+        );
     }
     assert_eq!(harness.run_disk(), []);
     assert_eq!(harness.sync_disk(), [send(B, equal(REQUEST, &own)), send(B, fetched(REQUEST, Some(&own)))]);
@@ -143,11 +162,22 @@ fn request_with_a_different_digest_is_refused_with_the_replicas_entries() {
     let replicas = harness.view.ring().replicas_of_key(&key()).to_vec();
     let reason = PeerRefusal::OtherRing(replicas.into_iter().map(entry).collect());
     let digest = SlotDigest(harness.digest().0 + 1);
-    let out = harness.receive(B, PeerMessage::Fetch { request: REQUEST, digest, key: key(), known: None });
+    let out = harness.receive(
+        B,
+        PeerMessage::Fetch {
+            request: REQUEST,
+            digest,
+            key: key(),
+            known: None,
+            attempt: None,
+            wants_time: false,
+        },
+    );
     assert_eq!(out, [refused(reason.clone())]);
     let record = written(5, Some("v1"));
     let (epoch, actor) = (GcEpoch(0), OTHER);
-    let other = PeerMessage::Replicate { request: REQUEST, digest, epoch, actor, key: key(), record };
+    let other =
+        PeerMessage::Replicate { request: REQUEST, digest, epoch, actor, key: key(), record, attempt: None };
     assert_eq!(harness.receive(B, other), [refused(reason)]);
     assert!(harness.disk_requests.is_empty());
 }
