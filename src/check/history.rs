@@ -6,8 +6,6 @@
 //! returned. A write may supersede a value only if its client was shown that value and sent the context that
 //! came with it. The checkers never trust the contexts themselves, because a context that covers too much is
 //! exactly the kind of bug that loses acknowledged writes.
-//!
-//! Identifiers call a key's replicas its `replicas`.
 
 mod lost_disks;
 pub mod maps;
@@ -25,6 +23,7 @@ use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome};
 
+use crate::exemptions::Exemption;
 pub use lost_disks::LostDisk;
 pub use registers::{REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult};
 
@@ -147,6 +146,12 @@ pub struct History {
     /// Whether an operation takes effect at most once, however often it is retried. False if node clocks
     /// differ by more than the deduplication window (the lifetime of an operation ID).
     pub retries_are_exact: bool,
+    /// Whether the cluster was upgraded from an earlier release, and so may write records without pins.
+    pub lacks_pins: bool,
+    /// The exemptions that were used while the run was in progress.
+    pub excused: BTreeSet<Exemption>,
+    /// An exemption that the checkers must do without.
+    pub withheld: Option<Exemption>,
     /// Each loss of data. A write that the disk held is required to survive only if a majority acknowledged it
     /// or an atomic read returned it; any other write may have existed only on that disk.
     pub lost_disks: Vec<LostDisk>,
@@ -221,6 +226,8 @@ pub struct Counter {
     pub deletions: Vec<Increment>,
     /// The successful reads.
     pub sums: Vec<Sum>,
+    /// Reads that start after this time ask all replicas of a healed cluster.
+    pub final_from: Option<Moment>,
 }
 
 /// The maximum number of increments per counter, so that the sum of their amounts does not overflow.
@@ -257,11 +264,18 @@ pub struct Increment {
     pub ended: Moment,
     /// The outcome across all attempts.
     pub outcome: Outcome,
+    /// Whether one replica was enough to commit it.
+    pub is_weak: bool,
 }
 
 impl Default for Increment {
     fn default() -> Increment {
-        Increment { started: Moment::default(), ended: Moment::NEVER, outcome: Outcome::Unknown }
+        Increment {
+            started: Moment::default(),
+            ended: Moment::NEVER,
+            outcome: Outcome::Unknown,
+            is_weak: false,
+        }
     }
 }
 
@@ -546,8 +560,13 @@ impl History {
     /// Whether a majority of the replicas acknowledged the write, not counting hints.
     #[must_use]
     pub fn is_at_majority(&self, write: &IndexedWrite<'_>) -> bool {
-        let has_majority = write.w.of(self.replicas) >= Level::Majority.of(self.replicas);
-        write.is_committed() && !write.sloppy && has_majority
+        write.is_committed() && !write.sloppy && self.is_majority(write.w)
+    }
+
+    /// Whether the level is at least a majority of the replicas.
+    #[must_use]
+    pub fn is_majority(&self, level: Level) -> bool {
+        level.of(self.replicas) >= Level::Majority.of(self.replicas)
     }
 
     /// Clears a write's `sloppy` flag if `acks` replicas satisfy its consistency level, since no hint was

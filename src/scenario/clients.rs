@@ -97,6 +97,7 @@ impl Clients {
         let mut history = History {
             replicas: scenario.replica_count(),
             replicas_change: scenario.changes_ring(),
+            lacks_pins: scenario.is_upgraded,
             retries_are_exact: !scenario.steps.iter().any(jumps),
             // The times of the losses are not known until the scenario runs, so they may affect any operation.
             lost_disks: (0..wiped.len())

@@ -3,8 +3,10 @@
 //! Threads, wall-clock time and progress reporting are left to the caller, so this code is as deterministic
 //! as a single run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use starling_check::exemptions::{EXEMPTIONS, Exemption};
 
 use super::check_counts::CheckCounts;
 use super::coverage::Cell;
@@ -31,9 +33,24 @@ pub struct Totals {
     pub checked: CheckCounts,
     /// How many seeds reached each combination of operation and fragile state.
     pub coverage: BTreeMap<Cell, u64>,
+    /// The seeds that needed each exemption, if the runs have counted them.
+    pub exemptions: Option<BTreeMap<Exemption, BTreeSet<u64>>>,
 }
 
 impl Totals {
+    /// For each exemption, its name, the number of seeds that needed it, and the first of them. Empty unless the runs
+    /// have counted exemptions.
+    pub fn exemption_counts(&self) -> impl Iterator<Item = (&'static str, u64, Option<u64>)> {
+        EXEMPTIONS.into_iter().filter_map(|(exemption, name)| {
+            let seeds = self.exemptions.as_ref()?.get(&exemption);
+            Some((
+                name,
+                seeds.map_or(0, |seeds| seeds.len() as u64),
+                seeds.and_then(BTreeSet::first).copied(),
+            ))
+        })
+    }
+
     /// Adds the report of a run.
     pub fn add(&mut self, report: &Report) {
         self.seeds += 1;
@@ -50,6 +67,12 @@ impl Totals {
         }
         for cell in &report.coverage {
             *self.coverage.entry(*cell).or_default() += 1;
+        }
+        if let Some(needed) = &report.exemptions {
+            let seeds = self.exemptions.get_or_insert_default();
+            needed
+                .iter()
+                .for_each(|exemption| _ = seeds.entry(*exemption).or_default().insert(report.options.seed));
         }
         for (invariant, count) in &report.checked {
             *self.checked.entry(*invariant).or_default() += count;

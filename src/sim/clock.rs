@@ -16,18 +16,36 @@ pub(super) struct Clock {
     origin: u64,
     drift_ppm: i32,
     wall_offset_ms: i64,
+    /// The microseconds that the monotonic clock has lost in pauses.
+    lost: u64,
+    /// Since when both clocks have stood still, and whether the wall clock will be corrected afterwards.
+    stopped: Option<(Moment, bool)>,
 }
 
 impl Clock {
     /// A clock that runs fast by `drift_ppm` parts per million, with a wall clock that is off by
     /// `wall_offset_ms`.
     pub(super) fn new(origin: u64, drift_ppm: i32, wall_offset_ms: i64) -> Clock {
-        Clock { origin, drift_ppm, wall_offset_ms }
+        Clock { origin, drift_ppm, wall_offset_ms, lost: 0, stopped: None }
     }
 
     /// Sets the origin of the monotonic clock for a new process.
     pub(super) fn restart(&mut self, origin: u64) {
-        self.origin = origin;
+        (self.origin, self.lost, self.stopped) = (origin, 0, None);
+    }
+
+    /// Stops both clocks, as a hypervisor does when it pauses a virtual machine.
+    pub(super) fn stop(&mut self, at: Moment, is_corrected: bool) {
+        self.stopped.get_or_insert((at, is_corrected));
+    }
+
+    /// Lets the clocks continue. Returns whether they had been stopped.
+    pub(super) fn resume(&mut self, at: Moment) -> bool {
+        let Some((since, is_corrected)) = self.stopped.take() else { return false };
+        let lost = self.run(at) - self.run(since);
+        self.lost += lost;
+        self.jump(if is_corrected { 0 } else { -((lost / 1_000) as i64) });
+        true
     }
 
     /// Sets the wall clock forward, or back if `by_ms` is negative.
@@ -42,10 +60,10 @@ impl Clock {
 
     /// Reads both clocks at virtual time `at`.
     pub(super) fn now(&self, at: Moment) -> Now {
-        let elapsed = self.run(at);
+        let elapsed = self.run(self.stopped.map_or(at, |(since, _)| since));
         let wall = i128::from(EPOCH.0) + i128::from(elapsed) / 1_000 + i128::from(self.wall_offset_ms);
         Now {
-            monotonic: Moment(self.origin + elapsed),
+            monotonic: Moment(self.origin + elapsed - self.lost),
             wall: WallTime(u64::try_from(wall).unwrap_or_default()),
         }
     }
@@ -55,7 +73,7 @@ impl Clock {
         if deadline == Moment::NEVER {
             return Moment::NEVER;
         }
-        let elapsed = i128::from(deadline.0.saturating_sub(self.origin));
+        let elapsed = i128::from(deadline.0.saturating_sub(self.origin)) + i128::from(self.lost);
         let rate = MILLION + i128::from(self.drift_ppm);
         Moment(u64::try_from((elapsed * MILLION + rate - 1) / rate).unwrap_or(u64::MAX))
     }

@@ -12,6 +12,7 @@ pub enum OperationKind {
     Increment,
     /// A conditional write, or a step of an atomic update.
     Cas,
+    MapEdit,
     Insert,
     Listing,
     Watch,
@@ -42,12 +43,13 @@ pub enum FragileState {
 pub type Cell = (OperationKind, FragileState);
 
 /// The rows of the matrix, with their names.
-pub const OPERATION_KINDS: [(OperationKind, &str); 8] = [
+pub const OPERATION_KINDS: [(OperationKind, &str); 9] = [
     (OperationKind::Read, "read"),
     (OperationKind::Put, "put"),
     (OperationKind::Delete, "delete"),
     (OperationKind::Increment, "increment"),
     (OperationKind::Cas, "cas"),
+    (OperationKind::MapEdit, "map"),
     (OperationKind::Insert, "insert"),
     (OperationKind::Listing, "listing"),
     (OperationKind::Watch, "watch"),
@@ -68,8 +70,8 @@ pub const FRAGILE_STATES: [(FragileState, &str); 8] = [
 /// Whether the combination can occur. Only single writes are retried under the same operation id.
 #[must_use]
 pub fn is_meaningful((kind, state): Cell) -> bool {
-    use OperationKind::{Cas, Delete, Increment, Put};
-    state != FragileState::LateAttempt || matches!(kind, Put | Delete | Increment | Cas)
+    use OperationKind::{Cas, Delete, Increment, MapEdit, Put};
+    state != FragileState::LateAttempt || matches!(kind, Put | Delete | Increment | Cas | MapEdit)
 }
 
 impl OperationKind {
@@ -78,6 +80,7 @@ impl OperationKind {
             Request::Read(_) | Request::DirectRead(_) => OperationKind::Read,
             Request::Write(write) => match &write.mutation {
                 Mutation::Increment { .. } => OperationKind::Increment,
+                Mutation::Map(_) => OperationKind::MapEdit,
                 mutation if mutation.is_conditional() => OperationKind::Cas,
                 mutation if mutation.value().is_some() => OperationKind::Put,
                 _ => OperationKind::Delete,

@@ -32,6 +32,7 @@ pub fn is_single(kind: FaultKind) -> bool {
                 | FaultKind::Backup
                 | FaultKind::Zombie
                 | FaultKind::Aim
+                | FaultKind::Outage
         )
 }
 

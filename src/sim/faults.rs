@@ -108,6 +108,13 @@ pub enum Fault {
         /// The offset.
         off_ms: i64,
     },
+    /// See [`FaultKind::VmPause`].
+    VmPause {
+        /// How long.
+        span: Duration,
+        /// Whether the wall clock is corrected when the machine resumes.
+        is_corrected: bool,
+    },
     /// All wall clocks jump.
     Step {
         /// By how much.
@@ -172,10 +179,16 @@ impl Swarm {
         self.grows || self.kinds.contains(&FaultKind::Ring)
     }
 
+    /// Whether several nodes may run on one machine.
+    #[must_use]
+    pub fn shares_hosts(&self) -> bool {
+        self.kinds.contains(&FaultKind::SharedHost) && !self.changes_ring()
+    }
+
     /// The largest error of node time within `span` of the start, if no clock is ever wrong by more than its skew.
     #[must_use]
     pub fn clock_error_within(&self, span: Duration) -> Option<Duration> {
-        let jumps = [FaultKind::Jump, FaultKind::WrongClock, FaultKind::Step]
+        let jumps = [FaultKind::Jump, FaultKind::WrongClock, FaultKind::VmPause, FaultKind::Step]
             .iter()
             .any(|kind| self.kinds.contains(kind));
         // A reading of another clock drifts too, and all clocks are rounded to milliseconds.
@@ -214,11 +227,12 @@ impl Swarm {
     /// have chosen anyway does not change the run.
     #[must_use]
     pub fn draw(rng: &mut Rng, only: Option<&BTreeSet<FaultKind>>) -> Swarm {
-        // Zombies, ring changes and aiming are drawn last, so that they do not affect the other draws.
+        use FaultKind::{Aim, Outage, Ring, SharedHost, VmPause, Zombie};
+        // These are drawn last, so that they do not affect the other draws.
         let mut drawn: BTreeSet<FaultKind> = FAULT_KINDS
             .into_iter()
             .filter(|(kind, _)| {
-                !matches!(kind, FaultKind::Zombie | FaultKind::Ring | FaultKind::Aim)
+                !matches!(kind, Zombie | Ring | Aim | VmPause | SharedHost | Outage)
                     && rng.chance(kind.per_mille())
             })
             .map(|(kind, _)| kind)
@@ -266,14 +280,12 @@ impl Swarm {
         let flush = u64::from(FLUSH_PER_MILLE);
         swarm.flush_per_mille = severity(FaultKind::Sync, &[flush, flush / 10, 1], flush) as u32;
         conditions.reorders = kinds.contains(&FaultKind::Reorder);
-        swarm.single_kinds = kinds.iter().copied().filter(|kind| !kind.is_condition()).collect();
         swarm.kinds = kinds;
         if rng.chance(FaultKind::Zombie.per_mille()) && only.is_none() {
             swarm.kinds.insert(FaultKind::Zombie);
         }
         if rng.chance(FaultKind::Ring.per_mille()) && only.is_none() {
             swarm.kinds.insert(FaultKind::Ring);
-            swarm.single_kinds.push(FaultKind::Ring);
         }
         // Some runs keep at least three replicas, because only those runs can lose disks.
         let mut replicas_min = [None, None, Some(1), Some(3)][rng.index(4)];
@@ -290,6 +302,14 @@ impl Swarm {
             swarm.crash_after_durable_per_mille = swarm.crash_after_durable_per_mille.min(1);
             swarm.lost_disk_per_mille = 0;
         }
+        let (has_wrong_clock, keeps_ring) =
+            (swarm.kinds.contains(&FaultKind::WrongClock), !swarm.changes_ring());
+        for (kind, fits) in [(VmPause, has_wrong_clock), (SharedHost, keeps_ring), (Outage, keeps_ring)] {
+            if rng.chance(kind.per_mille()) && fits && only.is_none() {
+                swarm.kinds.insert(kind);
+            }
+        }
+        swarm.single_kinds = swarm.kinds.iter().copied().filter(|kind| !kind.is_condition()).collect();
         swarm.replicas_min = replicas_min.filter(|_| swarm.changes_ring());
         swarm
     }
@@ -300,7 +320,6 @@ impl Swarm {
         self.kinds.extend([Aim, Ring, LostDisk, Rot]);
         self.kinds.retain(|kind| !matches!(kind, Skew | Jump | Step | Idle | Schedules));
         (self.skew_ms, self.jump_ms) = (0, 0);
-        self.single_kinds = self.kinds.iter().copied().filter(|kind| !kind.is_condition()).collect();
     }
 
     /// Whether any two nodes' clocks always agree to within `span_ms`, ignoring drift and the
@@ -347,6 +366,10 @@ impl Swarm {
             FaultKind::WrongClock => {
                 Fault::WrongClock { off_ms: if rng.chance(200) { 0 } else { clock_error(rng) } }
             }
+            FaultKind::VmPause => Fault::VmPause {
+                span: span + Duration::from_secs(rng.below(8)),
+                is_corrected: rng.chance(300),
+            },
             // Most opportunities pass, so that the nodes can settle between two steps.
             FaultKind::Step if rng.chance(self.interval.as_millis() as u32 / 3) => {
                 Fault::Step { by_ms: clock_error(rng) }

@@ -23,6 +23,8 @@ pub(super) struct Hosts {
     ids: BTreeMap<NodeId, usize>,
     /// Whether a scenario, rather than the simulated operator, decides when nodes start, join and leave.
     pub(super) are_scripted: bool,
+    /// Whether the hosts of a zone are one physical machine.
+    pub(super) zones_are_machines: bool,
 }
 
 impl Deref for Hosts {
@@ -41,7 +43,7 @@ impl DerefMut for Hosts {
 
 impl Hosts {
     pub(super) fn new(hosts: Vec<Host>, zones: Vec<usize>) -> Hosts {
-        Hosts { hosts, zones, ids: BTreeMap::new(), are_scripted: false }
+        Hosts { hosts, zones, ids: BTreeMap::new(), are_scripted: false, zones_are_machines: false }
     }
 
     /// Records the id of the node on a host.
@@ -83,6 +85,12 @@ impl Hosts {
 
     pub(super) fn zone_of(&self, id: NodeId) -> Option<usize> {
         Some(self.zones[self.index_of(id)?])
+    }
+
+    /// The hosts that share a physical machine with this one, including itself.
+    pub(super) fn of_machine(&self, index: usize) -> Vec<usize> {
+        let is_shared = |other: &usize| self.zones_are_machines && self.zones[*other] == self.zones[index];
+        (0..self.len()).filter(|other| *other == index || is_shared(other)).collect()
     }
 
     /// The host that a message goes to. `None` if the destination matches no host, or is the sender itself.

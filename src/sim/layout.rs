@@ -72,6 +72,15 @@ impl Layout {
         Layout { newcomers, ..self }
     }
 
+    /// Puts the nodes on three machines, each of which is a zone. The second machine gets most of them.
+    pub(super) fn on_three_machines(mut self, rng: &mut Rng) -> Layout {
+        for (index, (zone, _)) in self.places.iter_mut().enumerate() {
+            let machine = if index < 3 { index } else { [0, 1, 1, 1, 1, 2][rng.index(6)] };
+            *zone = Zone::new(format!("z{machine}")).unwrap_or_default();
+        }
+        self
+    }
+
     pub(super) fn nodes(&self) -> usize {
         self.places.len()
     }

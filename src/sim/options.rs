@@ -34,6 +34,8 @@ pub struct Options {
     pub only_faults: Option<BTreeSet<u32>>,
     /// Whether to run twice and compare the traces. Default false.
     pub twice: bool,
+    /// Whether to find out which exemptions of the checkers the run needs. Does not affect the run.
+    pub counts_exemptions: bool,
     /// The events to record. Does not affect the run.
     pub recording: Recording,
     /// A planted bug, to prove that the checkers work. Tests only.
@@ -71,6 +73,7 @@ impl Options {
             faults: None,
             only_faults: None,
             twice: false,
+            counts_exemptions: false,
             recording: Recording::Nothing,
             #[cfg(feature = "planted-bugs")]
             planted: None,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use starling_check::exemptions::{EXEMPTIONS, Exemption};
 use starling_check::history::History;
 use starling_check::invariants::Violation;
 use starling_core::ring::replicas::Replicas;
@@ -46,6 +47,8 @@ pub struct Report {
     pub checked: CheckCounts,
     /// The combinations of operation and fragile state that the run reached.
     pub coverage: BTreeSet<Cell>,
+    /// The exemptions without which the run would have failed, if the options ask for them.
+    pub exemptions: Option<BTreeSet<Exemption>>,
     /// The injected single faults.
     pub injected: Vec<InjectedFault>,
     /// The virtual time that passed.
@@ -164,6 +167,15 @@ impl fmt::Display for Report {
             self.trace_hash,
         )?;
         writeln!(f, "faults: {}", self.faults())?;
+        if let Some(needed) = &self.exemptions {
+            let names =
+                EXEMPTIONS.iter().filter(|(exemption, _)| needed.contains(exemption)).map(|(_, name)| *name);
+            writeln!(
+                f,
+                "exemptions: {}",
+                if needed.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
+            )?;
+        }
         if self.is_ok() {
             return Ok(());
         }

@@ -62,6 +62,8 @@ struct Run {
     writes: Cell<u64>,
     /// Ordinary clients start no operations until this time.
     idle_until: Cell<Moment>,
+    /// Ordinary clients pause this many times as long as usual, unless it is zero.
+    slowdown: Cell<u32>,
     /// One reference per client that the run must wait for, in addition to this one.
     required: Rc<()>,
 }
@@ -189,6 +191,11 @@ impl Workload {
     /// Every key that the ordinary clients have used.
     pub(super) fn keys(&self) -> BTreeSet<Bytes> {
         self.history().operations.iter().map(|operation| operation.key.clone()).collect()
+    }
+
+    /// Makes the ordinary clients pause this many times as long as usual.
+    pub(super) fn set_slowdown(&mut self, factor: u32) {
+        self.run.slowdown.set(factor);
     }
 
     /// Stops the ordinary clients from starting operations before `until`.

@@ -30,6 +30,7 @@ mod liveness;
 mod messages;
 mod meter;
 mod nemesis;
+mod outage;
 mod processes;
 mod quorum_check;
 pub(super) mod recorder;
@@ -284,9 +285,16 @@ impl World {
                 self.nemesis.schedule_next(&mut self.cluster);
             }
             Event::StepCheck => clock_faults::check_step(cluster, &mut clients.workload.history()),
+            Event::ResumeCheck { since } => {
+                clock_faults::check_resumed(cluster, &mut clients.workload.history(), since)
+            }
             Event::EndFault(end) => nemesis::end_fault(cluster, end),
             Event::Resume { host } if cluster.is_paused(host) => {}
             Event::Resume { host } => {
+                let now = cluster.now();
+                if cluster.hosts[host].clock.resume(now) {
+                    clock_faults::check_resumed(cluster, &mut clients.workload.history(), now);
+                }
                 self.events.exempt(cluster.queue.release_held(host) * EVENTS_PER_HELD_EVENT)
             }
             Event::PowerLoss { host, down, .. } => cluster.crash(host, down, "crashes"),
@@ -314,9 +322,18 @@ impl World {
     fn apply_fault(&mut self, fault: Fault) {
         let cluster = &mut self.cluster;
         match fault {
-            Fault::Crash { host, down } => self.backups.maybe_copy_then_crash(cluster, host, down),
+            Fault::Crash { host, down } => {
+                for host in cluster.hosts.of_machine(host) {
+                    self.backups.maybe_copy_then_crash(cluster, host, down);
+                }
+            }
             Fault::Stop { host, down } => self.stop(host, down),
-            Fault::Pause { host, span } => cluster.pause(host, span),
+            Fault::Pause { host, span } => {
+                cluster.hosts.of_machine(host).into_iter().for_each(|host| cluster.pause(host, span))
+            }
+            Fault::VmPause { span, is_corrected } => {
+                clock_faults::pause_virtual_machine(cluster, span, is_corrected)
+            }
             Fault::Cut { shape, links, span } => nemesis::partition(cluster, &shape, links, span),
             Fault::Clog { link, delay, span } => nemesis::clog(cluster, link, delay, span),
             Fault::Jump { host, by_ms } => clock_faults::jump(cluster, host, by_ms),
@@ -442,6 +459,7 @@ impl World {
         else {
             return;
         };
+        cluster.checkers.reported_times.received(to, from, &message);
         cluster.hash_event(b'>', to, from.0);
         cluster.trace.received(now, to, cluster.hosts.index_of(from), &message);
         self.aim.on_message(cluster, to, &message);

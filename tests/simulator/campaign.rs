@@ -103,11 +103,19 @@ fn whole_campaign_passes_and_fills_the_coverage_matrix() {
 /// Checks that no seed fails, and that the seeds together test enough.
 fn campaign(seeds: Range<u64>, duration: Duration) {
     let begun = Instant::now();
+    let counts_exemptions = seeds == ALL_SEEDS;
     // Every fortieth seed runs twice, to compare the traces.
-    let (totals, failed) =
-        run_all(seeds, |seed| Options { twice: seed % 40 == 0, duration, ..Options::new(seed) });
+    let (totals, failed) = run_all(seeds, |seed| Options {
+        twice: seed % 40 == 0,
+        duration,
+        counts_exemptions,
+        ..Options::new(seed)
+    });
     let Totals { seeds, simulated, counts, .. } = &totals;
     println!("{seeds} seeds, {simulated:.0?} simulated in {:.1?}: {counts:?}", begun.elapsed());
+    for (name, needed, first) in totals.exemption_counts() {
+        writeln!(std::io::stderr(), "{needed} seeds needed the exemption {name}, first {first:?}").unwrap();
+    }
     tell(&failed);
     let commands: Vec<String> = failed.iter().map(|report| report.options.command()).collect();
     assert!(failed.is_empty(), "{} seeds failed:\n{}", failed.len(), commands.join("\n"));

@@ -1,28 +1,30 @@
 //! Invariant 28: a committed increment counts exactly once until the counter is deleted. An increment that
-//! was not applied never counts, and no increment counts twice.
+//! was not applied never counts, and no increment counts twice. That holds even if plain and atomic increments are
+//! mixed on the counter.
 
 use bytes::Bytes;
 use starling_core::wire::client::Outcome;
 
+use super::super::exemptions::Exemption;
 use super::super::history::{Counter, History, INCREMENTS_MAX, Increment, Sum};
 use super::{Invariant, Violation, seconds};
 
 /// Checks every read of a counter. Each increment occupies its own base-4 digit of the sum.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    history.counters.iter().filter_map(first_wrong_sum).collect()
+    history.counters.iter().filter_map(|counter| first_wrong_sum(history, counter)).collect()
 }
 
-fn first_wrong_sum(counter: &Counter) -> Option<Violation> {
+fn first_wrong_sum(history: &History, counter: &Counter) -> Option<Violation> {
     counter.sums.iter().find_map(|sum| {
-        let wrong = problem(counter, sum)?;
+        let wrong = problem(history, counter, sum)?;
         let (invoked, ended) = (sum.invoked, sum.ended);
         let evidence = format!("a read between {} and {} {wrong}", seconds(invoked), seconds(ended));
         Some(Violation::of_key(Invariant::Counters, &counter.key, (invoked, ended), evidence))
     })
 }
 
-fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
+fn problem(history: &History, counter: &Counter, sum: &Sum) -> Option<String> {
     let number = match &sum.values[..] {
         [] => 0,
         [value] if let Some(number) = number_in(value) => number,
@@ -32,6 +34,9 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
     if rest != 0 {
         return Some(format!("returned {number}, which is not a sum of the increments"));
     }
+    let sees_weak_increments = counter.final_from.is_some_and(|from| from <= sum.invoked)
+        && !history.lost_disks.iter().any(|disk| disk.may_have_held(&counter.key, None));
+    let may_be_withdrawn = !counter.deletions.is_empty() && history.allows(Exemption::WithdrawnIncrement);
     let none = Increment { outcome: Outcome::NotApplied, ..Increment::default() };
     let increments = counter.increments.iter().chain(std::iter::repeat(&none));
     increments.zip(digits).enumerate().find_map(|(place, (increment, times))| {
@@ -44,11 +49,14 @@ fn problem(counter: &Counter, sum: &Sum) -> Option<String> {
             let knew_it = is_committed(increment) && increment.ended < deletion.started;
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
-        let is_due = is_committed(increment) && increment.ended < sum.invoked && !may_be_deleted;
+        let is_due = is_committed(increment)
+            && increment.ended < sum.invoked
+            && !may_be_deleted
+            && (!increment.is_weak || sees_weak_increments);
         // An increment that races with a delete is reported as not applied, but reads may count it until its
         // client has received that response.
-        let was_refused = increment.outcome == Outcome::NotApplied
-            && (counter.deletions.is_empty() || increment.ended < sum.invoked);
+        let was_refused =
+            increment.outcome == Outcome::NotApplied && (!may_be_withdrawn || increment.ended < sum.invoked);
         let may_count = !was_refused && increment.started < sum.ended;
         let (least, most) = (i64::from(is_due), i64::from(may_count && !is_deleted));
         (times < least || times > most).then(|| {
@@ -77,7 +85,7 @@ mod tests {
     fn reports_lost_or_double_counted_increments() {
         let second = |number: u64| Moment(number * 1_000_000);
         let is_wrong = |outcome, values: &[&'static str]| {
-            let increment = Increment { started: second(1), ended: second(2), outcome };
+            let increment = Increment { is_weak: false, started: second(1), ended: second(2), outcome };
             let values = values.iter().map(|value| Bytes::from(*value)).collect();
             let sums = vec![Sum { invoked: second(3), ended: second(4), values }];
             let increments = vec![increment; 2];
@@ -100,7 +108,8 @@ mod tests {
 
     #[test]
     fn decrement_counts_like_an_increment() {
-        let increment = Increment { started: Moment(1), ended: Moment(2), outcome: Outcome::Committed };
+        let increment =
+            Increment { is_weak: false, started: Moment(1), ended: Moment(2), outcome: Outcome::Committed };
         let is_wrong = |value: &'static str| {
             let sums = vec![Sum { invoked: Moment(3), ended: Moment(4), values: vec![value.into()] }];
             let counter = Counter {
@@ -118,7 +127,8 @@ mod tests {
 
     #[test]
     fn increment_may_be_visible_once_started_and_must_be_once_committed() {
-        let increment = Increment { started: Moment(10), ended: Moment(20), outcome: Outcome::Committed };
+        let increment =
+            Increment { is_weak: false, started: Moment(10), ended: Moment(20), outcome: Outcome::Committed };
         let is_wrong = |invoked, ended, value: &'static str| {
             let sums =
                 vec![Sum { invoked: Moment(invoked), ended: Moment(ended), values: vec![value.into()] }];
@@ -133,13 +143,17 @@ mod tests {
 
     #[test]
     fn delete_removes_increments_committed_before_it_started() {
-        let event =
-            |started, ended, outcome| Increment { started: Moment(started), ended: Moment(ended), outcome };
+        let event = |started, ended, outcome| Increment {
+            is_weak: false,
+            started: Moment(started),
+            ended: Moment(ended),
+            outcome,
+        };
         let is_wrong = |added: [u64; 2], deleted: [u64; 2], outcome, value: &'static str| {
             let increments = vec![event(added[0], added[1], Outcome::Committed)];
             let deletions = vec![event(deleted[0], deleted[1], outcome)];
             let sums = vec![Sum { invoked: Moment(90), ended: Moment(99), values: vec![value.into()] }];
-            let counter = Counter { key: "k".into(), increments, deletions, sums };
+            let counter = Counter { final_from: None, key: "k".into(), increments, deletions, sums };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
         for (added, deleted, outcome, wrong) in [

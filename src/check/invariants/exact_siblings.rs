@@ -11,7 +11,7 @@
 //! A retry must never create two siblings of one write with different operation IDs.
 //!
 //! False siblings are not reported if node clocks differ by more than the deduplication window, or if the
-//! write was followed by so many operations that the record has forgotten the write's operation ID; see
+//! write has no pin, and was followed by so many operations that the record has forgotten it; see
 //! [`no_resurrection`](super::no_resurrection).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +77,7 @@ fn wrong_with(
         let why = format!("{twice} appears twice, with different operation IDs");
         return Some((twice, why));
     }
-    let mut remembered = visible.iter().filter(|id| writes.is_remembered(**id, Moment::NEVER));
+    let mut remembered = visible.iter().filter(|id| !writes.may_return(**id, Moment::NEVER));
     let false_sibling = remembered.find_map(|id| Some((*id, *superseded.get(id)?)));
     if let Some((id, by)) = false_sibling.filter(|_| history.retries_are_exact) {
         return Some((id, format!("but {by} took effect, and its client had read {id}: a false sibling")));

@@ -139,6 +139,7 @@ fn as_reads(history: &History) -> Vec<Violation> {
         let sum = |(listing, exists): (&Listing, bool)| {
             (!exists).then_some(Sum { invoked: listing.invoked, ended: listing.ended, values: Vec::new() })
         };
+        counter.final_from = None;
         counter.sums = answers(history, &counter.key).into_iter().filter_map(sum).collect();
     }
     let blame_listing = |violation: Violation| Violation {
@@ -289,8 +290,12 @@ mod tests {
 
     #[test]
     fn counter_is_listed_after_a_committed_increment() {
-        let increments =
-            vec![Increment { started: second(2), ended: second(4), outcome: Outcome::Committed }];
+        let increments = vec![Increment {
+            is_weak: false,
+            started: second(2),
+            ended: second(4),
+            outcome: Outcome::Committed,
+        }];
         let counter = Counter { key: "k".into(), increments, ..Counter::default() };
         let history = History { counters: vec![counter], ..History::default() };
         assert_eq!([3, 5].map(|at| is_wrong(&history, at)), [[false, false], [false, true]]);

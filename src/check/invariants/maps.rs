@@ -8,6 +8,7 @@ use starling_core::wire::client::Outcome;
 
 use super::expiry::CLOCKS_WITHIN;
 use super::{Invariant, Violation, seconds};
+use crate::exemptions::Exemption;
 use crate::history::History;
 use crate::history::maps::{MapEntry, MapHistory, MapRead, MapWrite, MapWriteKind, QuorumSize};
 
@@ -77,6 +78,7 @@ impl Model<'_> {
                 && put.ended < write.started
                 && !self.has_lost_copy
                 && !self.history.replicas_change
+                || !self.history.allows(Exemption::MapReplacedByPut)
         };
         let may_remove = |write: &MapWrite| {
             let applies =

@@ -11,7 +11,7 @@
 //! | 4 | | `honest_contexts` | every record on disk; only tombstone GC may forget dots |
 //! | 5 | [`canonical`] | `message_encoding` | the final records; messages |
 //! | 6 | [`convergence`] | | the final records; in half of the seeds, before any read |
-//! | 7 | [`no_resurrection`] | | reads from all replicas |
+//! | 7 | [`no_resurrection`] | `pinned_retries` | reads from all replicas; every write with several dots |
 //! | 8 | [`regular_reads`], [`atomic_reads`] | | every read |
 //! | 9 | [`outcomes`] | | every read, and the final records |
 //! | 10 | [`hints_drain`] | `hint_removal` | the hints left at the end; every hint removal |
@@ -31,7 +31,7 @@
 //! | 24 | | `common_time` | every node's time at the end |
 //! | 25 | | `one_process` | old processes of nodes that were recovered elsewhere |
 //! | 26 | [`listed_keys`] | | every listing page, and a full listing at the end |
-//! | 27 | [`expiry`] | | reads of values with a TTL |
+//! | 27 | [`expiry`] | `agreed_expiry` | reads of values with a TTL; every map edit |
 //! | 28 | [`counters`] | | every read of a counter |
 //! | 29 | [`registers`] | | all operations on a CAS key |
 //! | 30 | [`watches`] | | the changes that a watch reported, against the final reads |

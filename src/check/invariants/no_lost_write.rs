@@ -113,6 +113,8 @@ mod tests {
         (100..200).for_each(|id| {
             builder.unknown_put(id, &[], 33..34);
         });
+        assert_eq!(check(&builder.history).len(), 1, "the retry has pinned its mark");
+        builder.history.lacks_pins = true;
         assert_eq!(check(&builder.history), []);
     }
 }

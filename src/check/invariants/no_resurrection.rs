@@ -16,8 +16,8 @@
 //! * If node clocks differ by more than the deduplication window, records forget operations too early, and a
 //!   retry can restore a value. Nothing is checked in such runs, not even writes that the client sent only
 //!   once, because nodes retry on their own when they forward a request.
-//! * A record remembers only the latest 64 operations on its key. An older value may reappear through an
-//!   attempt that is still in flight.
+//! * A record remembers only the latest 64 operations on its key. An older value may reappear through another
+//!   attempt, unless its write is [pinned](Writes::is_pinned).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             let dead = if history.replicas_change && !is_final(index) { &dead_at_majority } else { &dead };
             let visible: BTreeSet<WriteId> = seen.ids();
             let mut back = visible.iter().filter_map(|id| dead.get(id).map(|by| (*id, *by)));
-            back.find(|(id, (since, _))| *since < read.invoked && writes.is_remembered(*id, read.ended))
+            back.find(|(id, (since, _))| *since < read.invoked && !writes.may_return(*id, read.ended))
                 .map(|(id, by)| (read, id, by))
         });
         if let Some((read, id, (since, by))) = back {
@@ -91,6 +91,9 @@ mod tests {
 
     use super::super::fixture::HistoryBuilder;
     use super::*;
+    use crate::exemptions::Exemption;
+    use crate::history::Ending;
+    use crate::invariants::fixture::dot;
 
     #[test]
     fn reports_deleted_value_that_is_read_again() {
@@ -142,6 +145,8 @@ mod tests {
                 builder.put(id, &[], 40..50);
             }
             builder.read_of(Level::All, &[1], 60..70);
+            assert_eq!(check(&builder.history).len(), 1, "the write is pinned");
+            builder.history.lacks_pins = true;
             assert_eq!(check(&builder.history).len(), violations, "{others}");
         }
     }
@@ -163,7 +168,29 @@ mod tests {
             let start = overwritten_at * second;
             builder.put(1, &[], 0..10).put(2, &[1], start..start + 10);
             builder.read_of(Level::All, &[1, 2], 70 * second..71 * second);
+            builder.history.lacks_pins = true;
             assert_eq!(check(&builder.history).len(), expected, "overwritten at {overwritten_at} s");
         }
+    }
+
+    #[test]
+    fn only_a_majority_write_that_was_read_after_its_commit_is_pinned() {
+        let late = 70_000_000;
+        let needed = |w, other_dot_read_at: Option<u64>| {
+            let mut builder = HistoryBuilder::new(3);
+            builder.put_of(w, 1, &[], 0..10);
+            if let Some(at) = other_dot_read_at {
+                builder.read(&[1], at..15);
+                let Ending::Answered(seen) = &mut builder.history.operations[1].ending else { panic!() };
+                seen.values[0].1 = dot(9);
+            }
+            builder.delete(2, &[1], late..late + 10).read_of(Level::All, &[1], late + 20..late + 30);
+            let is_legal = check(&builder.history).is_empty();
+            builder.history.withheld = Some(Exemption::ForgottenWrite);
+            assert_eq!(check(&builder.history).len(), 1);
+            is_legal
+        };
+        assert!(needed(Level::One, None) && needed(Level::Majority, Some(5)));
+        assert!(!needed(Level::Majority, None) && !needed(Level::Majority, Some(12)));
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use starling_core::time::Moment;
 
+use super::super::exemptions::Exemption;
 use super::super::history::{
     History, REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult,
 };
@@ -16,7 +17,12 @@ use super::{Invariant, Violation, seconds};
 /// Checks each register independently.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    history.registers.iter().filter_map(|register| problem(&after_lost_disks(register, history))).collect()
+    let may_be_late = history.allows(Exemption::RetriedCondition);
+    history
+        .registers
+        .iter()
+        .filter_map(|register| problem(&after_lost_disks(register, history), may_be_late))
+        .collect()
 }
 
 /// Makes a committed unconditional put *unknown* if a replica may have acknowledged it only because it had lost
@@ -43,7 +49,7 @@ fn after_lost_disks(register: &Register, history: &History) -> Register {
     register
 }
 
-fn problem(register: &Register) -> Option<Violation> {
+fn problem(register: &Register, may_be_late: bool) -> Option<Violation> {
     // Drop failed reads, which carry no information, and writes reported as not applied, which must have no
     // effect.
     let counts = |operation: &&RegisterOperation| match operation.result {
@@ -55,7 +61,7 @@ fn problem(register: &Register) -> Option<Violation> {
     let operations = &operations[..];
     let evidence = match version_that_fell(operations) {
         Some(evidence) => evidence,
-        None if has_order(operations) => return None,
+        None if has_order(operations, may_be_late) => return None,
         None => format!("these operations are not linearizable: {}", describe(operations)),
     };
     let span = (operations.first()?.started, operations.iter().map(|operation| operation.started).max()?);
@@ -95,7 +101,7 @@ fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
 /// Whether the operations are linearizable: whether they can be ordered so that each takes effect at one
 /// instant between its start and its end (Herlihy and Wing, 1990). Searches all orders without visiting any
 /// state twice (Wing and Gong, 1993; Lowe, 2017).
-fn has_order(operations: &[RegisterOperation]) -> bool {
+fn has_order(operations: &[RegisterOperation], may_be_late: bool) -> bool {
     let is_certain = |operation: &RegisterOperation| {
         matches!(operation.result, RegisterResult::Done(_) | RegisterResult::Shown(_))
     };
@@ -119,7 +125,9 @@ fn has_order(operations: &[RegisterOperation]) -> bool {
             // Node clocks differ, so near the expiry time the value may be either visible or gone.
             let is_there = expires.is_none_or(|expires| operation.started <= *expires + CLOCKS_WITHIN);
             let is_gone = expires.is_some_and(|expires| operation.ended + CLOCKS_WITHIN >= *expires);
-            if (is_there && fits(operation, value)) || (is_gone && fits(operation, None)) {
+            if (is_there && fits(operation, value, may_be_late))
+                || (is_gone && fits(operation, None, may_be_late))
+            {
                 open.push((done | place(at), written(operation).unwrap_or(value)));
             }
         }
@@ -146,7 +154,7 @@ fn written(operation: &RegisterOperation) -> Option<Option<&Bytes>> {
 }
 
 /// Whether an operation's result is consistent with the register's previous value.
-fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
+fn fits(operation: &RegisterOperation, before: Option<&Bytes>, may_be_late: bool) -> bool {
     let is_value = |shown: &[(Bytes, u64)], value: Option<&Bytes>| match shown {
         [] => value.is_none(),
         [(only, _)] => value == Some(only),
@@ -164,7 +172,7 @@ fn fits(operation: &RegisterOperation, before: Option<&Bytes>) -> bool {
                 RegisterResult::Shown(values) => {
                     let is_late =
                         expects.as_ref().is_some_and(|expected| is_value(values, expected.as_ref()));
-                    !holds && (is_late || is_value(values, before))
+                    !holds && (is_late && may_be_late || is_value(values, before))
                 }
                 RegisterResult::NotApplied => false,
             }

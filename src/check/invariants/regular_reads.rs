@@ -6,9 +6,9 @@
 //! 2. The read returns no value that the write superseded, and never returns both a value and a successor of
 //!    that value.
 //!
-//! Rule 2 applies only to values that every client saw under the same dot. A write that took two attempts may
-//! have two dots. A client may then read and supersede one dot, while a replica that has only the other dot
-//! still returns the value.
+//! A write that took two attempts may have two dots. A client may then read and supersede one dot, while a replica
+//! that has only the other dot still returns the value. For such a write, rule 2 applies only if the write is pinned
+//! and the read uses a majority.
 //!
 //! The check is linear in the number of writes that no committed write has superseded. Once a committed write
 //! has superseded a value, directly or indirectly, later reads are no longer checked for that value, because
@@ -114,8 +114,12 @@ fn first_wrong_read(
         let visible = seen.ids();
         // If the read returned a value, it cannot have seen a write that supersedes that value. Such a write
         // therefore cannot explain why another value is missing.
+        let meets_pin = |id| {
+            let is_earlier = writes.get(id).is_some_and(|write| write.operation.ended < read.invoked);
+            history.is_majority(r_level) && writes.is_pinned(id) && is_earlier
+        };
         let standing: BTreeSet<WriteId> =
-            visible.iter().filter(|id| writes.has_one_dot(**id)).copied().collect();
+            visible.iter().copied().filter(|id| writes.has_one_dot(*id) || meets_pin(*id)).collect();
         let may_know =
             |id| standing.is_empty() || !superseded.is_any_superseded_for_reader(writes, id, &standing);
         let missed = required.iter().find(|id| !writes.is_explained_by(**id, &visible, read.ended, may_know));
@@ -198,6 +202,8 @@ mod tests {
         {
             seen.values[0].1 = dot(9);
         }
+        assert_eq!(check(&builder.history).len(), 1, "a majority read meets the pin");
+        builder.history.lacks_pins = true;
         assert_eq!(check(&builder.history), []);
     }
 

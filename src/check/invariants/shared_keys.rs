@@ -25,6 +25,7 @@ use std::time::Duration;
 use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
+use super::super::exemptions::Exemption;
 use super::super::history::shared_keys::{Replaces, SharedAction, SharedKey, SharedOperation};
 use super::super::history::{History, Listing};
 use super::expiry::CLOCKS_WITHIN;
@@ -40,7 +41,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         return Vec::new();
     }
     let violation = |key: &SharedKey| {
-        let problem = Checker::new(key).and_then(|checker| checker.check(&history.listings)).err()?;
+        let problem =
+            Checker::new(history, key).and_then(|checker| checker.check(&history.listings)).err()?;
         let span = (key.operations.first()?.started, problem.at);
         let evidence = format!("{}; operations on the key: {}", problem.evidence, describe(key));
         Some(Violation::of_key(Invariant::SharedKeys, &key.key, span, evidence))
@@ -95,6 +97,7 @@ impl Observation {
 }
 
 struct Checker<'a> {
+    history: &'a History,
     key: &'a SharedKey,
     operations: &'a [SharedOperation],
     /// For each read, the puts and increments that it returned.
@@ -102,13 +105,13 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    fn new(key: &'a SharedKey) -> Result<Checker<'a>, Problem> {
+    fn new(history: &'a History, key: &'a SharedKey) -> Result<Checker<'a>, Problem> {
         let operations = &key.operations[..];
         let decode = |(index, read)| {
             decode(read, operations).map_err(|what| Observation::of(index, read).problem(what))
         };
         let returned = operations.iter().enumerate().map(decode).collect::<Result<_, _>>()?;
-        Ok(Checker { key, operations, returned })
+        Ok(Checker { history, key, operations, returned })
     }
 
     fn check(&self, listings: &[Listing]) -> Result<(), Problem> {
@@ -169,6 +172,10 @@ impl<'a> Checker<'a> {
         self.operations[index].action == SharedAction::Increment
     }
 
+    fn may_be_withdrawn(&self, write: usize) -> bool {
+        self.is_increment(write) && self.history.allows(Exemption::WithdrawnIncrement)
+    }
+
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
         let operation = &self.operations[write];
         // A write must be visible once it is committed, or once an atomic read has returned it, because an
@@ -210,7 +217,9 @@ impl<'a> Checker<'a> {
     fn overlaps_an_increment(&self, delete: &SharedOperation) -> bool {
         let mut increments =
             self.operations.iter().filter(|operation| operation.action == SharedAction::Increment);
-        increments.any(|increment| increment.started <= delete.ended && delete.started <= increment.ended)
+        self.history.allows(Exemption::RetriedCounterDelete)
+            && increments
+                .any(|increment| increment.started <= delete.ended && delete.started <= increment.ended)
     }
 
     /// The reason why the observation must not include this write, or `None` if it may.
@@ -222,7 +231,7 @@ impl<'a> Checker<'a> {
         if operation.outcome == Outcome::NotApplied {
             // An increment that races with a delete is reported as not applied, but reads may include it
             // until its client has received that response.
-            let is_withdrawn = self.is_increment(write) && observation.started <= operation.ended;
+            let is_withdrawn = self.may_be_withdrawn(write) && observation.started <= operation.ended;
             return (!is_withdrawn).then(|| "was not applied".into());
         }
         if expires(operation).is_some_and(|expires| observation.started > expires + CLOCKS_WITHIN) {
@@ -258,7 +267,7 @@ impl<'a> Checker<'a> {
             let is_racing = by.started <= increment_ended && read_started <= by.ended;
             index != except && covers_a_sum && is_racing && by.outcome != Outcome::NotApplied
         };
-        self.is_increment(increment)
+        self.may_be_withdrawn(increment)
             && read_started <= increment_ended
             && self.operations.iter().enumerate().any(deletes_the_sum)
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use starling_core::causality::{Dot, OPERATION_LIFETIME, OPERATIONS_MAX};
 use starling_core::time::Moment;
 
-use super::super::history::{Basis, Ending, History, IndexedWrite, WriteId};
+use super::super::exemptions::Exemption;
+use super::super::history::{Basis, Ending, History, IndexedWrite, Operation, WriteId};
 
 /// The maximum clock skew that affects the order of operations, in histories where retries are deduplicated.
 const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(5);
@@ -19,7 +20,9 @@ pub(super) struct Writes<'a> {
     blind_deletes: Vec<IndexedWrite<'a>>,
     /// The sorted start times of the writes that may have taken effect.
     starts: Vec<Moment>,
-    retries_are_exact: bool,
+    history: &'a History,
+    /// The writes that are [pinned](Writes::is_pinned).
+    pinned: BTreeSet<WriteId>,
     /// The dot under which every reader saw each value. `None` if readers saw the value under several dots,
     /// or if the write's response did not include its dot.
     dots: BTreeMap<WriteId, Option<Dot>>,
@@ -32,7 +35,8 @@ impl<'a> Writes<'a> {
             successors: BTreeMap::new(),
             blind_deletes: Vec::new(),
             starts: Vec::new(),
-            retries_are_exact: history.retries_are_exact,
+            history,
+            pinned: pinned(history, operations),
             dots: BTreeMap::new(),
         };
         let mut seen_under = |id: WriteId, dot: Option<Dot>| {
@@ -84,7 +88,20 @@ impl<'a> Writes<'a> {
     /// may then read and supersede one dot while another client reads the other. If the value has only one
     /// dot, a context that covers the value on one replica covers it on every replica.
     pub(super) fn has_one_dot(&self, id: WriteId) -> bool {
-        self.dots.get(&id).is_some_and(Option::is_some)
+        self.dots.get(&id).is_some_and(Option::is_some) || !self.history.allows(Exemption::SeveralDots)
+    }
+
+    /// Whether all attempts of this write are recognised for ever: it was committed by a majority, and no client can
+    /// have superseded only another attempt, through a read that was too early or below a majority.
+    pub(super) fn is_pinned(&self, id: WriteId) -> bool {
+        self.pinned.contains(&id)
+    }
+
+    /// Whether the value may return by `until`, although it has been superseded.
+    pub(super) fn may_return(&self, id: WriteId, until: Moment) -> bool {
+        self.history.allows(Exemption::ForgottenWrite)
+            && !self.is_pinned(id)
+            && !self.is_remembered(id, until)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &IndexedWrite<'a>> {
@@ -136,13 +153,14 @@ impl<'a> Writes<'a> {
         false
     }
 
-    /// Whether the key's records are guaranteed to recognise a retry of this write at any time up to `until`.
+    /// Whether the key's records are guaranteed to recognise a retry of this write at any time up to `until`, even
+    /// without a pin.
     ///
     /// A record remembers the latest [`OPERATIONS_MAX`] operations on its key, and forgets any that started
     /// more than an operation lifetime (the deduplication window) before the latest one. Beyond that
     /// documented limit, a late attempt counts as a new write and its value reappears. The same happens if a
     /// second coordinator executed an attempt and its record is merged only after that limit.
-    pub(super) fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
+    fn is_remembered(&self, id: WriteId, until: Moment) -> bool {
         let Some(write) = self.get(id) else { return true };
         let invoked = write.operation.invoked;
         let before = |moment| self.starts.partition_point(|start| *start < moment);
@@ -160,16 +178,43 @@ impl<'a> Writes<'a> {
             // A delete without a response may still be in flight. A retry of a completed delete can also take
             // effect again, if it arrives after the records have forgotten the first attempt. Neither can
             // happen later than one operation lifetime after the delete ended, unless clocks are skewed.
-            let is_over = delete.operation.attempts < 2 || self.is_remembered(delete.id, until);
+            let is_over = delete.operation.attempts < 2
+                || self.is_pinned(delete.id)
+                || self.is_remembered(delete.id, until);
             let ended = match delete.operation.ended {
-                _ if !self.retries_are_exact => Moment::NEVER,
+                _ if !self.history.retries_are_exact => Moment::NEVER,
                 ended if delete.is_committed() && is_over => ended,
+                ended if !self.history.allows(Exemption::LateDelete) => ended,
                 Moment::NEVER => Moment::NEVER,
                 ended => ended + OPERATION_LIFETIME + CLOCKS_DIFFER_MAX,
             };
             swept.operation.invoked < ended
         })
     }
+}
+
+fn pinned(history: &History, operations: &[usize]) -> BTreeSet<WriteId> {
+    if history.lacks_pins || !history.retries_are_exact {
+        return BTreeSet::new();
+    }
+    let writes = operations.iter().filter_map(|&index| history.operations[index].as_write(index));
+    let mut pinned: BTreeMap<WriteId, &Operation> = writes
+        .filter(|write| history.is_at_majority(write))
+        .map(|write| (write.id, write.operation))
+        .collect();
+    for read in operations.iter().map(|&index| &history.operations[index]) {
+        let Some((r, seen)) = read.as_answered() else { continue };
+        for (id, dot) in &seen.values {
+            let may_have_missed_it = |write: &&Operation| {
+                write.ending != Ending::Committed(Some(*dot))
+                    && (read.invoked <= write.ended || !history.is_majority(r))
+            };
+            if pinned.get(id).is_some_and(may_have_missed_it) {
+                pinned.remove(id);
+            }
+        }
+    }
+    pinned.into_keys().collect()
 }
 
 /// Values that reads may no longer return, provided that each [has one dot](Writes::has_one_dot).

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use starling_core::causality::Dot;
 use starling_core::time::Moment;
 
+use super::super::exemptions::Exemption;
 use super::super::history::watch::{KeyVersion, Report, Watched, WatchedKey};
 use super::super::history::{
     Basis, Ending, History, Register, RegisterAction, RegisterOperation, RegisterResult, WriteId,
@@ -45,7 +46,9 @@ pub fn check(history: &History) -> Vec<Violation> {
         // sibling expires.
         let is_subset =
             |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
-        let is_expiring = read.expires && (is_subset(last, read) || is_subset(read, last));
+        let is_expiring = read.expires
+            && history.allows(Exemption::WatchedExpiry)
+            && (is_subset(last, read) || is_subset(read, last));
         // Like a read, a watch may report a write that was on only one disk, which was then lost.
         let may_be_lost = history.lost_disks.iter().any(|disk| disk.may_have_held(key, None))
             && last.context != read.context
@@ -130,7 +133,7 @@ fn is_forgotten_retry(history: &History, report: &Report, value: &Bytes, dot: Do
     let mut reads = operations.iter().filter_map(|index| history.operations[*index].as_answered());
     let has_other_dot =
         reads.any(|(_, seen)| seen.values.iter().any(|(read, other)| *read == id && *other != dot));
-    has_other_dot && !Writes::of(history, &operations).is_remembered(id, report.at)
+    has_other_dot && Writes::of(history, &operations).may_return(id, report.at)
 }
 
 /// Finds an earlier report that already showed this value as superseded by a committed write.
@@ -320,6 +323,7 @@ mod tests {
     fn superseded_value_may_return_only_as_a_forgotten_retry() {
         let is_reported = |later_writes: u64, returned_as| {
             let mut builder = HistoryBuilder::new(3);
+            builder.history.lacks_pins = true;
             builder.put(1, &[], 0..10).read(&[1], 11..12).put(5, &[1], 20..30);
             for id in 0..later_writes {
                 builder.unknown_put(200 + id, &[], 40..50);

@@ -21,6 +21,9 @@ pub enum FaultKind {
     Jump,
     /// One node's wall clock is wrong, possibly from the start, and jumps. The others stay right.
     WrongClock,
+    /// The machine with the one wrong clock is a virtual machine, and is paused. Its monotonic clock stops too, and its
+    /// wall clock may stay behind.
+    VmPause,
     /// All wall clocks jump by the same amount.
     Step,
     /// A disk becomes slow.
@@ -81,10 +84,16 @@ pub enum FaultKind {
     /// Condition: faults follow the keys that are in use, and hold them in [fragile states](crate::coverage). All
     /// features run, and tombstone GC starts after seconds.
     Aim,
+    /// Condition: the nodes run on three machines. The nodes of a machine are a zone, share a clock, and crash and
+    /// pause together. Has no effect if the ring changes.
+    SharedHost,
+    /// Condition: once in the run, a machine is cut off for longer than any record remembers an operation. The safety
+    /// phase is extended by that time, during which keys get few operations.
+    Outage,
 }
 
 /// All kinds with their command-line names.
-pub const FAULT_KINDS: [(FaultKind, &str); 34] = [
+pub const FAULT_KINDS: [(FaultKind, &str); 37] = [
     (FaultKind::Crash, "crash"),
     (FaultKind::Stop, "stop"),
     (FaultKind::Pause, "pause"),
@@ -119,6 +128,9 @@ pub const FAULT_KINDS: [(FaultKind, &str); 34] = [
     (FaultKind::Zombie, "zombie"),
     (FaultKind::Ring, "ring"),
     (FaultKind::Aim, "aim"),
+    (FaultKind::VmPause, "vm-pause"),
+    (FaultKind::SharedHost, "shared-host"),
+    (FaultKind::Outage, "outage"),
 ];
 
 impl FaultKind {
@@ -152,6 +164,10 @@ impl FaultKind {
             // Seeds with aimed faults drop this kind again, which leaves about 150.
             FaultKind::Step => 215,
             FaultKind::Zombie | FaultKind::Ring => 150,
+            // Of the seeds with one wrong clock.
+            FaultKind::VmPause => 700,
+            // Of the seeds without ring changes.
+            FaultKind::SharedHost | FaultKind::Outage => 220,
             kind if kind.is_condition() => 500,
             _ => 400,
         }

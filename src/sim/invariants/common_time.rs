@@ -4,8 +4,9 @@
 //! garbage-collected. One clock that is off by an hour would shift a mean, but must not shift node time. At the
 //! end of a run every node has a clock reading from every other node, so if a majority of the clocks agree,
 //! each node must report their median. In a larger cluster, a node only pings some of the members, and only
-//! their clocks count.
+//! their clocks count. With at least three zones, each zone counts as one clock.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_check::invariants::{Invariant, Violation};
@@ -26,6 +27,8 @@ const SAMPLED_MIN: usize = 5;
 pub struct NodeTimes {
     /// The name of the node.
     pub node: String,
+    /// Its zone, as a number.
+    pub zone: usize,
     /// Its wall clock.
     pub wall: WallTime,
     /// The node time that it reports to clients.
@@ -37,26 +40,41 @@ pub struct NodeTimes {
 /// Checks the times of all nodes, taken at the same moment.
 #[must_use]
 pub fn check(nodes: &[NodeTimes]) -> Option<Violation> {
-    let evidence = nodes.iter().find_map(|NodeTimes { node, wall, client_time, sampled }| {
-        let mut walls: Vec<u64> = if nodes.len() <= ALL_SAMPLED_MAX {
-            nodes.iter().map(|node| node.wall.0).collect()
-        } else if sampled.len() < SAMPLED_MIN {
-            return Some(format!("{node} has sampled only {} other clocks", sampled.len()));
-        } else {
-            sampled.iter().map(|index| nodes[*index].wall.0).chain([wall.0]).collect()
-        };
-        walls.sort_unstable();
-        let majority = walls.len() / 2 + 1;
-        walls
-            .windows(majority)
-            .find(|group| u128::from(group[majority - 1] - group[0]) < CLOCK_SKEW_MAX.as_millis())?;
-        let median = walls[walls.len() / 2];
-        let off = Duration::from_millis(client_time.0.abs_diff(median));
-        (off > TOLERANCE).then(|| {
-            format!("the node time of {node} is {off:?} away from the median of {} clocks", walls.len())
-        })
-    })?;
+    let has_zones = nodes.iter().map(|node| node.zone).collect::<BTreeSet<_>>().len() >= 3;
+    let evidence =
+        nodes.iter().enumerate().find_map(|(own, NodeTimes { node, client_time, sampled, .. })| {
+            let read: Vec<usize> = if nodes.len() <= ALL_SAMPLED_MAX {
+                (0..nodes.len()).collect()
+            } else if sampled.len() < SAMPLED_MIN {
+                return Some(format!("{node} has sampled only {} other clocks", sampled.len()));
+            } else {
+                sampled.iter().copied().chain([own]).collect()
+            };
+            let mut voters: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
+            for index in read {
+                voters
+                    .entry(if has_zones { nodes[index].zone } else { index })
+                    .or_default()
+                    .push(nodes[index].wall.0);
+            }
+            let count = voters.len();
+            let votes = voters.into_values().filter_map(|walls| agreed(walls.len(), walls));
+            let median = agreed(count, votes.collect())?;
+            let off = Duration::from_millis(client_time.0.abs_diff(median));
+            (off > TOLERANCE)
+                .then(|| format!("the node time of {node} is {off:?} away from the median of {count} clocks"))
+        })?;
     Some(Violation::general(Invariant::CommonTime, evidence))
+}
+
+/// The median of those `walls` that agree, if they are a majority of `count` clocks.
+fn agreed(count: usize, mut walls: Vec<u64>) -> Option<u64> {
+    walls.sort_unstable();
+    let majority = count / 2 + 1;
+    let mut groups = walls.windows(majority);
+    groups
+        .find(|group| u128::from(group[majority - 1] - group[0]) < CLOCK_SKEW_MAX.as_millis())
+        .map(|group| group[majority / 2])
 }
 
 #[cfg(test)]
@@ -66,6 +84,7 @@ mod tests {
     fn client_time(walls: &[u64], client_time: u64) -> Vec<NodeTimes> {
         let node = |wall: &u64| NodeTimes {
             node: "n1".to_owned(),
+            zone: 0,
             wall: WallTime(*wall),
             client_time: WallTime(client_time),
             sampled: (0..5).collect(),
@@ -81,6 +100,18 @@ mod tests {
         assert!(check(&client_time(&walls, mean)).is_some_and(|found| found.evidence.contains("n1")));
         assert_eq!(check(&client_time(&[1_000_000, 3_000_000], 2_000_000)), None);
         assert_eq!(check(&[]), None);
+    }
+
+    #[test]
+    fn a_zone_counts_as_one_clock() {
+        let in_zones = |client_time_ms| {
+            let mut nodes =
+                client_time(&[1_000_000, 1_000_000, 9_000_000, 9_000_000, 9_000_000], client_time_ms);
+            nodes.iter_mut().zip([0, 1, 2, 2, 2]).for_each(|(node, zone)| node.zone = zone);
+            check(&nodes)
+        };
+        assert_eq!(in_zones(1_000_000), None);
+        assert!(in_zones(9_000_000).is_some());
     }
 
     #[test]

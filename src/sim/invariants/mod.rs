@@ -1,6 +1,7 @@
 //! Checkers that inspect nodes, disks and messages. The invariants that clients can observe are checked by
 //! [`starling_check::invariants`].
 
+pub mod agreed_expiry;
 pub mod bounds;
 pub mod common_time;
 pub mod deletions_forgotten;
@@ -14,6 +15,7 @@ pub mod incarnations;
 pub mod issued_dots;
 pub mod message_encoding;
 pub mod one_process;
+pub mod pinned_retries;
 pub mod read_replies;
 pub mod repair_only_adds;
 pub mod requests_end;

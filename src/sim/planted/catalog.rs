@@ -12,6 +12,7 @@ macro_rules! entries {
 
 mod features;
 mod maps;
+mod outages;
 mod ring_changes;
 mod shared_keys;
 #[cfg(test)]
@@ -490,7 +491,7 @@ entries! {
 
 /// Every bug that a search must find.
 pub fn all() -> impl Iterator<Item = &'static Entry> {
-    [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES, maps::ENTRIES]
+    [ENTRIES, ring_changes::ENTRIES, features::ENTRIES, shared_keys::ENTRIES, maps::ENTRIES, outages::ENTRIES]
         .into_iter()
         .flatten()
 }

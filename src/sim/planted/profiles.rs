@@ -6,6 +6,7 @@
 
 mod crowded;
 mod features;
+mod outages;
 mod ring_changes;
 
 use std::time::Duration;
@@ -14,6 +15,7 @@ use starling_core::config::{HintConfig, Limits};
 
 pub(super) use self::crowded::{CROWDED_ABSENCES, CROWDED_HINTS, CROWDED_LOSSES, FEW_HINTS};
 pub(super) use self::features::*;
+pub(super) use self::outages::*;
 pub(super) use self::ring_changes::{
     DEPARTURES, FIVE_REPLICAS, REPLICA_CHANGES, RING_CHANGES, RING_COPIES, RING_GC, RING_SCHEDULES,
 };
@@ -602,6 +604,13 @@ fn single_faults(kinds: &[FaultKind], interval_ms: u64, span_max_ms: u64) -> Swa
         interval: Duration::from_millis(interval_ms),
         span_max: Duration::from_millis(span_max_ms),
         ..Swarm::calm()
+    }
+}
+
+impl Swarm {
+    fn with(mut self, condition: FaultKind) -> Swarm {
+        self.kinds.insert(condition);
+        self
     }
 }
 

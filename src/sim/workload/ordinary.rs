@@ -6,8 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::exemptions::Exemption;
 use starling_check::history::{Action, Basis, Ending, FinalReads, Operation, Seen, WriteId};
-use starling_core::causality::ContextToken;
+use starling_client::Put;
+use starling_core::causality::{ContextToken, OperationId};
 use starling_core::config::Limits;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Level, Mutation, Outcome, ReadAnswer, Written};
@@ -56,7 +58,7 @@ pub(super) struct Ordinary {
 /// Runs random operations throughout the safety phase.
 pub(super) async fn run(sim: SimClient, profile: Profile) {
     let mut client = Ordinary::new(sim, profile);
-    while client.sim.pause(client.profile.think_max).await {
+    while client.sim.pause(client.profile.think_max * client.sim.run.slowdown.get().max(1)).await {
         if client.sim.now() < client.sim.run.idle_until.get() {
             client.sim.sleep_until(client.sim.run.idle_until.get()).await;
             continue;
@@ -154,7 +156,12 @@ impl Ordinary {
         let (deadline, attempts) = self.limits();
         let put = self.sim.write(key, Mutation::plain((!deletes).then(|| id.to_value()), context));
         let put = if sloppy { put.sloppy() } else { put };
-        let written = put.w(w).deadline(deadline).attempts(attempts).answer().await;
+        let put = put.w(w).deadline(deadline);
+        let written = match self.profile.keyed_per_mille > 0 && self.draw_option(self.profile.keyed_per_mille)
+        {
+            true => self.repeat_with_key(put, attempts).await,
+            false => put.attempts(attempts).answer().await,
+        };
         if written.outcome == Outcome::Committed {
             self.remember(key, (!deletes).then_some(id), sent, &written);
             self.sim.history().set_acks(index, written.acks.len());
@@ -164,9 +171,27 @@ impl Ordinary {
         self.end(if written.outcome == Outcome::Unknown { Ending::Unknown } else { Ending::NotApplied });
         let is_excused = written.problem.is_some_and(|problem| self.is_full(problem.code));
         if is_excused {
-            self.sim.history().operations[index].must_succeed_by = None;
+            let history = &mut *self.sim.history();
+            history
+                .excused
+                .extend(history.operations[index].must_succeed_by.take().map(|_| Exemption::LowLimits));
         }
         is_excused
+    }
+
+    /// Sends a write as an HTTP client would: each attempt is a new request with the same idempotency key.
+    async fn repeat_with_key(&mut self, put: Put, requests: u32) -> Written {
+        let operation = OperationId { started: self.sim.client.node_time(), nonce: self.sim.rng.bits() };
+        let put = put.idempotency_key(operation).attempts(1);
+        let mut written = put.clone().answer().await;
+        for _ in (1..requests).take(if written.outcome == Outcome::Unknown { 3 } else { 0 }) {
+            let again = put.clone().answer().await;
+            if again.outcome == Outcome::Committed {
+                written = again;
+                break;
+            }
+        }
+        written
     }
 
     /// Whether a write was refused only because the seed chose very low limits. With low limits, the operation

@@ -1,12 +1,12 @@
 //! Runs the checkers of [`crate::invariants`] that follow a run event by event, and collects all violations.
 
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Change, Dot, OperationId};
+use starling_core::causality::{Change, Dot, OperationId, PutKind};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::AntiEntropyMessage;
-use starling_core::wire::client::{Answer, Request, Written};
+use starling_core::wire::client::{Answer, Outcome, Request, Written};
 use starling_core::wire::insert::InsertMessage;
 use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
@@ -16,11 +16,13 @@ use starling_protocol::storage::op::{DiskRequest, Ticket};
 
 use crate::host::{self, Host};
 use crate::hosts::Hosts;
+use crate::invariants::agreed_expiry::ReportedTimes;
 use crate::invariants::bounds;
 use crate::invariants::forward_loops::ForwardCounts;
 use crate::invariants::honest_answers::Named;
 use crate::invariants::incarnations::{NodeAction, Starts};
 use crate::invariants::issued_dots::Dots;
+use crate::invariants::pinned_retries::PinnedRetries;
 use crate::invariants::ring_history::RingHistory;
 use crate::invariants::views_agree::{self, View};
 use crate::observer::{Observer, Origin};
@@ -31,6 +33,8 @@ pub(super) struct Checkers {
     pub(super) dots: Dots,
     pub(super) starts: Starts,
     pub(super) rings: RingHistory,
+    pub(super) pins: PinnedRetries,
+    pub(super) reported_times: ReportedTimes,
     forward_counts: ForwardCounts,
     /// The run stops once this is not empty.
     pub(super) violations: Vec<Violation>,
@@ -50,6 +54,8 @@ impl Checkers {
             dots: Dots::default(),
             starts: Starts::default(),
             rings: RingHistory::default(),
+            pins: PinnedRetries::default(),
+            reported_times: ReportedTimes::default(),
             forward_counts: ForwardCounts::default(),
             violations: Vec::new(),
         }
@@ -139,9 +145,12 @@ impl Checkers {
 
     /// A node sends a message to another.
     pub(super) fn sent(&mut self, hosts: &Hosts, from: usize, to: usize, now: Moment, message: &PeerMessage) {
-        let Checkers { dots, violations, forward_counts, observer, .. } = self;
+        let Checkers { dots, violations, forward_counts, observer, pins, .. } = self;
         match message {
-            PeerMessage::Replicate { key, record, .. } => violations.extend(dots.passed(key, record)),
+            PeerMessage::Replicate { key, record, .. } => {
+                pins.replicated(key, record);
+                violations.extend(dots.passed(key, record));
+            }
             PeerMessage::AntiEntropy(AntiEntropyMessage::Records { items, .. }) => {
                 violations.extend(items.iter().filter_map(|item| dots.passed(&item.key, &item.record)));
             }
@@ -178,7 +187,13 @@ impl Checkers {
     /// Checks that every node named in a response has the write on disk.
     fn check_named_nodes(&mut self, hosts: &Hosts, from: usize, now: Moment, written: &Written) {
         let Written { dot: Some(dot), acks, hinted, .. } = written else { return };
-        let Some(slot) = self.observer.key_of_write(*dot).map(|key| Slot::of_key(key)) else { return };
+        let Some(key) = self.observer.key_of_write(*dot) else { return };
+        let record_on =
+            |node: &NodeId| hosts[hosts.index_of(*node)?].disk.peek(key).flatten()?.open(key).ok();
+        if written.outcome == Outcome::Committed {
+            self.pins.responded(*dot, acks.iter().map(record_on));
+        }
+        let slot = Slot::of_key(key);
         let Some(newest) = hosts[from].node().and_then(Node::ring_view).and(hosts.newest_view()) else {
             return;
         };
@@ -201,6 +216,17 @@ impl Checkers {
     ) {
         if let DiskRequest::Update { key, change: Change::Merge { record, .. }, .. } = request {
             self.violations.extend(self.dots.passed(key, record));
+        }
+        if let DiskRequest::Update { key, change: Change::Put(put), .. } = request {
+            self.pins.requested(put);
+            if let (PutKind::Map(edit), Some(node)) = (&put.kind, hosts[index].node())
+                && let Some(replicas) =
+                    node.ring_view().and_then(|view| view.slot(Slot::of_key(key)).quorum_sets().next())
+                && let Some(evidence) =
+                    self.reported_times.check((index, node.id()), replicas, edit.expired_by)
+            {
+                self.violations.push(Violation::of_key(Invariant::Expiry, key, (now, now), evidence));
+            }
         }
         if let DiskRequest::Update { key, change: Change::Compact(_), .. } = request
             && let Some(Ok(stored)) = hosts[index].disk.peek(key).flatten().map(|value| value.open(key))

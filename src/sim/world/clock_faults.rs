@@ -1,10 +1,11 @@
-//! Wrong wall clocks.
+//! Wrong wall clocks, and paused virtual machines.
 
 use std::time::Duration;
 
 use starling_check::history::History;
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::time::Moment;
+use starling_protocol::node::Node;
 
 use super::cluster::Cluster;
 use super::event_queue::Event;
@@ -13,6 +14,9 @@ use crate::host;
 
 /// The host with the [one wrong clock](FaultKind::WrongClock). It is one of the initial members.
 const WRONG: usize = 1;
+
+/// While clocks differ or jump by less than this, retries are deduplicated.
+pub(super) const RETRIES_EXACT_WITHIN_MS: u64 = 40_000;
 
 /// How often to check whether the nodes have followed a step.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -28,8 +32,42 @@ pub(super) fn set_initial_clocks(cluster: &mut Cluster) {
 }
 
 pub(super) fn jump(cluster: &mut Cluster, host: usize, by_ms: i64) {
-    cluster.note(|| format!("the wall clock of {} jumps by {by_ms} ms", host::name(host)));
-    cluster.hosts[host].clock.jump(by_ms);
+    for host in cluster.hosts.of_machine(host) {
+        cluster.note(|| format!("the wall clock of {} jumps by {by_ms} ms", host::name(host)));
+        cluster.hosts[host].clock.jump(by_ms);
+    }
+}
+
+/// Pauses the machine with the one wrong clock. Does nothing if it may hold half of a key's replicas.
+pub(super) fn pause_virtual_machine(cluster: &mut Cluster, span: Duration, is_corrected: bool) {
+    let is_minority = cluster.hosts.len() >= 3
+        && cluster.fewest_replicas() >= 3
+        && (!cluster.hosts.zones_are_machines || cluster.replicas.get() == 3);
+    for host in if is_minority { cluster.hosts.of_machine(WRONG) } else { Vec::new() } {
+        cluster.note(|| format!("the clocks of {} stop", host::name(host)));
+        cluster.hosts[host].clock.stop(cluster.queue.now(), is_corrected);
+        cluster.pause(host, span);
+    }
+}
+
+/// Follows a virtual machine that resumed at `since`, until its node time is right again. Only a replica that knows
+/// the time can contradict it, so nothing is promised about expiry if another node has not known it meanwhile.
+pub(super) fn check_resumed(cluster: &mut Cluster, history: &mut History, since: Moment) {
+    let (now, machine, hosts) = (cluster.now(), cluster.hosts.of_machine(WRONG), &cluster.hosts);
+    let is_unsure = |host: &host::Host| {
+        let time = |node: &Node| node.membership().time(host.clock.now(now));
+        host.started_at >= since || host.node().is_some_and(|node| !time(node).is_known())
+    };
+    if hosts.iter().enumerate().any(|(index, host)| !machine.contains(&index) && is_unsure(host)) {
+        history.time_steps.push((since, now + LOOK_EVERY + LOOK_EVERY));
+    }
+    let lag_ms = |index: &usize| hosts[*index].client_time(now).0.abs_diff(hosts[0].clock.now(now).wall.0);
+    if machine
+        .iter()
+        .any(|index| hosts[*index].node().is_some() && u128::from(lag_ms(index)) > CLOCK_SKEW_MAX.as_millis())
+    {
+        cluster.queue.push_after(LOOK_EVERY, Event::ResumeCheck { since });
+    }
 }
 
 /// Does nothing in a cluster that is too small for the other clocks to be a majority.
@@ -44,6 +82,8 @@ pub(super) fn set_wrong_clock(cluster: &mut Cluster, off_ms: i64) {
 pub(super) fn step(cluster: &mut Cluster, history: &mut History, by_ms: i64) {
     cluster.note(|| format!("all wall clocks jump by {by_ms} ms"));
     cluster.hosts.iter_mut().for_each(|host| host.clock.jump(by_ms));
+    cluster.stepped_ms += by_ms.unsigned_abs();
+    history.retries_are_exact &= cluster.stepped_ms < RETRIES_EXACT_WITHIN_MS;
     if history.time_steps.last().is_none_or(|(_, followed)| *followed != Moment::NEVER) {
         history.time_steps.push((cluster.now(), Moment::NEVER));
         cluster.queue.push_after(LOOK_EVERY, Event::StepCheck);

@@ -39,6 +39,8 @@ pub(super) struct Cluster {
     pub(super) counts: Counts,
     /// The time and host of each disk that was lost or replaced by a backup.
     pub(super) lost_disks: Vec<LostDisk>,
+    /// The total distance of the steps of all clocks.
+    pub(super) stepped_ms: u64,
     #[cfg(feature = "planted-bugs")]
     pub(super) planted: crate::planted::BugInjector,
 }

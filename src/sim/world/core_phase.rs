@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::exemptions::Exemption;
 use starling_check::history::Operation;
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
@@ -84,7 +85,9 @@ pub(super) fn run(world: &mut World) {
         .begin_core_phase(CoreWorkload { hosts: core.to_vec(), keys: keys.clone() }, &cluster.hosts);
     world.flush_clients();
     let lost_majorities = run_and_follow_the_ring(world, core, &keys);
-    release_from_deadlines(&mut world.clients.workload.history().operations, &lost_majorities);
+    let history = &mut *world.clients.workload.history();
+    history.excused.extend((!lost_majorities.is_empty()).then_some(Exemption::SlowMajority));
+    release_from_deadlines(&mut history.operations, &lost_majorities);
 }
 
 /// Runs until the clients have finished. Returns the keys that lost their majority in the core meanwhile, and when.

@@ -192,6 +192,7 @@ impl Duplicates {
         let (Some(id), Some(process)) = (host.id, host.process.take()) else { return };
         let disk =
             std::mem::replace(&mut host.disk, Disk::new(cluster.swarm.flush_per_mille, &mut cluster.rng));
+        host.clock.resume(cluster.queue.now());
         let machine =
             (host.clock.clone(), disk, Process { wakes_at: Moment::NEVER, disk_is_busy: true, ..process });
         backups.discard(index);

@@ -114,6 +114,10 @@ pub(super) enum Event {
     ClientTimer,
     /// Checks whether the nodes have followed a step of all clocks.
     StepCheck,
+    /// Checks whether a virtual machine that resumed at this time has caught up.
+    ResumeCheck {
+        since: Moment,
+    },
     NextFault,
     EndFault(FaultEnd),
     Start {

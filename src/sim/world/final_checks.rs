@@ -90,6 +90,7 @@ fn check_zones(hosts: &Hosts, keys: &BTreeSet<Bytes>) -> Vec<Violation> {
 fn node_times(hosts: &Hosts, now: Moment) -> Vec<NodeTimes> {
     let times = hosts.iter().enumerate().map(|(index, host)| NodeTimes {
         node: host::name(index),
+        zone: host.id.and_then(|id| hosts.zone_of(id)).unwrap_or_default(),
         wall: host.clock.now(now).wall,
         client_time: host.client_time(now),
         sampled: host

@@ -109,6 +109,9 @@ impl Nemesis {
         ring: &VersionedRing,
         earlier_edits: usize,
     ) -> Option<RingEdit> {
+        if !ring.has_format_12() && self.rng.chance(300) {
+            return Some(RingEdit::FinishUpgrade);
+        }
         if cluster.swarm.replicas_min.is_some() && self.rng.chance(500) {
             return self.draw_replicas(cluster);
         }

@@ -37,6 +37,7 @@ pub(super) fn start(
     let host = &mut cluster.hosts[index];
     host.boot += 1;
     host.started_at = cluster.queue.now();
+    host.clock.resume(cluster.queue.now());
     host.clock.restart(cluster.rng.below(1 << 40));
     let rng = cluster.rng.fork();
     let meta = disk_faults.open_disk(cluster, index)?;

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_check::exemptions::{self, Exemption};
 use starling_check::history::{Action, Ending};
 use starling_check::invariants::{self, Invariant};
 use starling_core::time::Moment;
 
 use super::event_queue::Event;
 use super::recorder::Recorder;
-use super::{BOOTSTRAP_MAX, RECOVERY_MAX, World, clock_faults, core_phase, final_checks, liveness};
+use super::{BOOTSTRAP_MAX, RECOVERY_MAX, World, clock_faults, core_phase, final_checks, liveness, outage};
 use crate::check_counts::{self, ObserverCounts};
 use crate::faults::FaultKind;
 use crate::options::Options;
@@ -56,7 +57,7 @@ fn safety_phase(world: &mut World, duration: Duration) {
     world.start_clients();
     world.nemesis.begin(&mut world.cluster);
     world.duplicates.schedule_zombie(&mut world.cluster);
-    world.run_for(duration);
+    outage::run_with_faults_for(world, duration);
 }
 
 fn liveness_phase(world: &mut World) {
@@ -72,6 +73,7 @@ fn liveness_phase(world: &mut World) {
     if world.cluster.swarm.changes_ring() && liveness::is_ring_stuck(&world.cluster.hosts) {
         // Too many Paxos votes were lost for the ring to change again. If that happened in the middle of a
         // ring change, some slots stay unreadable, so skip the remaining checks.
+        world.clients.workload.history().excused.insert(Exemption::StuckRing);
         return;
     }
     world.run_for(SETTLING);
@@ -121,6 +123,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     history.lost_disks = cluster.lost_disks;
 
     let mut violations = cluster.checkers.violations;
+    violations.extend(cluster.checkers.pins.check(&history));
     // A malfunction aborts the run, so unfinished operations do not count as liveness violations.
     let was_aborted = violations.iter().any(|v| v.invariant == Invariant::NoMalfunction);
     let found = invariants::check(&history).into_iter();
@@ -154,6 +157,8 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     Report {
         checked: check_counts::count(&history, &seen),
         coverage: coverage.reached,
+        exemptions: (options.counts_exemptions && violations.is_empty())
+            .then(|| exemptions::needed(&history)),
         failure: None,
         options: options.clone(),
         nodes: cluster.hosts.len(),

@@ -9,6 +9,7 @@ use starling_core::rng::Rng;
 
 use super::checkers::Checkers;
 use super::clients::Clients;
+use super::clock_faults::RETRIES_EXACT_WITHIN_MS;
 use super::cluster::Cluster;
 use super::event_queue::EventQueue;
 use super::nemesis::Nemesis;
@@ -38,6 +39,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     let swarm = planted.tune_faults(swarm);
     let swarm = Swarm { grows: layout.nodes() > INITIAL_MEMBERS_MAX, ..swarm };
     let layout = if swarm.changes_ring() { layout.with_newcomers(options.seed) } else { layout };
+    let layout = if swarm.shares_hosts() { layout.on_three_machines(&mut rng.fork()) } else { layout };
     let nemesis = Nemesis::new(rng.fork());
 
     let mut client_rng = rng.fork();
@@ -64,7 +66,13 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     }
     let steps = swarm.kinds.contains(&FaultKind::Step);
     // The one wrong clock is an exception only if the others agree closely.
-    let allowed_ms = if steps || swarm.kinds.contains(&FaultKind::WrongClock) { 100 } else { 1_000 };
+    let allowed_ms = if steps
+        || [FaultKind::WrongClock, FaultKind::VmPause].iter().any(|kind| swarm.kinds.contains(kind))
+    {
+        100
+    } else {
+        1_000
+    };
     let clocks_diverge = !swarm.clocks_agree_within(allowed_ms);
     profile.clocks_agree = !clocks_diverge && !steps;
 
@@ -81,11 +89,17 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         disk.page_keys = profile.page_keys;
         Some(Host::new(config, Clock::new(0, drift, skew), disk))
     });
-    let hosts = Hosts::new(hosts.collect(), layout.zones());
+    let mut hosts = Hosts::new(hosts.collect(), layout.zones());
+    hosts.zones_are_machines = swarm.shares_hosts();
+    for index in 0..hosts.len() {
+        let first = hosts.of_machine(index)[0];
+        hosts[index].clock = hosts[first].clock.clone();
+    }
     let history = History {
         replicas: layout.replica_count(),
         replicas_change: swarm.changes_ring(),
-        retries_are_exact: swarm.clocks_agree_within(40_000) && !steps,
+        retries_are_exact: swarm.clocks_agree_within(RETRIES_EXACT_WITHIN_MS),
+        lacks_pins: profile.is_upgraded,
         clocks_diverge,
         clocks_are_skewed: !swarm.clocks_agree_within(CLOCK_SKEW_MAX.as_millis() as u64),
         ..History::default()
@@ -105,6 +119,7 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
         trace: Trace::new(options.recording.clone()),
         counts: Counts::default(),
         lost_disks: Vec::new(),
+        stepped_ms: 0,
         #[cfg(feature = "planted-bugs")]
         planted,
     };

@@ -88,6 +88,9 @@ pub(crate) struct SimArgs {
     /// Run every seed twice and compare the traces
     #[arg(long)]
     twice: bool,
+    /// Count the seeds that pass only because a checker excuses a documented limit
+    #[arg(long, conflicts_with_all = ["scenario", "scale"])]
+    exemptions: bool,
     /// Run the scenario in this file; the seed still determines IDs, delays and other random choices
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "count", "jobs", "nodes", "clients", "keys", "rate", "replicas", "minutes", "seconds", "faults", "only_faults",
@@ -275,6 +278,7 @@ impl SimArgs {
         options.faults = self.faults.clone().map(|Kinds(kinds)| kinds);
         options.only_faults = self.only_faults.clone().map(|Numbers(numbers)| numbers);
         options.twice = self.twice;
+        options.counts_exemptions = self.exemptions;
         options.recording = self.trace.clone().map(|trace| trace.recording).unwrap_or_default();
         Ok(options)
     }

@@ -79,6 +79,9 @@ pub(super) struct TotalsJson<'a> {
     judged: BTreeMap<String, u64>,
     /// For each kind of operation and fragile state, the number of seeds in which they met.
     coverage: BTreeMap<&'static str, BTreeMap<&'static str, u64>>,
+    /// With `--exemptions`, the number of seeds that needed each.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    exemptions: BTreeMap<&'static str, u64>,
     wall_seconds: f64,
     simulated_seconds_per_core_second: f64,
 }
@@ -131,6 +134,7 @@ pub(super) fn json(totals: &Totals, pace: Pace) -> TotalsJson<'_> {
                 )
             })
             .collect(),
+        exemptions: totals.exemption_counts().map(|(name, seeds, _)| (name, seeds)).collect(),
         wall_seconds: pace.elapsed.as_secs_f64(),
         simulated_seconds_per_core_second: pace.simulated_per_core_second,
     }
@@ -181,6 +185,10 @@ pub(super) fn table(totals: &Totals, pace: Pace) -> String {
     for (invariant, count) in &totals.checked {
         let what = format!("{}: {}", check_counts::unit(*invariant), invariant.name());
         row(&format!("  {}", invariant.number()), *count, what);
+    }
+    for (name, seeds, first) in totals.exemption_counts() {
+        let example = first.map(|seed| format!(", such as {seed}")).unwrap_or_default();
+        row(name, seeds, format!("seeds needed this exemption{example}"));
     }
     // The table has no headings.
     format!("{}\n\n{}", columns.text().trim(), coverage_matrix(totals))

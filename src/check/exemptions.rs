@@ -1,0 +1,113 @@
+//! The cases that the checkers excuse, each because of a documented limit. See `docs/contributing/exemptions.md`.
+//!
+//! An exemption that applies often, or with default settings, may hide a bug. [`needed`] finds out which ones a
+//! history depends on, by checking it again without each of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::history::{Action, History};
+use crate::invariants;
+
+/// A case that the checkers excuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exemption {
+    LostCopy,
+    SloppyWrite,
+    RingChange,
+    StuckRing,
+    ForgottenWrite,
+    LateDelete,
+    SeveralDots,
+    RetriedCounterDelete,
+    WithdrawnIncrement,
+    RetriedCondition,
+    MapReplacedByPut,
+    UnsteadyTime,
+    WideSkew,
+    WatchedExpiry,
+    SlowMajority,
+    LowLimits,
+    UndecidedKey,
+    CollectedDot,
+}
+
+/// All exemptions, with their names in reports and in the manual.
+pub const EXEMPTIONS: [(Exemption, &str); 18] = [
+    (Exemption::LostCopy, "lost-copy"),
+    (Exemption::SloppyWrite, "sloppy-write"),
+    (Exemption::RingChange, "ring-change"),
+    (Exemption::StuckRing, "stuck-ring"),
+    (Exemption::ForgottenWrite, "forgotten-write"),
+    (Exemption::LateDelete, "late-delete"),
+    (Exemption::SeveralDots, "several-dots"),
+    (Exemption::RetriedCounterDelete, "retried-counter-delete"),
+    (Exemption::WithdrawnIncrement, "withdrawn-increment"),
+    (Exemption::RetriedCondition, "retried-condition"),
+    (Exemption::MapReplacedByPut, "map-replaced-by-put"),
+    (Exemption::UnsteadyTime, "unsteady-time"),
+    (Exemption::WideSkew, "wide-skew"),
+    (Exemption::WatchedExpiry, "watched-expiry"),
+    (Exemption::SlowMajority, "slow-majority"),
+    (Exemption::LowLimits, "low-limits"),
+    (Exemption::UndecidedKey, "undecided-key"),
+    (Exemption::CollectedDot, "collected-dot"),
+];
+
+/// The exemptions without which a legal history would violate an invariant, and those that its run has already used.
+#[must_use]
+pub fn needed(history: &History) -> BTreeSet<Exemption> {
+    let fails = |stricter: History| !invariants::check(&stricter).is_empty();
+    let all = EXEMPTIONS.into_iter().map(|(exemption, _)| exemption);
+    all.filter(|exemption| {
+        history.excused.contains(exemption) || without(history, *exemption).is_some_and(fails)
+    })
+    .collect()
+}
+
+/// The history as the checkers would see it without this exemption. `None` if that makes no difference.
+fn without(history: &History, exemption: Exemption) -> Option<History> {
+    let mut history = History { withheld: Some(exemption), ..history.clone() };
+    match exemption {
+        Exemption::StuckRing | Exemption::SlowMajority | Exemption::LowLimits => return None,
+        Exemption::LostCopy => history.lost_disks.clear(),
+        Exemption::SloppyWrite => {
+            for operation in &mut history.operations {
+                if let Action::Write { sloppy, .. } = &mut operation.action {
+                    *sloppy = false;
+                }
+            }
+        }
+        Exemption::RingChange => history.replicas_change = false,
+        Exemption::UnsteadyTime => {
+            history.time_steps.clear();
+            (history.clocks_diverge, history.clocks_are_skewed) = (false, false);
+        }
+        Exemption::WideSkew => history.retries_are_exact = true,
+        Exemption::UndecidedKey => history.listings.iter_mut().for_each(|listing| listing.undecided.clear()),
+        Exemption::CollectedDot => history.collected = Some(BTreeMap::new()),
+        // The checkers ask `History::allows`.
+        _ => {}
+    }
+    Some(history)
+}
+
+impl History {
+    /// Whether the checkers may use this exemption.
+    #[must_use]
+    pub fn allows(&self, exemption: Exemption) -> bool {
+        self.withheld != Some(exemption)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_explains_every_exemption() {
+        let page = include_str!("../../docs/contributing/exemptions.md");
+        for (_, name) in EXEMPTIONS {
+            assert!(page.contains(&format!("| `{name}` |")), "{name}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Planted bugs that need a stranded attempt, a wrong machine clock or a partitioned counter.
+
+use starling_check::invariants::Invariant::{
+    CommonTime, Counters, ExactSiblings, Expiry, Leases, NoResurrection,
+};
+
+use super::OWN;
+use crate::planted::profiles;
+
+entries! {
+    RetriesUnpinned {
+        name: "a retry does not pin its mark",
+        seen_in: OWN,
+        profile: profiles::FAILOVERS,
+        checkers: &[NoResurrection],
+        budget: 20,
+    }
+    LateFirstReplyCounts {
+        name: "a client accepts the commit of its first attempt while a retry is in flight",
+        seen_in: OWN,
+        profile: profiles::FAILOVERS,
+        checkers: &[NoResurrection],
+        budget: 50,
+    }
+    KeyedDuplicatesUnnoticed {
+        name: "replicas do not notice two requests with one idempotency key",
+        seen_in: OWN,
+        profile: profiles::KEYED_FAILOVERS,
+        checkers: &[NoResurrection],
+        budget: 100,
+    }
+    LiveMarksEvicted {
+        name: "a live sibling loses its mark when the mark leaves the window",
+        seen_in: OWN,
+        profile: profiles::OUTAGES,
+        checkers: &[NoResurrection, ExactSiblings],
+        budget: 200,
+    }
+    EveryNodeVotesOnTime {
+        name: "the nodes of one machine count as a majority of the clocks",
+        seen_in: OWN,
+        profile: profiles::SHARED_HOSTS,
+        checkers: &[Expiry, CommonTime],
+        budget: 50,
+    }
+    ReplicaTimesIgnored {
+        name: "a node that has lost time in a pause judges expiry without the other replicas",
+        seen_in: OWN,
+        profile: profiles::PAUSED_MACHINES,
+        checkers: &[Expiry, Leases],
+        budget: 200,
+    }
+    OneReplicaExpiresValues {
+        name: "one replica destroys the values that have expired by its own time",
+        seen_in: OWN,
+        profile: profiles::SPLIT_FEATURES,
+        checkers: &[Expiry],
+        budget: 20,
+    }
+    LateIncrementsDropped {
+        name: "a register drops the increments that its first ballot missed",
+        seen_in: OWN,
+        profile: profiles::SPLIT_FEATURES,
+        checkers: &[Counters],
+        budget: 100,
+    }
+    LateIncrementsRepeated {
+        name: "a register adds late increments again in every ballot",
+        seen_in: OWN,
+        profile: profiles::SPLIT_FEATURES,
+        checkers: &[Counters],
+        budget: 100,
+    }
+}
