@@ -9,9 +9,9 @@
 //!            within `patience`               final error or deadline: the overall outcome
 //! ```
 //!
-//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins,
-//! unless it is [provisional](Operation::is_provisional). Hedged reads use the same mechanism. If the node has [stalled](starling_core::latency::Stall) and another replica
-//! has not, the next attempt does not wait for `patience`.
+//! A slow attempt is not abandoned: the next one is sent in parallel, and the first success wins, unless it is
+//! [provisional](Operation::is_provisional). Hedged reads use the same mechanism. If the node has
+//! [stalled](starling_core::latency::Stall) and another replica has not, the next attempt does not wait for `patience`.
 //!
 //! When a node reports that too few replicas are available for the key, the operation keeps trying other
 //! nodes for at most [`CommonOptions::wait_for_owners`], which may be shorter than the deadline.
@@ -261,7 +261,7 @@ pub(super) async fn run_admitted<O: Operation>(
         next_node: None,
         wait_for_replicas_until: None,
     };
-    let attempts_max = options.attempts.max(1);
+    let mut attempts_max = options.attempts.max(1);
     let mut failures = 0;
     // When the next attempt starts; `None` if there will be no more.
     let mut next_at = Some(started);
@@ -305,11 +305,13 @@ pub(super) async fn run_admitted<O: Operation>(
                 Interpretation::Success(value) if !run.has_rival(attempt) => {
                     return Ok(run.succeeded(value, attempt));
                 }
-                // The retries may be stuck, so send another one to the node that has just responded.
+                // The retries may be stuck, so send another one to the node that has just responded, even if
+                // they were the last. It pins the mark of the write.
                 Interpretation::Success(value) => {
                     run.attempts.record(attempt, AttemptOutcome::Unknown);
                     (held, run.next_node) = (Some((value, attempt)), Some(run.sent[attempt as usize - 1].0));
-                    next_at = next_at.map(|_| cluster.now());
+                    attempts_max = attempts_max.max(run.attempts.count() + 1);
+                    next_at = Some(cluster.now());
                     continue;
                 }
                 Interpretation::Failure(outcome, problem) => (outcome, problem),

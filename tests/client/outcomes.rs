@@ -226,18 +226,35 @@ fn silent_node_is_awaited_briefly_if_replicas_are_missing() {
 #[test]
 fn late_response_from_a_silent_coordinator_counts() {
     let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
-        1 => Reaction::Later(Duration::from_secs(2), committed(1)),
+        2 => Reaction::Later(Duration::from_secs(2), committed(1)),
         _ => Reaction::Silence,
     });
     let mut options = cluster.options();
     options.deadlines.patience = Duration::from_millis(50);
     let client = cluster.dialled_client(options);
     let receipt = block_on(client.put_blind("k", "v").attempts(3).into_future()).unwrap();
-    assert_eq!(receipt.attempt, 1);
+    assert_eq!(receipt.attempt, 2);
     let mut seen = poll("a second attempt", || Some(cluster.seen()).filter(|seen| seen.len() > 1));
     seen.sort_by_key(|(_, frame)| write_of(frame).attempt);
     let deadlines: Vec<u32> = seen.iter().map(|(_, frame)| frame.deadline_ms).collect();
     assert!(deadlines[0] <= 5_000 && deadlines.is_sorted_by(|a, b| a > b), "{deadlines:?}");
+}
+
+#[test]
+fn late_commit_of_the_first_attempt_is_confirmed_by_a_retry_to_the_same_node() {
+    let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
+        1 => Reaction::Later(Duration::from_secs(2), committed(1)),
+        2 => Reaction::Silence,
+        _ => Reaction::Later(Duration::ZERO, committed(1)),
+    });
+    let mut options = cluster.options();
+    options.deadlines.patience = Duration::from_millis(50);
+    let client = cluster.dialled_client(options);
+    // The confirmation does not count towards the limit.
+    let receipt = block_on(client.put_blind("k", "v").attempts(2).into_future()).unwrap();
+    let node_of =
+        |attempt| cluster.writes().into_iter().find(|(_, write)| write.attempt == attempt).unwrap().0;
+    assert_eq!((receipt.attempt, node_of(3)), (3, node_of(1)));
 }
 
 #[test]

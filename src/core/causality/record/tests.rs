@@ -333,10 +333,9 @@ fn an_operation_from_the_future_evicts_the_other_marks() {
     assert_eq!(record.operations().find(operation(7)), Some(dot_a(1)));
     record = after(&record, attempt_of(8 + lifetime, put(&[], dot_a(3), "tea")));
     assert_eq!(record.operations().find(operation(7)), None);
-    // Such a late retry would add a second sibling. Coordinators refuse it as too old before it gets here.
-    record = after(&record, attempt_of(7, put(&[], dot_a(4), "tea")));
-    assert_eq!(dots(&record), [dot_a(1), dot_a(2), dot_a(3), dot_a(4)]);
-    assert_eq!(record.operations().find(operation(7)), None);
+    // Its sibling is alive, so the mark is kept outside the window.
+    let retry = Record::apply(&Change::Put(attempt_of(7, put(&[], dot_a(4), "tea"))), Some(&record));
+    assert!(matches!(retry, Applied::Adopted { record: same, .. } if same == record));
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn record_is_visible_once_durable_and_until_it_expires() {
     assert_eq!((shown.values.len(), shown.expires.map(|at| at.0 - WALL.0)), (1, Some(2_000)));
     let mut harness = waiting_for_sync(expiring());
     harness.wait_for(Duration::from_secs(2));
-    assert_eq!(reply_after_sync(harness).unwrap().shown.unwrap().values, []);
+    assert_eq!(reply_after_sync(harness), None, "only a coordinator may say that a value has expired");
 }
 
 #[test]

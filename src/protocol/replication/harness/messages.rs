@@ -159,7 +159,14 @@ pub(crate) fn fetched(request: RequestId, record: Option<&Record>) -> PeerMessag
 /// The reply of a replica that has agreed to GC rounds up to `raised` and completed none.
 pub(crate) fn fetched_under(request: RequestId, raised: GcEpoch, record: Option<&Record>) -> PeerMessage {
     let (committed, progress) = Default::default();
-    PeerMessage::Fetched { request, raised, committed, progress, record: record.cloned(), time: None }
+    PeerMessage::Fetched {
+        request,
+        raised,
+        committed,
+        progress,
+        record: record.cloned(),
+        time: Some(super::WALL),
+    }
 }
 
 /// The reply of a replica whose record matches the coordinator's.

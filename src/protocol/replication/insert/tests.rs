@@ -150,6 +150,7 @@ fn put_that_repeats_an_unknown_insert_takes_its_dot() {
     harness.run_disk();
     harness.fetched_from(B, None);
     harness.run_disk();
+    harness.sync_disk();
     assert_eq!(written_answer(&harness.stored_by(B, dot.at)).dot, Some(dot));
 }
 

@@ -17,8 +17,9 @@ fn retry_reads_a_majority_and_adopts_the_dot_of_an_earlier_attempt() {
     harness.fetched_from(B, Some(&earlier));
     // The replicas are asked to acknowledge with their version-vector entry for the actor that issued the
     // dot, rather than for this node's actor.
-    assert_eq!(harness.run_disk(), [harness.replicate(B, &earlier), harness.replicate(C, &earlier)]);
-    assert_eq!(harness.stored(), earlier);
+    let (sent, pinned) = (harness.run_disk(), harness.stored());
+    assert_eq!(sent, [harness.replicate(B, &pinned), harness.replicate(C, &pinned)]);
+    assert_eq!((pinned.siblings(), earlier.pins(), pinned.pins()), (earlier.siblings(), 0, 1));
     harness.sync_disk();
     assert_eq!(harness.stored_by(B, Timestamp(made.at.0 - 1)), [], "it has not merged the write");
     let written = written_answer(&harness.stored_by(C, made.at));
