@@ -156,7 +156,8 @@ impl WatchState {
         let may_be_news = is_undecided
             // If the read still shows the same expiry time, the node's clock has not reached it yet.
             || due.is_some_and(|due| expiry != Some(due))
-            || (scanned == Some(Purpose::Resume) && expiry.is_none())
+            // A read does not show whether another field of a map has expired.
+            || (scanned == Some(Purpose::Resume) && (expiry.is_none() || !state.fields.is_empty()))
             || (scanned == Some(Purpose::Reset) && !state.values.is_empty());
         if may_be_news {
             let order = self.filter.admit_read(key, state, due.is_some());
