@@ -139,6 +139,7 @@ impl Parts {
                     self.siblings.insert(at, Sibling { dot, value });
                 }
                 self.settle_partial_sums(&[dot]);
+                self.settle_marks();
             }
         }
         self.context.note(dot);
