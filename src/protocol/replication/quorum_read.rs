@@ -216,6 +216,9 @@ impl QuorumRead {
                 self.quorum.withdraw(dispute.replica);
                 self.quorum.decline(dispute.replica);
                 self.refused.push(dispute.replica);
+                if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+                    return QuorumStatus::Impossible;
+                }
                 self.ask_replacements(env);
             }
         }
