@@ -19,7 +19,7 @@ use starling_transport::tls::Protocol;
 use super::program_version;
 
 /// Time limit for the other side's hello.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An outgoing link that has completed the exchange of hellos.
 pub(super) struct Dialled {

@@ -18,6 +18,7 @@ use starling_core::wire::client::{
 };
 use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{Hello, PeerMessage};
+use starling_core::wire::run_history::RunHistory;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::output::{Notice, Output};
@@ -195,6 +196,11 @@ impl Driver {
     /// new incarnation is durable, and after it has stopped.
     pub(super) fn hello(&self) -> Option<Hello> {
         self.lock_unless_poisoned()?.node.hello()
+    }
+
+    /// What to send to this peer on a new link.
+    pub(super) fn run_history(&self, peer: NodeId) -> Option<RunHistory> {
+        Some(self.lock_unless_poisoned()?.node.membership().run_history(peer))
     }
 
     /// The offset of the node's clock from node time, in milliseconds (positive: ahead), and the node's

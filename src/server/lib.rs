@@ -45,6 +45,7 @@ pub mod config;
 mod dialling;
 mod driver;
 mod handle;
+mod history_check;
 pub mod host_names;
 mod lab_tap;
 mod metrics;

@@ -48,6 +48,8 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
             }
             // This node does not yet send any message to which a peer could reply `UNSUPPORTED`.
             Ok(ReceivedMessage::Unsupported) => {}
+            // It was checked when the link was opened.
+            Ok(ReceivedMessage::RunHistory(_)) => {}
             Ok(ReceivedMessage::Undecodable(error)) => skip(&error),
             Ok(ReceivedMessage::Unknown { kind, number: 0 }) => {
                 skip(&format_args!("unknown message kind {}", kind.0))

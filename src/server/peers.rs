@@ -21,7 +21,7 @@ use starling_transport::link::{CloseCode, Link, LinkError, LinkReceiver, LinkSen
 use super::clock::Clock;
 use super::dialling::{self, DialFailure, Dialled, exchange_hellos, is_same_node};
 use super::driver::Driver;
-use super::peer_frames;
+use super::{history_check, peer_frames};
 
 /// Limits on the number and total size of the messages queued while a connection is being opened. Further
 /// messages are dropped, which the protocol tolerates.
@@ -273,7 +273,11 @@ impl Peers {
             Ok((hello, _)) if is_same_node(&own, &hello, sender.remote_address()) => {
                 sender.close(CloseCode::DONE, "the node connected to itself");
             }
-            Ok((hello, early_frames)) => {
+            Ok((hello, mut early_frames)) => {
+                if !history_check::passes(&driver, &hello, (&sender, &mut receiver), &mut early_frames).await
+                {
+                    return;
+                }
                 let Some(strong) = driver.upgrade() else { return };
                 let peer_link = strong.peers().register(&own, &hello, hello.node, &sender);
                 drop(strong);
@@ -523,9 +527,15 @@ pub(super) fn serve_other_node(driver: &Weak<Driver>, dialled: Dialled) {
 /// Registers a dialled link, sends the queued messages, and serves the link until it ends. `first` is the
 /// address under which the messages are queued; `None` if there are none.
 async fn start_link(driver: Weak<Driver>, first: Option<SocketAddr>, dialled: Dialled) {
-    let Dialled { address, own, hello, sender, receiver, early_frames } = dialled;
+    let Dialled { address, own, hello, sender, mut receiver, mut early_frames } = dialled;
+    let passes = history_check::passes(&driver, &hello, (&sender, &mut receiver), &mut early_frames).await;
     let Some(strong) = driver.upgrade() else { return };
     let peers = strong.peers();
+    if !passes {
+        return first
+            .into_iter()
+            .for_each(|first| _ = peers.lock().dial_failed(first, peers.clock.now().monotonic));
+    }
     let messages = {
         let mut table = peers.lock();
         table.set_node_at_address(address, hello.node);

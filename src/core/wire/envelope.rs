@@ -110,6 +110,8 @@ impl Kind {
     pub const RING_WITH_FORMAT_12: Kind = Kind(23);
     /// [`Kind::EQUAL`], followed by the node time.
     pub const EQUAL_WITH_TIME: Kind = Kind(24);
+    /// A [`RunHistory`](super::run_history::RunHistory), which follows the release information.
+    pub const RUN_HISTORY: Kind = Kind(25);
 }
 
 /// A frame with its envelope parsed.

@@ -27,6 +27,7 @@ pub mod peer;
 pub mod release_info;
 pub mod ring;
 pub mod ring_request;
+pub mod run_history;
 pub mod settings;
 pub mod tap;
 mod write;

@@ -244,6 +244,8 @@ pub enum ReceivedMessage {
     Known(PeerMessage),
     /// The binary that the peer runs.
     ReleaseInfo(ReleaseInfo),
+    /// The sender's past, which the receiver checks before it uses the link.
+    RunHistory(super::run_history::RunHistory),
     /// The peer did not recognise a message from this node.
     Unsupported,
     /// A message from a newer release. Unless `number` is zero, the peer expects a reply.

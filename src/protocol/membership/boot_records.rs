@@ -13,14 +13,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::id::{Incarnation, Lsn, NodeId};
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
+use starling_core::wire::run_history::{EARLIER_RUNS_MAX, RunHistory};
 
 use super::recovered::write;
 use crate::storage::op::MetaKey;
 
 /// The boot claim of one run of this node. It is made durable together with the incarnation, before the node
-/// sends anything.
+/// sends anything. The second field is its [earlier runs](RunHistory::earlier).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnBootRecord(BootClaim);
+pub struct OwnBootRecord(BootClaim, Vec<BootRecord>);
 
 impl OwnBootRecord {
     /// The claim of a node that starts with an empty data directory. It needs no confirmation, because a new
@@ -29,7 +30,7 @@ impl OwnBootRecord {
     pub fn first(incarnation: Incarnation, nonce: u64) -> OwnBootRecord {
         let position = Lsn::default();
         let now = BootRecord { directory: incarnation, incarnation, nonce, position };
-        OwnBootRecord(BootClaim { now, began: position, last: None, is_confirmed: true })
+        OwnBootRecord(BootClaim { now, began: position, last: None, is_confirmed: true }, Vec::new())
     }
 
     /// The claim of a node that restarts with a log ending at `end`. `before` is the claim stored by the
@@ -42,16 +43,27 @@ impl OwnBootRecord {
         nonce: u64,
     ) -> OwnBootRecord {
         let (directory, last) = match before {
-            Some(OwnBootRecord(BootClaim { now, is_confirmed: true, .. })) => {
+            Some(OwnBootRecord(BootClaim { now, is_confirmed: true, .. }, _)) => {
                 (now.directory, Some(BootRecord { position: end, ..*now }))
             }
             // No member relies on an unconfirmed run, so keep referring to the last confirmed run.
-            Some(OwnBootRecord(BootClaim { now, is_confirmed: false, last, .. })) => (now.directory, *last),
+            Some(OwnBootRecord(BootClaim { now, is_confirmed: false, last, .. }, _)) => {
+                (now.directory, *last)
+            }
             // The directory predates boot records, so it ranks below every record that members remember.
             None => (Incarnation::default(), None),
         };
         let now = BootRecord { directory, incarnation, nonce, position: end };
-        OwnBootRecord(BootClaim { now, began: end, last, is_confirmed: false })
+        let mut earlier = before.map_or_else(Vec::new, |before| before.1.clone());
+        earlier.extend(last.filter(|last| earlier.last() != Some(last)));
+        earlier.drain(..earlier.len().saturating_sub(EARLIER_RUNS_MAX));
+        OwnBootRecord(BootClaim { now, began: end, last, is_confirmed: false }, earlier)
+    }
+
+    /// A claim that was stored before data format 12, which lists no earlier runs.
+    pub(super) fn without_history(claim: BootClaim) -> OwnBootRecord {
+        let earlier = Vec::from_iter(claim.last);
+        OwnBootRecord(claim, earlier)
     }
 
     /// The claim as of the start of this run.
@@ -108,7 +120,12 @@ impl BootRecords {
 
     /// The metadata entry that marks this run as confirmed.
     pub(super) fn confirmed_entry(&self) -> (MetaKey, Option<Bytes>) {
-        OwnBootRecord(BootClaim { is_confirmed: true, ..self.own.0.clone() }).entry()
+        OwnBootRecord(BootClaim { is_confirmed: true, ..self.own.0.clone() }, self.own.1.clone()).entry()
+    }
+
+    /// See [`Membership::run_history`](super::Membership::run_history).
+    pub(super) fn history(&self, peer: NodeId) -> RunHistory {
+        RunHistory { earlier: self.own.1.clone(), now: self.own.0.now, remembers: self.get(peer).copied() }
     }
 
     /// Marks this run as confirmed. Call it once the entry from `confirmed_entry` is durable.
@@ -235,7 +252,18 @@ mod tests {
 
     /// The claim as stored once its run is confirmed.
     fn confirmed(record: &OwnBootRecord) -> OwnBootRecord {
-        OwnBootRecord(BootClaim { is_confirmed: true, ..record.0.clone() })
+        OwnBootRecord(BootClaim { is_confirmed: true, ..record.0.clone() }, record.1.clone())
+    }
+
+    #[test]
+    fn history_lists_the_latest_confirmed_runs() {
+        let mut record = OwnBootRecord::first(Incarnation(1), 1);
+        for run in 2..100 {
+            let next = OwnBootRecord::next(Some(&record), Incarnation(run), Lsn(10 * run), run);
+            record = if run % 2 == 1 { confirmed(&next) } else { next };
+        }
+        let listed = Vec::from_iter(record.1.iter().map(|run| (run.nonce, run.position.0)));
+        assert_eq!(listed, Vec::from_iter((35..99).step_by(2).map(|run| (run, 10 * run + 10))));
     }
 
     #[test]
@@ -348,6 +376,11 @@ mod tests {
         let life = "0100000000000000020000000000000022000000000000000500000000000000";
         assert_eq!(hex(write(&next.0.now)), format!("02{life}"));
         let last = "0100000000000000010000000000000011000000000000000500000000000000";
-        assert_eq!(hex(write(&next)), format!("02{life}050000000000000001{last}00"));
+        let claim = format!("02{life}050000000000000001{last}00");
+        assert_eq!(hex(write(&next)), format!("{claim}0100000000000000{last}"));
+        // Before data format 12, only the claim was stored.
+        assert_eq!(hex(write(&next.0)), claim);
+        let recovered = super::super::Recovered::parse(&[(MetaKey::OwnBootRecord, write(&next.0))].into());
+        assert_eq!(recovered.unwrap().own_boot_record, Some(next));
     }
 }

@@ -65,6 +65,7 @@ use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
 use starling_core::wire::client::{Health, MemberView};
 use starling_core::wire::gossip::{ADDRESSES_MAX, Body, Gossip, MemberUpdate};
 pub use starling_core::wire::gossip::{Cluster, InitialMembers};
+use starling_core::wire::run_history::RunHistory;
 
 use self::boot_records::BootRecords;
 pub use self::boot_records::OwnBootRecord;
@@ -377,6 +378,12 @@ impl Membership {
     #[must_use]
     pub fn boot_record_of(&self, member: NodeId) -> Option<&BootRecord> {
         self.boot_records.get(member)
+    }
+
+    /// What this node sends to a member when they connect.
+    #[must_use]
+    pub fn run_history(&self, member: NodeId) -> RunHistory {
+        self.boot_records.history(member)
     }
 
     /// Sends this node's boot claim to `members`. Each replies with whether it remembers a later record.
@@ -915,7 +922,10 @@ impl Membership {
             return;
         }
         match boot_record {
-            Some(remembers) if !claim.comes_after(&remembers) => {
+            Some(remembers)
+                if !claim.comes_after(&remembers)
+                    || self.run_history(from).includes(&remembers) == Some(false) =>
+            {
                 out.push(Effect::Denied { by: from, remembers });
             }
             // Ignore a confirmation from a member that is itself running from a stale copy, since it may have

@@ -76,7 +76,9 @@ impl Recovered {
                 MetaKey::Member(_) => recovered.members.push(read("address book", bytes)?),
                 MetaKey::Seed(address) => recovered.seeds.push(*address),
                 MetaKey::OwnBootRecord => {
-                    recovered.own_boot_record = Some(read("boot record of this node", bytes)?)
+                    let what = "boot record of this node";
+                    let of_format_11 = |_| read(what, bytes).map(OwnBootRecord::without_history);
+                    recovered.own_boot_record = Some(read(what, bytes).or_else(of_format_11)?);
                 }
                 MetaKey::BootRecord(member) => {
                     recovered.boot_records.insert(*member, read("boot record of another member", bytes)?);

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_check::invariants::Violation;
+use starling_check::invariants::{Invariant, Violation};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
+use starling_core::wire::run_history::HistoryCheck;
+use starling_protocol::node::Node;
 
 use super::{World, liveness};
 use crate::host::{self, Process};
@@ -40,6 +42,9 @@ pub(super) fn run(world: &mut World) {
     if cluster.is_ok() {
         cluster.checkers.report(check_zones(&cluster.hosts, &world.clients.workload.keys()));
     }
+    if cluster.is_ok() {
+        cluster.checkers.report(check_run_histories(&cluster.hosts));
+    }
     // A stopped node has no node time.
     if cluster.is_ok() && cluster.hosts.iter().all(|host| host.process.is_some()) {
         cluster.checkers.report(common_time::check(&node_times(&cluster.hosts, cluster.queue.now())));
@@ -71,6 +76,22 @@ fn unknown_hints(hosts: &mut Hosts) -> Vec<(String, Vec<Bytes>)> {
         unknown.push((host::name(index), keys));
     }
     unknown
+}
+
+/// The simulated network has no connections, so this checks only that real ones would not be refused by mistake.
+fn check_run_histories(hosts: &Hosts) -> Option<Violation> {
+    let history = |node: &Node, peer: &Node| node.membership().run_history(peer.id());
+    hosts.named_nodes().find_map(|(name, node)| {
+        let mut peers = hosts.nodes().filter(|peer| peer.id() > node.id());
+        let found = peers.find_map(|peer| {
+            Some(history(node, peer).check(&history(peer, node)))
+                .filter(|found| *found != HistoryCheck::Consistent)
+        })?;
+        Some(Violation::general(
+            Invariant::ViewsAgree,
+            format!("{name} would refuse a connection: {found:?}"),
+        ))
+    })
 }
 
 fn check_zones(hosts: &Hosts, keys: &BTreeSet<Bytes>) -> Vec<Violation> {

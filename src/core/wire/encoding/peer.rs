@@ -11,6 +11,7 @@ use crate::wire::digest_read::Equal;
 use crate::wire::envelope::{self, Frame, Kind, ProtocolVersion};
 use crate::wire::peer::{PeerMessage, ReceivedMessage};
 use crate::wire::release_info::ReleaseInfo;
+use crate::wire::run_history::RunHistory;
 
 impl Encoder<'_, ()> {
     fn peer_message(self, message: &PeerMessage) {
@@ -145,6 +146,13 @@ impl ReleaseInfo {
     }
 }
 
+impl RunHistory {
+    /// Appends the encoded message to `out`. Requires protocol version 2.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        envelope::encode_added(Kind::RUN_HISTORY, 0, self, out);
+    }
+}
+
 /// Whether the record has a TTL, a counter, a register or a map, which version 1 nodes cannot decode.
 fn needs_v2(record: &Record) -> bool {
     record.format() > 1
@@ -154,6 +162,7 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
     Ok(ReceivedMessage::Known(match kind {
         Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
         Kind::RELEASE_INFO => return codec::decode_named(body).map(ReceivedMessage::ReleaseInfo),
+        Kind::RUN_HISTORY => return codec::decode_named(body).map(ReceivedMessage::RunHistory),
         Kind::RING | Kind::RING_WITH_REPLICAS | Kind::RING_WITH_MAPS | Kind::RING_WITH_FORMAT_12 => {
             PeerMessage::Ring(codec::decode_named(body)?)
         }
