@@ -211,6 +211,12 @@ pub enum RunError {
 /// Describes how the run that another member remembers differs from the run that the data directory records.
 fn describe_mismatch(remembers: &BootRecord, claim: &BootClaim) -> String {
     let BootClaim { now, began, .. } = claim;
+    if remembers.directory == now.directory && remembers.position <= *began {
+        return format!(
+            "incarnation {} did not run on this copy of the directory, or not to its end",
+            remembers.incarnation.0
+        );
+    }
     format!(
         "incarnation {} reached log position {}, but this directory's log only reached {} when incarnation \
          {} started",
