@@ -196,6 +196,7 @@ impl Round {
         let spared = SPARE_ENTRIES + self.replicas.len();
         let wait = record.gone_from().map(|gone_from| {
             let wait = time_until_old_enough(record, self.min_age, self.started);
+            planted!(CollectedBeforeExpiry => return wait);
             if wait.is_zero() && gone_from > self.expired_by { UNCONFIRMED_EXPIRY_WAIT } else { wait }
         });
         let kind = if has_marks_ahead(record, node_time) {

@@ -1,5 +1,5 @@
 //! Invariant 7, checked where the rule is applied: if a write that a majority committed was stored under several dots,
-//! the response that its client accepted came with a pin.
+//! the response that its client accepted came with a pin. And a record recognises the retry of every live value.
 //!
 //! Clients would notice a missing pin only if the other attempt stayed stranded until the key had forgotten it.
 
@@ -8,13 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use starling_check::history::{Ending, History};
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Dot, OperationId, Pin, Put, Record};
+use starling_core::causality::{Applied, Change, Dot, OperationId, Pin, Put, PutKind, Record, Sibling};
+use starling_core::time::Timestamp;
 
 /// The attempts of all writes.
 #[derive(Debug, Default)]
 pub struct PinnedRetries {
     /// The operation of each dot that was issued for a put.
     operations: BTreeMap<Dot, OperationId>,
+    /// The dots that were issued for plain values.
+    values: BTreeSet<Dot>,
     /// The dots under which each operation has been stored. A bulk insert uses one operation for several keys.
     stored: BTreeMap<(OperationId, Bytes), BTreeSet<Dot>>,
     /// The operations for which some coordinator has asked for a pin. The others cannot have one.
@@ -27,16 +30,25 @@ impl PinnedRetries {
     /// A coordinator asks its disk to execute a put.
     pub fn requested(&mut self, put: &Put) {
         self.operations.insert(put.dot, put.operation);
+        self.values.extend(matches!(put.kind, PutKind::Value { .. }).then_some(put.dot));
         self.candidates.extend((put.pin != Pin::No).then_some(put.operation));
     }
 
     /// A node sends a record to a replica.
-    pub fn replicated(&mut self, key: &Bytes, record: &Record) {
-        for sibling in record.siblings() {
-            if let Some(operation) = self.operations.get(&sibling.dot) {
-                self.stored.entry((*operation, key.clone())).or_default().insert(sibling.dot);
+    pub fn replicated(&mut self, key: &Bytes, record: &Record) -> Option<Violation> {
+        for Sibling { dot, .. } in record.siblings() {
+            let Some(&operation) = self.operations.get(dot) else { continue };
+            self.stored.entry((operation, key.clone())).or_default().insert(*dot);
+            if record.operations().of(*dot).is_none() && self.values.contains(dot) && !record.is_register() {
+                let retry = Put::new(PutKind::Delete, Dot { at: Timestamp(u64::MAX), ..*dot }, operation);
+                if !matches!(Record::apply(&Change::Put(retry), Some(record)), Applied::Adopted { .. }) {
+                    let evidence =
+                        format!("a record of {key:?} has forgotten the operation of its live value {dot:?}");
+                    return Some(Violation::general(Invariant::NoResurrection, evidence));
+                }
             }
         }
+        None
     }
 
     /// A node responds with this dot. `records` are those of the replicas that it names; `None` if one is unreadable.

@@ -34,7 +34,7 @@ entries! {
         seen_in: OWN,
         profile: profiles::OUTAGES,
         checkers: &[NoResurrection, ExactSiblings],
-        budget: 200,
+        budget: 50,
     }
     EveryNodeVotesOnTime {
         name: "the nodes of one machine count as a majority of the clocks",
