@@ -163,6 +163,17 @@ fn only_a_resumed_watch_reports_keys_that_expired_before_it_started() {
 }
 
 #[test]
+fn resumed_watch_reports_a_map_that_may_have_lost_a_field() {
+    let mut first = watch();
+    first.on_page(page(0));
+    let mut watch = WatchState::new(Bytes::new(), first.checkpoint());
+    watch.on_page(page(0));
+    watch.on_listed(ListedKeys { keys: vec![KEY], undecided: vec![0], through: None });
+    let fields = vec![starling_core::causality::FieldTag { dot: dot(11), name_len: 1 }];
+    assert!(watch.on_read(&KEY, &ReadAnswer { fields, ..expiring(state(&[11], &[11, 22]), 100) }));
+}
+
+#[test]
 fn counter_does_not_return_to_its_total_from_before_an_expiry() {
     let (watch, total) = (&mut watch(), || expiring(state(&[11], &[11, 22]), 100));
     assert!(log(watch, total(), None));

@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::{
-    Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Put,
-    PutKind, Record, VersionVector,
+    Applied, Change, ClusterSecret, ContextToken, Dot, MapTarget, MapWrite, OperationId, Operations, Pin,
+    Put, PutKind, Record, VersionVector,
 };
 use crate::codec;
+use crate::consensus::Ballot;
 use crate::id::Actor;
 use crate::rng::Rng;
 use crate::time::{Timestamp, WallTime};
@@ -96,6 +97,12 @@ fn retried() -> Record {
     first.merged(&again)
 }
 
+fn register_with_late_increment() -> Record {
+    let ballot = Ballot { round: dot(2, 1_100).at.0, actor: Actor(2) };
+    let (register, _) = apply([adding(dot(1, 1_000), 5)]).next_state(ballot, None, WallTime(1_100));
+    register.merged(&apply([adding(dot(1, 1_000), 5), adding(dot(1, 1_200), 2)]))
+}
+
 #[test]
 fn records() {
     let siblings = [
@@ -135,6 +142,20 @@ fn records() {
                 in_field("milk", put(&[], dot(1, 1_000), Some(""), 1)),
                 in_field("eggs", expiring(dot(1, 2_000), "12", 2)),
             ]),
+        ),
+        (
+            "record-pinned",
+            "A retry by actor 2 has pinned its mark, and a put at 100 s has pushed that mark out of the window while\n\
+             its value is alive. Since format 12; see `record/encoding.rs`.",
+            apply([
+                Put { pin: Pin::Required, ..put(&[], dot(2, 1_200), Some("tea"), 1) },
+                put(&[], dot(1, 100_000), Some("milk"), 100),
+            ]),
+        ),
+        (
+            "record-late-increments",
+            "A ballot of actor 2 has made a register of the counter 5, and actor 1 has since added 2. Since format 12.",
+            register_with_late_increment(),
         ),
         ("record-retried", "One operation with two attempts, by actors 1 and 2.", retried()),
         (

@@ -393,6 +393,18 @@ fn peer_messages() -> Vec<(String, PeerMessage)> {
         ("keys", PeerMessage::Keys(KeysMessage::Ask { request, digest, range: range(), keys_max: 9 })),
         ("history", PeerMessage::History(HistoryMessage::Ask { request, directory: None, query })),
         ("equal", PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time: None })),
+        (
+            "equal-with-time",
+            PeerMessage::Equal(Equal {
+                request,
+                hash,
+                raised,
+                committed,
+                progress,
+                time: Some(WallTime(0xe3)),
+            }),
+        ),
+        ("contested", PeerMessage::Refused { request, reason: PeerRefusal::Contested }),
         ("insert", PeerMessage::Insert(InsertMessage::Probe { request, keys: vec![(digest, key())] })),
     ];
     let forward =
@@ -483,4 +495,33 @@ fn only_contradictory_writes_are_invalid() {
     // Release 0.2.0 sends a delete's TTL, which has no effect.
     let delete = Mutation::Delete { context: None };
     assert_eq!(extended(Kind::EXPIRING, delete.clone(), |message| (message, 60_000)), write(delete));
+}
+
+#[test]
+fn notes_survive_in_version_2_and_are_dropped_in_version_1() {
+    let (request, time) = (RequestId(1), Some(WallTime(0xe3)));
+    let stored = |time| PeerMessage::Stored { request, entry: DOT.at, progress: PROGRESS, time };
+    let fetch = |attempt, known: Option<RecordHash>| PeerMessage::Fetch {
+        request,
+        digest: SlotDigest(2),
+        key: key(),
+        known,
+        wants_time: known.is_some(),
+        attempt,
+    };
+    let attempt = Some(super::peer::KeyedAttempt { operation: OPERATION, coordinator: DOT.actor });
+    let gossip = Gossip::new(Some(CLUSTER), Body::Digest { hash: 3 });
+    for (noted, plain) in [
+        (stored(time), stored(None)),
+        (fetch(attempt, Some(RecordHash(4))), fetch(None, None)),
+        (
+            PeerMessage::Gossip(Gossip { supports_format_12: true, time, ..gossip.clone() }),
+            PeerMessage::Gossip(gossip),
+        ),
+    ] {
+        assert_eq!(noted.to_bytes(V1), plain.to_bytes(V1));
+        assert!(
+            matches!(PeerMessage::decode(V2, &noted.to_bytes(V2)), Ok(ReceivedMessage::Known(decoded)) if decoded == noted)
+        );
+    }
 }

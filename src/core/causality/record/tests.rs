@@ -5,6 +5,7 @@ use crate::codec;
 
 mod counters;
 mod maps;
+mod pins;
 mod registers;
 use crate::causality::{OPERATION_LIFETIME, OPERATIONS_MAX, OperationId};
 use crate::config::Limits;

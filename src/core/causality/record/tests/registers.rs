@@ -262,3 +262,21 @@ fn revision_changes_with_writes_and_expiry_but_not_with_ballots() {
     assert_ne!(updated.revision_at(NOW), plain.revision_at(NOW));
     assert_ne!(updated.revision_at(NOW), updated.revision_at(WallTime(2_000)));
 }
+
+#[test]
+fn late_increments_count_once_until_the_value_is_overwritten() {
+    let add = |record: &Record, at, by| {
+        after(record, Put { kind: PutKind::Increment(by), base: None, ..put(&[], dot_a(at), "") })
+    };
+    let settled = |record: &Record, round| record.merged(&record.next_state(ballot(round), None, NOW).0);
+    let counter = add(&absent(), 1, 2);
+    let (register, _) = decide(&counter, 7, &write(Condition::Value("2".into()), "3", 1));
+    let cut_off = add(&counter, 2, 20);
+    let met = register.merged(&cut_off);
+    assert_eq!(met, cut_off.merged(&register));
+    assert!(met.has_late_increments() && !register.has_late_increments());
+    let added = settled(&met, 8).merged(&cut_off);
+    assert_eq!(settled(&added, 9).shown_at(NOW).values(), ["23"]);
+    let (text, _) = decide(&added, 10, &write(Condition::Value("23".into()), "text", 2));
+    assert!(!text.merged(&add(&cut_off, 3, 100)).has_late_increments());
+}
