@@ -69,6 +69,10 @@ impl Cluster {
         self.place.run(&["members", "set", "--replicas", count, "--connect", &self.addresses[0]])
     }
 
+    fn finish_upgrade(&self) -> Ran {
+        self.place.run(&["members", "finish-upgrade", "--connect", &self.addresses[0]])
+    }
+
     fn put_field(&self) -> Ran {
         self.place.run(&["map", "put", "cart", "eggs", "12", "--connect", &self.addresses[0]])
     }
@@ -141,8 +145,14 @@ fn nodes_of_two_versions_serve_together() {
         if round == 1 {
             let edit = cluster.put_field();
             assert_eq!(edit.code, Some(if has_maps(&old) { 0 } else { 1 }), "{edit:?}");
+            cluster.finish_upgrade().failed(1, "n3");
         }
     }
+    let status = || cluster.place.run(&["status", "--connect", &cluster.addresses[0]]);
+    eventually("the cluster is healthy", || status().code == Some(0));
+    assert!(status().out.contains("finish-upgrade"), "{:?}", status());
+    cluster.finish_upgrade().ok();
+    eventually("the upgrade is finished", || !status().out.contains("finish-upgrade"));
     cluster.put_field().ok();
     cluster.set_replicas("2").ok();
     cluster.serves_client(&old);

@@ -41,6 +41,26 @@ impl Cluster {
         cluster
     }
 
+    /// A single node that starts on the sample of this data format.
+    pub(crate) fn of_sample(format: u32) -> Cluster {
+        let mut cluster =
+            Cluster { place: Place::new(), addresses: vec![free_address().to_string()], nodes: Vec::new() };
+        let archive = format!("{}/tests/golden/node-format-{format}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let data = cluster.place.path("n1");
+        std::fs::create_dir(&data).unwrap();
+        assert!(
+            std::process::Command::new("tar")
+                .args(["-xzf", &archive, "-C"])
+                .arg(data)
+                .status()
+                .unwrap()
+                .success()
+        );
+        cluster.nodes.push(cluster.start(0, &[]));
+        eventually("the node serves", || cluster.all(1, "serving", &true.into()));
+        cluster
+    }
+
     /// Runs `starling members`.
     pub(crate) fn members(&self, arguments: &[&str]) -> Ran {
         self.place.run(&[&["members"], arguments, &["--connect", &self.addresses[0]]].concat())

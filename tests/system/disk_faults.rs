@@ -196,7 +196,7 @@ fn migration_starts_only_if_there_is_enough_space() {
     target.place.write("free", b"7000000");
     target.start(&[]);
     target.await_log("disk.blocks_from_records is ignored");
-    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 11 "));
+    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 12 "));
     assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
 }
 

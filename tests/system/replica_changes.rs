@@ -1,12 +1,10 @@
 //! The number of replicas changes while clients write.
 
-use std::process::Command;
-
 use async_std::task::block_on;
 use starling::client::Level;
 
 use crate::cluster::{Cluster, Writers, all_are_there, write_keys};
-use crate::program::{Place, eventually, free_address};
+use crate::program::eventually;
 
 /// The number of records on all nodes together.
 fn copies(cluster: &Cluster) -> usize {
@@ -66,16 +64,7 @@ fn cancelled_change_keeps_the_replica_count() {
 /// The sample is a single node with 20 keys whose replica count went from 3 to 5. Never regenerate it.
 #[test]
 fn directory_of_format_10_keeps_its_replica_count() {
-    let mut cluster =
-        Cluster { place: Place::new(), addresses: vec![free_address().to_string()], nodes: Vec::new() };
-    let (archive, data) = (
-        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/node-format-10.tar.gz"),
-        cluster.place.path("n1"),
-    );
-    std::fs::create_dir(&data).unwrap();
-    assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(data).status().unwrap().success());
-    cluster.nodes.push(cluster.start(0, &[]));
-    eventually("the node serves", || cluster.all(1, "serving", &true.into()));
+    let cluster = Cluster::of_sample(10);
     let client = cluster.client();
     assert_eq!(block_on(client.topology()).unwrap().replicas.get(), 5);
     all_are_there(&client, &Vec::from_iter((0..20).map(|number| format!("key-{number}"))));

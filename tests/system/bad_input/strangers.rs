@@ -266,7 +266,14 @@ fn unknown_peer_message_is_rejected_without_closing_the_link() {
         link.sender.push(|out| out.extend_from_slice(&encode(PeerMessage::Hello(hello)))).unwrap();
         // The node rejects this request because its digest matches no slot.
         let (request, digest, key) = (RequestId(5), SlotDigest(0), Bytes::from_static(b"key"));
-        let fetch = encode(PeerMessage::Fetch { request, digest, key, known: None });
+        let fetch = encode(PeerMessage::Fetch {
+            request,
+            digest,
+            key,
+            known: None,
+            wants_time: false,
+            attempt: None,
+        });
         send_unknown(&mut link, &fetch, |frame| {
             let message = PeerMessage::decode(ProtocolVersion::V2, frame);
             matches!(message, Ok(ReceivedMessage::Known(PeerMessage::Refused { request: RequestId(5), .. })))

@@ -58,6 +58,8 @@ fn repetitions_through_any_node_take_effect_once() {
 fn repetition_of_a_forgotten_put_or_delete_changes_nothing() {
     let cluster = Cluster::start(3, "");
     let nodes = [0, 1, 2].map(|node| cluster.http(node));
+    // For their first 10.5 s, the nodes suspect a duplicate in every request, and pin its mark.
+    std::thread::sleep(std::time::Duration::from_secs(13));
     let (put, delete) = ("PUT /v1/keys/k?deadline=40s", "DELETE /v1/keys/k?deadline=40s");
     let requests = [(put, uuid(1, -1), "old"), (delete, uuid(2, -1), "")];
     for (line, id, body) in &requests {

@@ -67,7 +67,7 @@ fn concurrent_increments_sum_exactly_while_nodes_are_killed() {
 
 #[test]
 fn increments_are_rejected_while_an_old_node_is_connected() {
-    let cluster = Cluster::of(1);
+    let cluster = Cluster::of_sample(8);
     let old = cluster.connect_outdated_node();
     let increment = ["increment", "visits"];
     eventually("the old node is detected", || {

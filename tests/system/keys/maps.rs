@@ -1,6 +1,5 @@
 //! Maps on real nodes: the command line, HTTP, watches and bulk commands.
 
-use std::process::Command;
 use std::time::Duration;
 
 use async_std::future::timeout;
@@ -8,7 +7,7 @@ use serde_json::{Value, json};
 use starling::client::{Code, WatchEvent};
 
 use crate::deployment::Cluster;
-use crate::program::{PATIENCE, Place, eventually, free_address, wait};
+use crate::program::{PATIENCE, eventually, wait};
 
 fn fields(cluster: &Cluster, key: &str) -> Value {
     cluster.run(&format!("map get {key} --json")).ok().json()["fields"].take()
@@ -97,14 +96,8 @@ fn backup_and_export_keep_maps_whole() {
 /// The samples are a single node with one map, and its backup. Never regenerate them.
 #[test]
 fn directory_of_format_11_and_backup_of_format_2_keep_their_map() {
-    let address = free_address().to_string();
-    let mut cluster =
-        crate::cluster::Cluster { place: Place::new(), addresses: vec![address.clone()], nodes: Vec::new() };
-    let (archive, data) = ("tests/golden/node-format-11.tar.gz", cluster.place.path("n1"));
-    std::fs::create_dir(&data).unwrap();
-    assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(data).status().unwrap().success());
-    cluster.nodes.push(cluster.start(0, &[]));
-    eventually("the node serves", || cluster.all(1, "serving", &true.into()));
+    let cluster = crate::cluster::Cluster::of_sample(11);
+    let address = cluster.addresses[0].clone();
     let run = |words: &[&str]| cluster.place.run(&[words, &["--connect", &address]].concat()).ok();
     let expected = json!([
         {"name": "eggs", "value": "12", "expires_at_ms": 4_102_444_800_000_u64},

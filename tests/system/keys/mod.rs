@@ -6,5 +6,6 @@ mod expiry;
 mod leases;
 mod listing;
 mod maps;
+mod pins;
 mod registers;
 mod set;

@@ -70,9 +70,8 @@ fn conditions_are_enforced_and_registers_reject_stale_plain_writes() {
     run(&cluster, &["put", "plain", "still plain"]).ok();
 
     assert!(run(&cluster, &["put", "leader", "n1", "--if-absent"]).ok().out.contains("version="));
-    for plain in [&["put", "leader", "n2"][..], &["increment", "leader"]] {
-        run(&cluster, plain).failed(1, "the key is a CAS register");
-    }
+    run(&cluster, &["put", "leader", "n2"]).failed(1, "the key is a CAS register");
+    run(&cluster, &["increment", "leader"]).failed(1, "not a 64-bit integer");
     run(&cluster, &["put", "leader", "n2", "--if-value", "n3"]).failed(4, "the current value is n1");
     run(&cluster, &["put", "leader", "n2", "--if-value", "n1", "--ttl", "1h"]).ok();
     assert_eq!(run(&cluster, &["get", "leader"]).ok().out, "n2\n");

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::cluster::Cluster;
-use crate::program::{Node, eventually, free_address};
+use crate::program::{Node, eventually, free_address, signal};
 
 #[test]
 fn copies_that_have_run_together_are_refused_by_the_original() {
@@ -34,7 +34,11 @@ fn copies_that_have_run_together_are_refused_by_the_original() {
     // The two run in turn, as they would behind a firewall.
     let staging = start_copies(&cluster, &[]);
     set_price(&cluster, &copies[0], "0");
-    drop(staging);
+    for mut node in staging {
+        // A clean shutdown saves what each node remembers of the others.
+        signal(node.child.id().into(), "-TERM");
+        node.child.wait().unwrap();
+    }
     cluster.nodes = (0..3).map(|index| cluster.start(index, &[])).collect();
     set_price(&cluster, &cluster.addresses[0], "20");
 

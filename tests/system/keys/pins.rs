@@ -1,0 +1,35 @@
+//! Pins on real nodes.
+
+use starling_core::causality::{OperationId, PINS_MAX};
+
+use crate::cluster::Cluster;
+use crate::program::{eventually, wait};
+
+/// After a restart, a replica suspects every write with an idempotency key of being a duplicate. No pin can be released
+/// while another replica is away.
+#[test]
+#[ignore = "runs in .ci/full"]
+fn hot_key_takes_idempotent_writes_with_one_replica_away_and_another_restarting() {
+    let mut cluster = Cluster::found();
+    let client = cluster.client();
+    cluster.nodes.pop();
+    for round in 0..3 {
+        cluster.restart(1);
+        eventually("a majority is back", || wait(client.delete("hot")).is_ok());
+        for number in 0..PINS_MAX as u64 {
+            let operation = OperationId { started: client.node_time(), nonce: round << 32 | number };
+            let written = wait(client.delete("hot").idempotency_key(operation));
+            assert!(written.is_ok(), "write {number} of round {round}: {written:?}");
+        }
+    }
+}
+
+#[test]
+fn directory_of_format_12_opens_with_a_pin_and_a_register_that_was_a_counter() {
+    let cluster = Cluster::of_sample(12);
+    let client = cluster.client();
+    assert_eq!(wait(client.get("order")).unwrap().values(), ["paid"]);
+    assert_eq!(wait(client.increment("hits", 1)).map(drop), Ok(()));
+    assert_eq!(wait(client.get("hits")).unwrap().values(), ["8"]);
+    assert!(cluster.all(1, "upgrade_unfinished", &0.into()));
+}
