@@ -28,7 +28,6 @@ mod ring;
 mod start;
 mod status;
 
-use crate::membership::ReportedTime;
 use std::net::SocketAddr;
 
 use starling_core::causality::Keyring;
@@ -49,8 +48,8 @@ use crate::hints::HintedHandoff;
 use crate::hints::store::HintStore;
 use crate::input::Input;
 use crate::local_node::{LocalNode, LocalSlots, PeerReports};
-use crate::membership::Membership;
 use crate::membership::NodeTime;
+use crate::membership::{Membership, ReportedTime};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
 use crate::recovery::Recovery;

@@ -45,6 +45,7 @@ use super::insert::InsertMessage;
 use super::keys::KeysMessage;
 use super::release_info::ReleaseInfo;
 use super::ring::RingMessage;
+use super::run_history::RunHistory;
 use crate::causality::{OperationId, Record, RecordHash};
 use crate::codec::DecodeError;
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, NodeId, RequestId};
@@ -239,13 +240,12 @@ impl PeerMessage {
 
 /// A frame from another node, as decoded by this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for nearly every message")]
 pub enum ReceivedMessage {
     Known(PeerMessage),
     /// The binary that the peer runs.
     ReleaseInfo(ReleaseInfo),
     /// The sender's past, which the receiver checks before it uses the link.
-    RunHistory(super::run_history::RunHistory),
+    RunHistory(RunHistory),
     /// The peer did not recognise a message from this node.
     Unsupported,
     /// A message from a newer release. Unless `number` is zero, the peer expects a reply.
