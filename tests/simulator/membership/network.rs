@@ -11,7 +11,7 @@ use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
 use starling_core::time::{Moment, Now, WallTime};
 use starling_core::wire::client::Health;
-use starling_core::wire::envelope::ProtocolVersion::V1;
+use starling_core::wire::envelope::ProtocolVersion::{V1, V2};
 use starling_core::wire::gossip::{GOSSIP_BYTES_MAX, Gossip};
 use starling_core::wire::peer::{PeerMessage, ReceivedMessage};
 
@@ -275,7 +275,9 @@ impl Network {
         let gossip = PeerMessage::Gossip(message.clone());
         let bytes = gossip.to_bytes(V1);
         assert!(bytes.len() <= GOSSIP_BYTES_MAX, "{} bytes: {message:?}", bytes.len());
-        assert_eq!(PeerMessage::decode(V1, &bytes), Ok(ReceivedMessage::Known(gossip)));
+        let without_notes = PeerMessage::Gossip(Gossip::new(message.cluster, message.body.clone()));
+        assert_eq!(PeerMessage::decode(V1, &bytes), Ok(ReceivedMessage::Known(without_notes)));
+        assert_eq!(PeerMessage::decode(V2, &gossip.to_bytes(V2)), Ok(ReceivedMessage::Known(gossip)));
         self.bytes += bytes.len() as u64;
         self.messages += 1;
         let has_address =
