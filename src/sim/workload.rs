@@ -135,7 +135,7 @@ impl Workload {
             });
         }
         for number in (0..maps::CLIENTS).filter(|_| profile.map_editors) {
-            self.start_anywhere(hosts, move |sim| maps::run(sim, uses_expiry, number == 0));
+            self.start_anywhere(hosts, move |sim| maps::run(sim, uses_expiry, is_aimed, number == 0));
         }
     }
 

@@ -12,6 +12,7 @@ use starling_core::causality::Item;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome};
 
+use super::shared_keys::GC_REST;
 use super::{Phase, SimClient};
 
 pub(super) const CLIENTS: usize = 3;
@@ -36,10 +37,13 @@ struct Editor {
     values: u32,
 }
 
-pub(super) async fn run(sim: SimClient, uses_expiry: bool, is_first: bool) {
+pub(super) async fn run(sim: SimClient, uses_expiry: bool, is_aimed: bool, is_first: bool) {
     let mut editor = Editor { sim, uses_expiry, index: 0, held: None, values: 0 };
     while editor.sim.pause(PAUSE_MAX).await {
         editor.choose_map();
+        if is_aimed && editor.awaits_gc() {
+            continue;
+        }
         match editor.sim.rng.below(100) {
             0..20 => drop(editor.read(QuorumSize::Majority).await),
             20..30 => drop(editor.read(QuorumSize::Minority).await),
@@ -63,6 +67,15 @@ fn level(quorum: QuorumSize) -> Level {
 impl Editor {
     fn key(&self) -> Bytes {
         self.sim.history().maps[self.index].key.clone()
+    }
+
+    /// Whether the map has just been deleted, and is left idle until a GC round for it starts.
+    fn awaits_gc(&self) -> bool {
+        self.sim.history().maps[self.index].writes.last().is_some_and(|last| {
+            last.kind == MapWriteKind::Whole
+                && last.adds.is_empty()
+                && self.sim.now().since(last.started) < GC_REST
+        })
     }
 
     fn choose_map(&mut self) {

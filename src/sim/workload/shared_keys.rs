@@ -29,7 +29,7 @@ const BEAT: Duration = Duration::from_millis(250);
 const REST: Duration = Duration::from_secs(14);
 
 /// With aimed faults, a key is left idle for this long after a delete. A GC round for it has then just started.
-const GC_REST: Duration = Duration::from_millis(2_400);
+pub(super) const GC_REST: Duration = Duration::from_millis(2_400);
 
 struct Sharer {
     sim: SimClient,

@@ -39,12 +39,13 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The first of the choices that corrupt a record.
 const CORRUPTION: usize = 3;
 
-const TARGETS: [OperationKind; 6] = [
+const TARGETS: [OperationKind; 7] = [
     OperationKind::Read,
     OperationKind::Put,
     OperationKind::Delete,
     OperationKind::Increment,
     OperationKind::Cas,
+    OperationKind::MapEdit,
     OperationKind::Insert,
 ];
 
@@ -145,10 +146,11 @@ impl Aim {
         self.next_at = now + self.span(INTERVAL_MS);
         self.target = TARGETS[self.rng.index(TARGETS.len())];
         let choice = self.rng.index(12);
-        // Few runs have both counters and corruption, so those that do take every chance to combine them.
-        let corrupts = OperationKind::of(request) == Some(OperationKind::Increment)
-            && cluster.swarm.kinds.contains(&FaultKind::Rot)
-            && cluster.may_lose_disk(replica);
+        // Counters and maps have few keys, so runs take every chance to combine them with corruption.
+        let corrupts =
+            matches!(OperationKind::of(request), Some(OperationKind::Increment | OperationKind::MapEdit))
+                && cluster.swarm.kinds.contains(&FaultKind::Rot)
+                && cluster.may_lose_disk(replica);
         let choice = if corrupts { CORRUPTION } else { choice };
         cluster.inject(FaultKind::Aim) && self.inject(cluster, choice, replica, &key)
     }
