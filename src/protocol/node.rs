@@ -56,6 +56,7 @@ use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::state::{ReadState, WriteState};
+use crate::replication::watch::SteadyPeriod;
 use crate::ring_change::{RingManager, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
@@ -96,6 +97,7 @@ pub struct Node {
     coordinator: Coordinator,
     writes: WriteState,
     reads: ReadState,
+    steady: SteadyPeriod,
     /// Matches disk replies and log syncs to the requests that wait for them.
     disk_tracker: DiskTracker,
     /// Tracks which slots this node can serve reads for, and rebuilds the others.

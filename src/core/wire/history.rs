@@ -49,4 +49,8 @@ pub struct HistoryPage {
     pub through: Lsn,
     /// The end of the synced log.
     pub end: Lsn,
+    /// Whether the node's register states since `after` are Paxos votes, because it has not restarted, been rebuilt or
+    /// seen a ring change in that time. Nodes before 0.5.0 do not say.
+    #[serde(default)]
+    pub is_steady: bool,
 }

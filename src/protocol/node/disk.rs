@@ -3,8 +3,10 @@
 use starling_core::causality::{Applied, Refusal};
 use starling_core::id::{Lsn, RequestId};
 use starling_core::ring::slot::Slot;
+use starling_core::ring::version::RingVersion;
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
+use starling_core::wire::history::HistoryReply;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use super::{Node, RunState};
@@ -28,6 +30,9 @@ impl Node {
                 self.membership.on_own_write(lsn);
                 if let Applied::Changed { record, .. } = &applied {
                     self.with_collector(now, out, |collector, env| collector.note(slot, record, env));
+                    if record.accepted().is_some() {
+                        self.steady.on_logged(self.steady_ring(), lsn);
+                    }
                 }
                 let purpose = self.disk_tracker.take_purpose(ticket);
                 if let Some(DiskPurpose::Gc(token)) = purpose {
@@ -127,7 +132,10 @@ impl Node {
                     }
                 }
             }
-            DiskReply::History { ticket, reply } => {
+            DiskReply::History { ticket, mut reply } => {
+                if let HistoryReply::Changes(page) = &mut reply {
+                    page.is_steady = self.steady.covers(self.steady_ring(), page.after);
+                }
                 if let Some(DiskPurpose::History { from, request }) = self.disk_tracker.take_purpose(ticket) {
                     let directory = self.membership.directory();
                     if from == self.id() {
@@ -155,6 +163,12 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// The ring version, unless it is changing or this node has lost records.
+    fn steady_ring(&self) -> Option<RingVersion> {
+        let view = self.view.as_ref().filter(|view| !view.is_changing())?;
+        self.recovery.slots().is_intact().then(|| view.version())
     }
 
     /// Handles the result of applying a change to a record.

@@ -25,6 +25,7 @@ use crate::output::{Notice, Output};
 use crate::recovery::Recovery;
 use crate::replication::coordinator::Coordinator;
 use crate::replication::state::{ReadState, WriteState};
+use crate::replication::watch::SteadyPeriod;
 use crate::ring_change::{RingManager, SavedRing, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
@@ -93,6 +94,7 @@ struct DurableState {
     ring: SavedRing,
     synchronisation: Synchronisation,
     wants_to_join: bool,
+    log_end: Lsn,
 }
 
 impl Node {
@@ -160,8 +162,16 @@ impl Node {
         let synchronisation = Synchronisation::parse(meta).map_err(unreadable)?;
         let is_newcomer = recovered.cluster.is_none() || meta.contains_key(&MetaKey::Newcomer);
         let wants_to_join = config.joins && is_newcomer;
-        let state =
-            DurableState { recovered, slots, handoff, gc_table, ring, synchronisation, wants_to_join };
+        let state = DurableState {
+            recovered,
+            slots,
+            handoff,
+            gc_table,
+            ring,
+            synchronisation,
+            wants_to_join,
+            log_end: end,
+        };
         Ok(Node::assemble(config, start, (own, boot_record), state, disk_tracker, now, rng))
     }
 
@@ -231,8 +241,16 @@ impl Node {
         mut rng: Rng,
     ) -> Node {
         let id = own.id;
-        let DurableState { recovered, slots, mut handoff, gc_table, ring, synchronisation, wants_to_join } =
-            state;
+        let DurableState {
+            recovered,
+            slots,
+            mut handoff,
+            gc_table,
+            ring,
+            synchronisation,
+            wants_to_join,
+            log_end,
+        } = state;
         handoff.number_from(rng.bits());
         let membership = Membership::new(&config, own, boot_record, recovered, rng.fork());
         let antientropy = AntiEntropy::new(id, &config.antientropy, rng.fork());
@@ -250,6 +268,7 @@ impl Node {
             coordinator: Coordinator::new(&mut rng),
             writes: WriteState::new(start.actor, now),
             reads: ReadState::default(),
+            steady: SteadyPeriod::new(log_end),
             disk_tracker,
             recovery: Recovery::new(slots),
             antientropy,

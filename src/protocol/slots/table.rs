@@ -330,6 +330,14 @@ impl SlotTable {
         incomplete
     }
 
+    /// Whether no slot has lost records.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        [&self.corrupt, &self.announced, &self.corrupt_dropped, &self.rebuilding]
+            .into_iter()
+            .all(SlotSet::is_empty)
+    }
+
     /// The corrupt slots for which the amnesia generation has not been durably raised yet.
     #[must_use]
     pub fn corrupt(&self) -> &SlotSet {

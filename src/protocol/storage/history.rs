@@ -218,7 +218,16 @@ impl ChangeHistory {
         let known = after.filter(|after| (self.floor..=synced).contains(after));
         let (after, has_gap) = (known.unwrap_or(synced), known.is_none());
         let (changes, collected) = (Vec::new(), Vec::new());
-        let mut page = HistoryPage { after, has_gap, changes, collected, through: synced, end: synced };
+        // The node fills in `is_steady`, because the storage engine knows nothing of slot recovery or rings.
+        let mut page = HistoryPage {
+            after,
+            has_gap,
+            changes,
+            collected,
+            through: synced,
+            end: synced,
+            is_steady: false,
+        };
         let mut bytes = 0;
         let durable = self.after(after).take_while(|change| change.lsn <= synced);
         for change in durable.filter(|change| change.key().starts_with(prefix)) {

@@ -11,9 +11,13 @@
 //! | `poll` | the two rounds of requests in a poll |
 //! | `cursor` | log positions, and detecting lost changes |
 //! | `versions` | which states of a key to report |
+//! | `registers` | which states of a register were chosen |
+//! | `steady` | whether a replica's log holds votes or copies |
 
 mod cursor;
 mod poll;
+mod registers;
+mod steady;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -25,6 +29,7 @@ use super::env::ReplicationEnv;
 use crate::disk_tracker::DiskPurpose;
 use crate::storage::op::DiskRequest;
 pub(super) use poll::Poll;
+pub use steady::SteadyPeriod;
 
 /// Submits a history query from a coordinator, which may be this node, to the disk. The query is dropped if
 /// the disk is overloaded.

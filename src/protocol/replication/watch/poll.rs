@@ -241,13 +241,15 @@ impl Poll {
         };
         let moving = self.view.changed_slots();
         let (mut changes, mut undecided, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (key, versions) in std::mem::take(&mut self.keys) {
+        for (key, mut versions) in std::mem::take(&mut self.keys) {
             let slot = Slot::of_key(&key);
-            let mut report = versions.report(self.view.ring().replicas_of(slot), has_gap, self.started);
-            // While a slot moves, the votes of its old replicas do not prove that a state was chosen.
-            if moving.contains(slot) && report.states.iter().any(|state| state.accepted().is_some()) {
-                (report.states, report.is_undecided) = (Vec::new(), true);
-            }
+            let replicas = self.view.ring().replicas_of(slot);
+            // A replica may not have heard yet that its slot is moving.
+            let is_steady = |replica: &&NodeId| {
+                !moving.contains(slot) && self.pages.get(replica).is_some_and(|(_, page)| page.is_steady)
+            };
+            versions.steady = replicas.iter().filter(is_steady).copied().collect();
+            let mut report = versions.report(replicas, has_gap, self.started);
             let mut at = Timestamp::default();
             for state in report.states {
                 bytes += key.len() as u64 + state.encoded_len();

@@ -1,5 +1,5 @@
 use starling_core::causality::{
-    Applied, Change, Compact, ConditionalWrite, Dot, Guard, OperationId, Put, PutKind, Record,
+    Applied, Change, Compact, ConditionalWrite, Dot, Expected, Guard, OperationId, Put, PutKind, Record,
 };
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId};
@@ -48,10 +48,15 @@ fn swap(old: &Record, round: u64) -> Record {
 /// Renders the reported states, followed by `?` if the key is undecided. `before` has the records of `OWN`,
 /// `B` and `C` in that order; a shorter list means that the rest did not reply.
 fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
+    report_with_steady(&[OWN, B, C], before, logged)
+}
+
+fn report_with_steady(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
     let replicas = [OWN, B, C];
     let versions = KeyVersions {
         before: replicas.into_iter().zip(before.iter().copied().cloned()).collect(),
         logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
+        steady: steady.to_vec(),
         is_logged_elsewhere: false,
     };
     let report = versions.report(&replicas, |_| false, WallTime(0));
@@ -121,9 +126,26 @@ fn register_that_was_collected_before_a_majority_showed_its_deletion_is_undecide
 fn copy_of_a_discarded_proposal_is_not_a_vote() {
     let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));
-    assert_eq!(report(&[first, none], &[(OWN, dropped), (B, dropped)]), "?");
-    let logged = [(OWN, dropped), (B, first), (B, dropped), (B, third), (C, third)];
-    assert_eq!(report(&[first, none, first], &logged), "1 3");
+    let logged = [(OWN, dropped), (B, first), (B, dropped)];
+    assert_eq!(report_with_steady(&[OWN], &[first, none], &logged), "?");
+    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "1 ?");
+    let logged = [&logged[..], &[(B, third), (C, third), (OWN, third)]].concat();
+    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "1 3");
+}
+
+#[test]
+fn every_atomic_update_of_a_session_is_reported() {
+    let update = |old: &Record, round: u64| {
+        let (guard, value) = (Guard::Atomic(Expected::Anything), Some(round.to_string().into()));
+        let operation = OperationId { started: WallTime(round), nonce: 0 };
+        let write = ConditionalWrite { guard, value, expires: None, operation, is_retry: false };
+        old.next_state(ballot(round), Some(&write), WallTime(0)).0
+    };
+    let first = &update(&Record::default(), 1);
+    let second = &update(first, 2);
+    let third = &update(second, 3);
+    assert_eq!(third.operations().iter().count(), 1, "the session keeps only its latest mark");
+    assert_eq!(report(&[first; 3], &[(OWN, second), (B, second), (OWN, third), (B, third)]), "2 3");
 }
 
 /// Runs a poll in which `voters` have logged the state `new`, and all members held `old` at the cursor.
@@ -138,8 +160,15 @@ fn poll(
     let pages = members.iter().map(|member| {
         let vote = voters.contains(member).then(|| (Lsn(1), key(), StoredValue::encode(&key(), new)));
         let (changes, end) = (Vec::from_iter(vote), Lsn(voters.contains(member).into()));
-        let page =
-            HistoryPage { after: Lsn(0), has_gap: false, changes, collected: Vec::new(), through: end, end };
+        let page = HistoryPage {
+            after: Lsn(0),
+            has_gap: false,
+            changes,
+            collected: Vec::new(),
+            through: end,
+            end,
+            is_steady: true,
+        };
         (*member, HistoryReply::Changes(page))
     });
     let snapshot = HistoryReply::Snapshot(vec![(key(), StoredValue::encode(&key(), old))]);

@@ -19,6 +19,8 @@ pub(super) struct KeyVersions {
     pub(super) logged: Vec<(NodeId, Record)>,
     /// Each replica's record at the cursor.
     pub(super) before: BTreeMap<NodeId, Record>,
+    /// The replicas whose states of a register are votes.
+    pub(super) steady: Vec<NodeId>,
     /// Whether a member has logged the key that neither is a replica nor is becoming one.
     pub(super) is_logged_elsewhere: bool,
 }
@@ -67,15 +69,14 @@ impl KeyVersions {
         };
         // Records logged by hint holders or former replicas may predate a tombstone that the replicas have
         // garbage-collected.
-        let is_at_replicas =
-            |record: &&Record| self.of_replicas(replicas).any(|(_, held)| covers(held, record));
+        let is_at_replicas = |record: &&Record| self.of_replicas(replicas).any(|held| covers(held, record));
         let (mut news, elsewhere): (Vec<&Record>, Vec<&Record>) =
             self.logged.iter().map(|(_, record)| record).filter(is_news).partition(is_at_replicas);
         // Sort into causal order: a context that dominates another has a greater sum of timestamps.
         news.sort_by_cached_key(|record| {
             (record.epoch(), record.context().iter().map(|dot| u128::from(dot.at.0)).sum::<u128>())
         });
-        let mut report = if self.of_replicas(replicas).any(|(_, record)| record.accepted().is_some()) {
+        let mut report = if self.of_replicas(replicas).any(|record| record.accepted().is_some()) {
             self.of_register(news, replicas)
         } else {
             Report { states: self.merged(&news), is_undecided: false }
@@ -101,14 +102,14 @@ impl KeyVersions {
     }
 
     /// All records returned by the key's replicas.
-    fn of_replicas(&self, replicas: &[NodeId]) -> impl Iterator<Item = (&NodeId, &Record)> {
+    pub(super) fn of_replicas(&self, replicas: &[NodeId]) -> impl Iterator<Item = &Record> {
         let logged = self.logged.iter().rev().map(|(node, record)| (node, record));
-        logged.chain(&self.before).filter(|(node, _)| replicas.contains(node))
+        logged.chain(&self.before).filter(|(node, _)| replicas.contains(node)).map(|(_, record)| record)
     }
 
     /// The successive states that result from merging `news`, one record at a time, into the records at the
     /// cursor.
-    fn merged(&self, news: &[&Record]) -> Vec<Record> {
+    pub(super) fn merged(&self, news: &[&Record]) -> Vec<Record> {
         let mut state = Record::default();
         self.before.values().for_each(|held| absorb(&mut state, held));
         let mut states: Vec<Record> = Vec::new();
@@ -119,62 +120,6 @@ impl KeyVersions {
             }
         }
         states
-    }
-
-    /// Whether a replica accepted this ballot without having promised a higher one. The first register record
-    /// on a new or rebuilt replica does not count: it may be a copy of a proposal that was discarded long
-    /// ago.
-    fn has_voted(&self, replica: NodeId, ballot: Option<Ballot>) -> bool {
-        let is_vote = |record: &Record| record.accepted() == ballot && record.is_settled();
-        let before = self.before.get(&replica);
-        let logged = self.logged.iter().filter(|(node, _)| *node == replica).map(|(_, record)| record);
-        let mut after_first = before.into_iter().chain(logged).filter(|record| record.is_register()).skip(1);
-        before.is_some_and(is_vote) || after_first.any(is_vote)
-    }
-
-    /// Builds the report for a register. Only chosen states are reported, because any other proposal may
-    /// still be discarded.
-    fn of_register(&self, news: Vec<&Record>, replicas: &[NodeId]) -> Report {
-        let majority = replicas.len() / 2 + 1;
-        let replicas_with = |holds: &dyn Fn(&Record) -> bool| {
-            let holders = self.of_replicas(replicas).filter(|(_, record)| holds(record));
-            holders.map(|(replica, _)| replica).collect::<BTreeSet<_>>().len()
-        };
-        let (mut voted, mut plain): (Vec<&Record>, Vec<&Record>) =
-            news.into_iter().partition(|record| record.accepted().is_some());
-        voted.sort_by_key(|record| std::cmp::Reverse(record.accepted()));
-        voted.dedup_by_key(|record| record.accepted());
-        let mut is_undecided = !plain.is_empty();
-        // Newest first.
-        let mut chosen: Vec<&Record> = Vec::new();
-        for state in voted {
-            let ballot = state.accepted();
-            let votes = replicas.iter().filter(|replica| self.has_voted(**replica, ballot)).count();
-            let is_discarded = self.of_replicas(replicas).any(|(_, held)| discards(held, state));
-            let is_chosen = votes >= majority && !is_discarded;
-            planted!(WatchShowsProposals => let is_chosen = true);
-            if is_chosen || chosen.last().is_some_and(|later| descends_from(later, state)) {
-                chosen.push(state);
-            } else if chosen.is_empty() {
-                let silent = replicas.len() - self.before.len();
-                is_undecided |= replicas_with(&|held| held.accepted() >= ballot) + silent >= majority;
-            }
-        }
-        // Report plain writes only if they happened before the key became a register. A replica that missed the
-        // first ballot can hold later ones, but the register ignores them.
-        let was_plain = self.before.values().all(|held| held.accepted().is_none());
-        // Timestamps cannot show that, because they come from different clocks.
-        let predates_register = |record: &Record| {
-            self.of_replicas(replicas)
-                .any(|(_, held)| held.accepted().is_some() && descends_from(held, record))
-        };
-        plain.retain(|record| was_plain && predates_register(record));
-        let mut states = self.merged(&plain);
-        // The merge starts from the records at the cursor, where a replica that missed the first ballot may
-        // hold a later plain write.
-        states.retain(predates_register);
-        states.extend(chosen.into_iter().rev().cloned());
-        Report { states, is_undecided }
     }
 }
 
@@ -201,26 +146,4 @@ fn absorb(state: &mut Record, record: &Record) {
     } else if record.epoch() > state.epoch() && !record.context().is_empty() {
         *state = record.clone();
     }
-}
-
-/// Whether `later` proves that `earlier` was never chosen. It does if it has a higher ballot, but its marks
-/// (its list of recent operations) omit one of the writes in `earlier`. That write must be recent enough that
-/// `later` cannot simply have forgotten it.
-///
-/// An atomic update removes the previous mark of its session, so this also holds for some states that were
-/// chosen. The watch then skips them, and reports only the later state.
-fn discards(later: &Record, earlier: &Record) -> bool {
-    let is_missing = |dot| {
-        earlier.operations().of(dot).is_some_and(|operation| {
-            later.operations().of(dot).is_none() && !later.operations().may_have_forgotten(operation)
-        })
-    };
-    later.accepted() > earlier.accepted() && earlier.siblings().iter().any(|sibling| is_missing(sibling.dot))
-}
-
-/// Whether the register state `later` descends from `earlier`, meaning that the recent operations listed in
-/// `later` include all the writes in `earlier`.
-fn descends_from(later: &Record, earlier: &Record) -> bool {
-    let is_marked = |dot| later.operations().iter().any(|mark| mark.dot == dot);
-    !earlier.siblings().is_empty() && earlier.siblings().iter().all(|sibling| is_marked(sibling.dot))
 }
