@@ -69,6 +69,10 @@ struct ObservedHost {
     hint_removals: BTreeMap<Ticket, Vec<usize>>,
     synced: Lsn,
     has_lost_a_disk: bool,
+    /// The writes that had begun when the machine last lost its disk.
+    writes_before_loss: BTreeSet<Dot>,
+    /// Whether an old process has acted as this node, on a disk that the observer cannot see.
+    has_had_a_zombie: bool,
     /// Keys whose stored records were corrupted or removed by a fault.
     corrupt_keys: BTreeSet<usize>,
     reads: Reads,

@@ -13,6 +13,14 @@ use super::{ObservedHost, Observer};
 use crate::host;
 use crate::invariants::honest_answers::{self, Named};
 
+impl ObservedHost {
+    /// Whether the machine may have acknowledged this write on a disk that is gone, or in a record that it has lost. It
+    /// gets the write back from the other replicas.
+    fn may_have_lost(&self, key: usize, dot: Dot) -> bool {
+        self.writes_before_loss.contains(&dot) || self.has_had_a_zombie || self.corrupt_keys.contains(&key)
+    }
+}
+
 impl Observer {
     /// The key of a write that some disk was asked to execute.
     pub(in super::super) fn key_of_write(&self, dot: Dot) -> Option<&Bytes> {
@@ -44,8 +52,7 @@ impl Observer {
             let Insertion::Committed(dot) = *outcome else { continue };
             let Some(&key) = self.writes.get(&dot) else { continue };
             let may_have = |host: &&ObservedHost| {
-                host.has_lost_a_disk
-                    || host.corrupt_keys.contains(&key)
+                host.may_have_lost(key, dot)
                     || honest_answers::has(host.on_disk(key), dot, &self.key_writes[key])
             };
             let found = self.hosts.iter().filter(may_have).count();
@@ -71,10 +78,7 @@ impl Observer {
     ) {
         let Some(&key) = self.writes.get(&dot) else { return };
         let writes_of_key = &self.key_writes[key];
-        // Skip machines that have lost their disk or this record. They get the record back from the other
-        // replicas.
-        let has_all_records =
-            |host: usize| !self.hosts[host].has_lost_a_disk && !self.hosts[host].corrupt_keys.contains(&key);
+        let has_all_records = |host: usize| !self.hosts[host].may_have_lost(key, dot);
         for (host, named) in named.filter(|(host, _)| has_all_records(*host)) {
             self.acks_checked += 1;
             let held = self.hosts[host].on_disk(key);

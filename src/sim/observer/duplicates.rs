@@ -10,6 +10,7 @@ use crate::invariants::honest_contexts::{ExecutedWrite, RecordSummary};
 impl Observer {
     /// The process on this host continues as a zombie, with its pending disk requests.
     pub(in super::super) fn became_zombie(&mut self, host: usize) {
+        self.hosts[host].has_had_a_zombie = true;
         let pending = self.hosts[host].pending.drain(..);
         let puts = pending.filter_map(|(ticket, key, requested)| match requested {
             DiskOperation::Put { write, .. } => Some((ticket, (key, *write))),

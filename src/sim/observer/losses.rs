@@ -16,6 +16,7 @@ impl Observer {
     /// A machine has lost its disk. Returns the context of each record that the disk may have held.
     pub(in super::super) fn disk_lost(&mut self, host: usize) -> BTreeMap<Bytes, VersionVector> {
         self.hosts[host].has_lost_a_disk = true;
+        self.hosts[host].writes_before_loss = self.writes.keys().copied().collect();
         let mut records = BTreeMap::new();
         for (key, replica) in std::mem::take(&mut self.hosts[host].replicas) {
             let mut context = replica.applied.context.clone();
