@@ -77,9 +77,11 @@ fn operations_from_the_future_fill_at_most_half_of_the_window() {
 #[derive(Clone, Default)]
 struct State {
     replicas: [Record; 3],
-    has_retried: bool,
+    /// The record that the retry has written.
+    retried: Option<Record>,
+    is_acknowledged: bool,
     has_deleted: bool,
-    /// What a GC round has agreed to release. Each replica does so when the round's commit reaches it.
+    /// The pins that a GC round has agreed to release. Each replica releases them when the round's commit reaches it.
     certified: Option<RecordHash>,
 }
 
@@ -113,21 +115,25 @@ impl State {
             });
             next.extend(certified.map(|_| State { certified, ..self.clone() }));
         }
-        let is_acknowledged = self.has_retried
-            && (self.certified.is_some()
-                || self.is_on_a_majority(|record| record.pins() == 1 || record.context().covers(dot_b(1))));
+        if self
+            .retried
+            .as_ref()
+            .is_some_and(|retried| self.is_on_a_majority(|record| record.includes(retried)))
+        {
+            next.push(State { is_acknowledged: true, ..self.clone() });
+        }
         for majority in MAJORITIES {
             let base = self.read(majority);
             // Coordinators refuse a retry that is as old as this one would be after the later write.
-            if !self.has_retried && majority.contains(&1) && !base.includes(later_write) {
+            if self.retried.is_none() && majority.contains(&1) && !base.includes(later_write) {
                 let retry = Put { base: Some(base.clone()), ..retry(1, put(&[], dot_b(1), "tea")) };
                 if let Applied::Changed { record, .. } | Applied::Adopted { record, .. } =
                     apply(&self.replicas[1], retry)
                 {
-                    next.push(State { has_retried: true, ..self.with(1, record) });
+                    next.push(State { retried: Some(record.clone()), ..self.with(1, record) });
                 }
             }
-            for at in (0..3).filter(|_| is_acknowledged && !self.has_deleted) {
+            for at in (0..3).filter(|_| self.is_acknowledged && !self.has_deleted) {
                 // The context covers only the write, as it does if the client removes one field of a map.
                 let dots = Vec::from_iter(
                     [dot_a(1), dot_b(1)].into_iter().filter(|dot| base.context().covers(*dot)),
@@ -140,11 +146,30 @@ impl State {
     }
 }
 
-/// Whether any order of merges, later writes and releases brings the value back after a majority has deleted it.
-fn can_return(agreeing: usize) -> bool {
-    let later_write =
-        after(&absent(), attempt_of(MUCH_LATER, put(&[], Dot { actor: Actor(4), at: Timestamp(1) }, "milk")));
-    let mut open = vec![State::default().with(0, after(&absent(), attempt_of(1, put(&[], dot_a(1), "tea"))))];
+/// A record whose pins belong to other writes, all of which are deleted.
+fn with_other_pins(count: usize) -> Record {
+    let dot = |at| Dot { actor: Actor(5), at: Timestamp(at) };
+    let pin = |record, at| {
+        after(
+            &record,
+            Put {
+                operation: OperationId { started: WallTime(0), nonce: at },
+                ..retry(0, delete(&[dot(at - 1)], dot(at)))
+            },
+        )
+    };
+    (1..=count as u64).fold(absent(), pin)
+}
+
+/// Whether any order of merges, later writes and releases brings the value back after a majority has deleted it. The
+/// replicas begin with this many pins of other writes. A first attempt must succeed in every state.
+fn can_return(agreeing: usize, other_pins: [usize; 3]) -> bool {
+    let first_attempt = |number, actor, value| {
+        attempt_of(number, put(&[], Dot { actor: Actor(actor), at: Timestamp(1) }, value))
+    };
+    let later_write = after(&absent(), first_attempt(MUCH_LATER, 4, "milk"));
+    let start = State { replicas: other_pins.map(with_other_pins), ..State::default() };
+    let mut open = vec![start.with(0, after(&start.replicas[0], attempt_of(1, put(&[], dot_a(1), "tea"))))];
     let mut visited = BTreeSet::new();
     while let Some(state) = open.pop() {
         let shows_it = |majority| state.read(majority).values().contains(&"tea".into());
@@ -153,13 +178,14 @@ fn can_return(agreeing: usize) -> bool {
         {
             return true;
         }
+        for record in &state.replicas {
+            assert!(after(record, first_attempt(MUCH_LATER + 1, 6, "bread")).pins() <= PINS_MAX + 1);
+        }
         let mut is_new = |state: &State| {
-            visited.insert((
-                codec::encode(&state.replicas),
-                state.has_retried,
-                state.has_deleted,
-                state.certified.is_some(),
-            ))
+            let hashes = state.replicas.each_ref().map(|record| record.hash(b"k"));
+            let retried =
+                state.retried.as_ref().filter(|_| !state.is_acknowledged).map(|record| record.hash(b"k"));
+            visited.insert((hashes, retried, state.is_acknowledged, state.has_deleted, state.certified))
         };
         open.extend(state.successors(&later_write, agreeing).into_iter().filter(|state| is_new(state)));
     }
@@ -168,14 +194,21 @@ fn can_return(agreeing: usize) -> bool {
 
 #[test]
 fn a_stranded_attempt_never_returns() {
-    assert!(!can_return(3));
+    assert!(!can_return(3, [0; 3]));
+}
+
+/// The retry fits only if its read misses the replica that is full. Merges then exceed the cap.
+#[test]
+#[ignore = "runs in .ci/full"]
+fn a_stranded_attempt_never_returns_at_the_cap() {
+    assert!(!can_return(3, [PINS_MAX - 1, PINS_MAX - 1, PINS_MAX]));
 }
 
 #[test]
 fn a_stranded_attempt_can_return_if_any_rule_is_left_out() {
-    assert!(can_return(2), "a majority must not release a pin");
+    assert!(can_return(2, [0; 3]), "a majority must not release a pin");
     for bug in [Planted::RetriesUnpinned, Planted::LiveMarksEvicted] {
         let _guard = planted::plant(Some(bug));
-        assert!(can_return(3), "{bug:?}");
+        assert!(can_return(3, [0; 3]), "{bug:?}");
     }
 }
