@@ -70,9 +70,7 @@ fn requested_starts() -> Option<u64> {
 /// The test of one bug.
 fn hunt(entry: &Entry) {
     let bug = entry.bug;
-    // In either mode, first check that the profile alone causes no violation.
     let Some(starts) = requested_starts() else {
-        assert_clean(entry, START_DISTANCE);
         let first = known_seeds::get(bug);
         let find = search(entry, first);
         if std::env::var_os("STARLING_BLESS").is_some() {
@@ -82,6 +80,7 @@ fn hunt(entry: &Entry) {
         }
         return;
     };
+    // Check on other seeds too that the profile alone causes no violation.
     (1..=starts).for_each(|seed| assert_clean(entry, seed));
     let mut finds: Vec<Find> = (0..starts).map(|start| search(entry, start * START_DISTANCE)).collect();
     finds.sort_by_key(|find| find.seeds);
