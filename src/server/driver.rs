@@ -198,7 +198,7 @@ impl Driver {
         self.lock_unless_poisoned()?.node.hello()
     }
 
-    /// What to send to this peer on a new link.
+    /// The history to send to this peer on a new link.
     pub(super) fn run_history(&self, peer: NodeId) -> Option<RunHistory> {
         Some(self.lock_unless_poisoned()?.node.membership().run_history(peer))
     }

@@ -11,7 +11,7 @@
 //! A retry must never create two siblings of one write with different operation IDs.
 //!
 //! False siblings are not reported if node clocks differ by more than the deduplication window, or if the
-//! write has no pin, and was followed by so many operations that the record has forgotten it; see
+//! write has no pin, and later operations have pushed its mark out of the record; see
 //! [`no_resurrection`](super::no_resurrection).
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use super::boot::BootRecord;
 /// How many earlier runs a node remembers of itself.
 pub const EARLIER_RUNS_MAX: usize = 32;
 
-/// What a node knows about its own past and that of the peer.
+/// A node's own runs, and the peer's latest run that it remembers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunHistory {
     /// The latest confirmed runs in this directory, oldest first, each with its final log position.

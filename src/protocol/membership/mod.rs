@@ -380,7 +380,7 @@ impl Membership {
         self.boot_records.get(member)
     }
 
-    /// What this node sends to a member when they connect.
+    /// The history that this node sends to a member when they connect.
     #[must_use]
     pub fn run_history(&self, member: NodeId) -> RunHistory {
         self.boot_records.history(member)

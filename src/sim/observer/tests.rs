@@ -4,6 +4,7 @@ use starling_check::invariants::fixture::{dot, put, record, written};
 use starling_core::causality::{ClusterSecret, ContextToken, Put, RecordAge};
 use starling_core::id::{Actor, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
 use starling_core::rng::Rng;
 use starling_core::wire::client::{Level, Read, ReadAnswer};
 
@@ -18,6 +19,17 @@ struct Scene {
 }
 
 const KEY: Bytes = Bytes::from_static(b"k");
+
+fn fetch(request: RequestId) -> PeerMessage {
+    PeerMessage::Fetch {
+        request,
+        digest: SlotDigest(0),
+        key: KEY,
+        known: None,
+        attempt: None,
+        wants_time: false,
+    }
+}
 
 impl Scene {
     fn new() -> Scene {
@@ -214,7 +226,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     let (session, id) = (SessionId(1), 1);
     let ask = Request::Read(Read { key: KEY, r: Level::Majority, atomic: false });
     scene.happens(0, Input::Client { session, id, deadline_ms: 1, request: ask });
-    let digest = starling_core::ring::view::SlotDigest(0);
+    let digest = SlotDigest(0);
     let (ticket, request) = (Ticket(1), RequestId(5));
     let disk = DiskRequest::Read { slot: Slot::of_key(&KEY), key: KEY };
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
@@ -268,7 +280,7 @@ fn checks_reads_against_their_replies() {
 #[test]
 fn only_the_first_response_to_a_duplicated_read_is_checked() {
     let (mut scene, none) = (Scene::new(), Record::default());
-    let digest = starling_core::ring::view::SlotDigest(0);
+    let digest = SlotDigest(0);
     for request in [RequestId(5), RequestId(6)] {
         let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
@@ -310,7 +322,7 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
 #[test]
 fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     let mut scene = Scene::new();
-    let (session, digest) = (SessionId(1), starling_core::ring::view::SlotDigest(0));
+    let session = SessionId(1);
     let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
     scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request: ask });
     let ticket = Ticket(1);
@@ -318,14 +330,6 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     scene.observer.disk_requested(0, Moment(1), ticket, &disk, true);
     let explain = Request::Explain { key: KEY };
     scene.happens(0, Input::Client { session, id: 2, deadline_ms: 1, request: explain });
-    let fetch = |request| PeerMessage::Fetch {
-        request,
-        digest,
-        key: KEY,
-        known: None,
-        attempt: None,
-        wants_time: false,
-    };
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(5)), None);
     scene.happens(0, Input::Deadline);
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(6)), None);
@@ -352,18 +356,10 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
 #[test]
 fn restarted_write_back_is_checked_unless_it_reads_again() {
     for (reads_again, reported) in [(false, vec![Invariant::ExactSiblings]), (true, Vec::new())] {
-        let (mut scene, digest) = (Scene::new(), starling_core::ring::view::SlotDigest(0));
+        let mut scene = Scene::new();
         let (session, replica) = (SessionId(1), NodeId(2));
         let request = Request::Read(Read { key: KEY, r: Level::One, atomic: true });
         scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request });
-        let fetch = |request| PeerMessage::Fetch {
-            request,
-            digest,
-            key: KEY,
-            known: None,
-            attempt: None,
-            wants_time: false,
-        };
         scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(5)), None);
         scene.happens(0, Input::Deadline);
         let reads = &mut scene.observer.hosts[0].reads;
@@ -383,7 +379,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
 
 #[test]
 fn read_is_still_checked_after_its_duplicate_was_refused() {
-    let (mut scene, digest) = (Scene::new(), starling_core::ring::view::SlotDigest(0));
+    let (mut scene, digest) = (Scene::new(), SlotDigest(0));
     let (from, request) = (NodeId(2), RequestId(9));
     let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
     let message = PeerMessage::Forward { request, deadline_ms: 1, ask };

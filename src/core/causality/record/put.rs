@@ -10,7 +10,7 @@ use crate::time::WallTime;
 /// One attempt of a client's write, with the dot that the coordinator issued for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
-    /// What the write does.
+    /// A value, a delete, an increment or a map edit.
     pub kind: PutKind,
     /// The context that the client sent, which covers the values that it has read.
     pub context: VersionVector,

@@ -111,7 +111,7 @@ impl Record {
         Some(self.parts.retained.pins.get(index)?.operation.started)
     }
 
-    /// What a GC round compares in order to release the pins of operations that started before `time`. It takes the
+    /// The certificate with which a GC round releases the pins of operations that started before `time`. It takes the
     /// place of the record's hash, which the replicas of a busy key would never agree on: the low half is a time, and
     /// the high half a hash of the pins before it.
     #[must_use]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, PutKind, Record,
+    Applied, Change, ContextToken, Dot, OperationId, OperationMark, Put, PutKind, Record, RecordHash,
 };
 use starling_core::id::{Actor, GcEpoch, NodeId, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
@@ -84,34 +84,17 @@ impl Harness {
 
     /// A `Fetch` being sent to `to`.
     pub(crate) fn fetch(&self, to: NodeId) -> Output {
-        let request = self.last_request();
-        send(
-            to,
-            PeerMessage::Fetch {
-                request,
-                digest: self.digest(),
-                key: key(),
-                known: None,
-                attempt: None,
-                wants_time: false,
-            },
-        )
+        self.fetch_with(to, None)
     }
 
     /// A digest read being sent to `to`, with the hash of `record`.
     pub(crate) fn fetch_unless(&self, to: NodeId, record: &Record) -> Output {
-        let (request, known) = (self.last_request(), Some(record.hash(&key())));
-        send(
-            to,
-            PeerMessage::Fetch {
-                request,
-                digest: self.digest(),
-                key: key(),
-                known,
-                attempt: None,
-                wants_time: false,
-            },
-        )
+        self.fetch_with(to, Some(record.hash(&key())))
+    }
+
+    fn fetch_with(&self, to: NodeId, known: Option<RecordHash>) -> Output {
+        let (request, digest) = (self.last_request(), self.digest());
+        send(to, PeerMessage::Fetch { request, digest, key: key(), known, attempt: None, wants_time: false })
     }
 
     /// The operation being forwarded to `to`, with a timeout of `left`.
