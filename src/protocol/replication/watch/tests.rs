@@ -79,6 +79,19 @@ fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
 }
 
 #[test]
+fn write_that_races_with_a_gc_round_is_not_missed() {
+    let old = &put(&put(&Record::default(), 1), 2);
+    let (certified, writing, marks_before) = (old.hash(b"k"), Vec::new(), WallTime(3));
+    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before, has_format_12: true };
+    let Applied::Changed { record: compacted, .. } = Record::apply(&Change::Compact(round), Some(old)) else {
+        panic!()
+    };
+    let new = &put(old, 5);
+    assert_eq!(report(&[&compacted, old, old], &[(B, new), (C, new)]), "2 ?");
+    assert_eq!(report(&[&compacted, old, old], &[(B, new), (C, new), (OWN, &compacted.merged(new))]), "2 5");
+}
+
+#[test]
 fn only_chosen_states_of_a_register_are_reported() {
     let first = &swap(&Record::default(), 1);
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));

@@ -11,6 +11,7 @@ use starling_core::causality::{OPERATION_LIFETIME, Record};
 use starling_core::consensus::Ballot;
 use starling_core::id::NodeId;
 use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::changes::Lineage;
 
 /// The records that the members returned for one key.
 #[derive(Debug, Default)]
@@ -79,7 +80,9 @@ impl KeyVersions {
         let mut report = if self.of_replicas(replicas).any(|record| record.accepted().is_some()) {
             self.of_register(news, replicas)
         } else {
-            Report { states: self.merged(&news), is_undecided: false }
+            let states = self.merged(&news);
+            let is_undecided = states.last().is_some_and(|last| self.has_write_missing_from(last, &news));
+            Report { states, is_undecided }
         };
         // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
         let is_lone = self.logged.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() < majority;
@@ -99,6 +102,14 @@ impl KeyVersions {
             || !elsewhere.is_empty()
             || (is_lone && is_old && held_before(&|held| held.context().is_empty()) >= majority);
         report
+    }
+
+    /// Whether [`absorb`] has left a write out of `state`. A GC round may have removed it, but it may also have been
+    /// made on a replica that the round had not reached yet.
+    fn has_write_missing_from(&self, state: &Record, news: &[&Record]) -> bool {
+        let records = news.iter().copied().chain(self.before.values());
+        let mut lineages = records.filter(|record| record.epoch() < state.epoch()).filter_map(Lineage::of);
+        lineages.any(|lineage| matches!(lineage, Lineage::Plain(live) if !state.context().dominates(&live)))
     }
 
     /// All records returned by the key's replicas.
