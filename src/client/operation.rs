@@ -258,6 +258,7 @@ pub(super) async fn run_admitted<O: Operation>(
         time_refused_by: None,
         too_few_replicas: false,
         provisional: SmallVec::new(),
+        too_old: SmallVec::new(),
         next_node: None,
         wait_for_replicas_until: None,
     };
@@ -324,6 +325,7 @@ pub(super) async fn run_admitted<O: Operation>(
             Reply::NotSent(problem) => (AttemptOutcome::NotSent, problem),
         };
         run.attempts.record(attempt, outcome);
+        run.too_old.extend((problem.code == Code::OperationExpired).then_some(attempt));
         if let Some((value, attempt)) = held.take_if(|(_, attempt)| !run.has_rival(*attempt)) {
             return Ok(run.succeeded(value, attempt));
         }
@@ -402,6 +404,8 @@ struct Run<'a> {
     wait_for_replicas_until: Option<Moment>,
     /// The attempts whose success is [provisional](Operation::is_provisional).
     provisional: SmallVec<[u32; 1]>,
+    /// The retries that a node could not deduplicate. It cannot tell the operation's outcome, but has written nothing.
+    too_old: SmallVec<[u32; 1]>,
     /// The node for the next attempt, if routing must not choose it.
     next_node: Option<NodeId>,
 }
@@ -478,7 +482,7 @@ impl Run<'_> {
     fn has_rival(&mut self, attempt: u32) -> bool {
         self.attempts.count() > 1
             && self.provisional.contains(&attempt)
-            && self.withdraw_unsent() != [attempt]
+            && self.withdraw_unsent().iter().any(|other| *other != attempt && !self.too_old.contains(other))
     }
 
     /// Withdraws the attempts that are still waiting for a connection. Returns the attempts that may have

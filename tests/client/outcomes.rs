@@ -258,6 +258,18 @@ fn late_commit_of_the_first_attempt_is_confirmed_by_a_retry_to_the_same_node() {
 }
 
 #[test]
+fn late_commit_of_the_first_attempt_counts_if_the_retries_were_too_old() {
+    let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
+        1 => Reaction::Later(Duration::from_secs(1), committed(1)),
+        _ => Reaction::Answer(unknown(Code::OperationExpired)),
+    });
+    let mut options = cluster.options();
+    options.deadlines.patience = Duration::from_millis(50);
+    let receipt = block_on(cluster.dialled_client(options).put_blind("k", "v").into_future()).unwrap();
+    assert_eq!(receipt.attempt, 1);
+}
+
+#[test]
 fn request_times_out_at_its_deadline() {
     let cluster = Cluster::start(3, |_, _| Reaction::Silence);
     let client = cluster.dialled_client(cluster.options());

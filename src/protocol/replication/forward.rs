@@ -213,8 +213,7 @@ impl Forward {
             return self.on_unpinned_commit(env);
         }
         if self.expired.is_some() {
-            let expired = self.expired.take_if(|_| self.asked.iter().all(|asked| asked.has_answered));
-            return expired.map_or(Progress::Pending, |expired| self.finish(expired, env));
+            return self.on_expired(env);
         }
         if answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
             && let Some(next) = self.next_unasked(env)
@@ -225,6 +224,20 @@ impl Forward {
         // Pass the refusal on only if no other request is outstanding, because another replica that was asked
         // may still execute the operation.
         if self.is_fully_answered() { self.finish(answer, env) } else { Progress::Pending }
+    }
+
+    /// Passes a replica's refusal of a late retry on, once no request can take effect. The client relies on that.
+    fn on_expired(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        let is_final = self.is_fully_answered() || self.is_increment();
+        if self.asked.iter().any(|asked| !asked.has_answered) {
+            return Progress::Pending;
+        }
+        if let Some(answer) = self.expired.take_if(|_| is_final) {
+            return self.finish(answer, env);
+        }
+        let message =
+            "a replica has refused the retry as too old while another request is unanswered; try again";
+        self.give_up(Problem::new(Code::Timeout, message), env)
     }
 
     /// Passes the first attempt's commit on once every retry has been refused. A retry's commit ends the operation too.

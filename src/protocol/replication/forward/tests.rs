@@ -184,6 +184,17 @@ fn replica_that_finds_a_retry_too_old_does_not_end_the_wait_for_the_first() {
 }
 
 #[test]
+fn retry_is_not_reported_as_too_old_while_another_request_may_take_effect() {
+    let expired = Answer::Written(uncommitted(Outcome::Unknown, Problem::new(Code::OperationExpired, "no")));
+    let (mut harness, replicas) = non_replica();
+    harness.peers.unreachable = replicas[1..].to_vec();
+    harness.send_request(Request::Write(Write { w: starling_core::wire::client::Level::One, ..put("v1") }));
+    harness.wait_for(FIRST_PAUSE);
+    let out = harness.answered_by(replicas[0], expired);
+    assert_eq!(outcome(&out), (Outcome::Unknown, Some(Code::Timeout)), "the replica was asked twice");
+}
+
+#[test]
 fn forwarded_write_is_unknown_when_one_replica_refuses_and_another_is_silent() {
     let (mut harness, replicas) = non_replica();
     harness.send_request(write());
