@@ -214,6 +214,8 @@ pub enum SyncWaiter {
         request: RequestId,
         /// The reply.
         reply: Reply,
+        /// Whether the coordinator may need the node time.
+        wants_time: bool,
     },
     /// A coordinator waits for an `Equal`.
     Equal {

@@ -121,7 +121,7 @@ pub fn on_replicated(
         // retried.
         let fetched = gone.map(|_| {
             let reply = env.node.slots.reply(slot, Some(record));
-            SyncWaiter::Fetched { to: from, request, reply }
+            SyncWaiter::Fetched { to: from, request, reply, wants_time: false }
         });
         for waiter in [Some(stored), fetched].into_iter().flatten() {
             if let Some(waiter) = env.node.disk.wait(lsn, waiter) {
@@ -147,8 +147,12 @@ fn send_register(
     if !is_readable {
         return env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Rebuilding });
     }
+    // The proposer compares node times when it gets the promises, so a vote need not carry one.
+    let wants_time = !record.is_settled();
     let reply = env.node.slots.reply(slot, Some(record));
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply }) {
+    if let Some(waiter) =
+        env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time })
+    {
         on_durable(waiter, env);
     }
 }
@@ -255,7 +259,9 @@ pub fn on_read(
         }
     };
     let reply = env.node.slots.reply(slot, record);
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply }) {
+    if let Some(waiter) =
+        env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: true })
+    {
         on_durable(waiter, env);
     }
 }
@@ -270,7 +276,8 @@ pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
                 PeerMessage::Stored { request, entry, progress, time: time.filter(|_| wants_time) },
             );
         }
-        SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed, .. } } => {
+        SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed, .. }, wants_time } => {
+            let time = time.filter(|_| wants_time);
             env.node.send(to, PeerMessage::Fetched { request, raised, committed, progress, record, time });
         }
         SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed, .. }, wants_time } => {
