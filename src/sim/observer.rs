@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Applied, Change, Dot, OperationId, Record, Refusal, VersionVector};
+use starling_core::causality::{Applied, Change, Compact, Dot, OperationId, Record, Refusal, VersionVector};
 use starling_core::id::{Lsn, NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -94,6 +94,8 @@ struct ObservedReplica {
     is_current: bool,
     /// The record that the latest compaction was requested for.
     to_compact: Option<Rc<RecordSummary>>,
+    /// Whether that round compared only pins. It forgets no dot, and the other replicas may still be behind.
+    only_releases_pins: bool,
     /// Whether a removal or compaction may have survived a crash without being reported as durable.
     may_be_gone: bool,
     /// The writes that this node held as hints, and has since delivered and removed.
@@ -294,10 +296,17 @@ impl Observer {
 
     /// A node asks its disk to compact `stored`. The reply has only the result, and after a crash the observer
     /// may not have seen the stored record yet.
-    pub(super) fn compaction_requested(&mut self, host: usize, key: &Bytes, stored: &Record) {
+    pub(super) fn compaction_requested(
+        &mut self,
+        host: usize,
+        key: &Bytes,
+        stored: &Record,
+        round: &Compact,
+    ) {
         let key = self.number(key);
-        self.hosts[host].replicas.entry(key).or_default().to_compact =
-            Some(Rc::new(RecordSummary::of(stored)));
+        let replica = self.hosts[host].replicas.entry(key).or_default();
+        replica.to_compact = Some(Rc::new(RecordSummary::of(stored)));
+        replica.only_releases_pins = stored.has_certified_pins(round.certified);
     }
 
     /// A node starts an operation of its own.
@@ -436,7 +445,9 @@ impl Observer {
                     replica.is_current = true;
                     replica.since = now;
                     observed.unsynced.push_back((lsn, key, after));
-                    self.key_writes[key].compacted(&before);
+                    if !replica.only_releases_pins {
+                        self.key_writes[key].compacted(&before);
+                    }
                 }
                 return;
             }

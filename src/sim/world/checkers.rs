@@ -230,10 +230,10 @@ impl Checkers {
                 self.violations.push(Violation::of_key(Invariant::Expiry, key, (now, now), evidence));
             }
         }
-        if let DiskRequest::Update { key, change: Change::Compact(_), .. } = request
+        if let DiskRequest::Update { key, change: Change::Compact(round), .. } = request
             && let Some(Ok(stored)) = hosts[index].disk.peek(key).flatten().map(|value| value.open(key))
         {
-            self.observer.compaction_requested(index, key, &stored);
+            self.observer.compaction_requested(index, key, &stored, round);
         }
         let removal = match (request, hosts[index].node()) {
             (DiskRequest::Remove { slot, .. }, Some(node)) => {
