@@ -20,6 +20,7 @@ pub enum Exemption {
     SeveralDots,
     RetriedCounterDelete,
     WithdrawnIncrement,
+    ExpiredLateIncrement,
     RetriedCondition,
     MapReplacedByPut,
     UnsteadyTime,
@@ -32,7 +33,7 @@ pub enum Exemption {
 }
 
 /// All exemptions, with their names in reports and in the manual.
-pub const EXEMPTIONS: [(Exemption, &str); 18] = [
+pub const EXEMPTIONS: [(Exemption, &str); 19] = [
     (Exemption::LostCopy, "lost-copy"),
     (Exemption::SloppyWrite, "sloppy-write"),
     (Exemption::RingChange, "ring-change"),
@@ -42,6 +43,7 @@ pub const EXEMPTIONS: [(Exemption, &str); 18] = [
     (Exemption::SeveralDots, "several-dots"),
     (Exemption::RetriedCounterDelete, "retried-counter-delete"),
     (Exemption::WithdrawnIncrement, "withdrawn-increment"),
+    (Exemption::ExpiredLateIncrement, "expired-late-increment"),
     (Exemption::RetriedCondition, "retried-condition"),
     (Exemption::MapReplacedByPut, "map-replaced-by-put"),
     (Exemption::UnsteadyTime, "unsteady-time"),

@@ -58,10 +58,7 @@ pub fn check(history: &History) -> Vec<Violation> {
 /// Whether a replica may have acknowledged a plain write because it had lost its disk and no longer knew that
 /// the key was a register. The protocol makes no guarantee about such a write.
 fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
-    let is_conditional = |operation: &&SharedOperation| {
-        matches!(replaces(operation), Replaces::IfAbsent | Replaces::IfUnchanged(_))
-    };
-    let Some(first) = key.operations.iter().find(is_conditional) else { return false };
+    let Some(first) = key.operations.iter().find(|operation| is_conditional(operation)) else { return false };
     let writes =
         key.operations.iter().filter(|operation| !matches!(operation.action, SharedAction::Read { .. }));
     let plain = writes.filter(|write| !is_conditional(write) && write.outcome != Outcome::NotApplied);
@@ -189,6 +186,21 @@ impl<'a> Checker<'a> {
         self.committed().any(proves_it)
             && expires(operation).is_none_or(|expires| observation.ended + CLOCKS_WITHIN < expires)
             && !self.may_be_replaced(write, observation)
+            && !self.may_have_expired_in_a_register(write, observation)
+    }
+
+    /// Whether this is an increment that reached the key after it had become a register. It is then added to the
+    /// register's value, and expires with it.
+    fn may_have_expired_in_a_register(&self, write: usize, observation: Observation) -> bool {
+        let increment = &self.operations[write];
+        let is_late = self.operations.iter().any(|by| is_conditional(by) && by.started <= increment.ended);
+        let applied = self.operations.iter().filter(|put| put.outcome != Outcome::NotApplied);
+        let mut expiries = applied.filter_map(expires);
+        self.is_increment(write)
+            && is_late
+            && self.history.allows(Exemption::ExpiredLateIncrement)
+            && expiries
+                .any(|at| increment.started <= at + CLOCKS_WITHIN && at <= observation.ended + CLOCKS_WITHIN)
     }
 
     fn may_be_replaced(&self, write: usize, observation: Observation) -> bool {
@@ -305,6 +317,10 @@ fn replaces(operation: &SharedOperation) -> Replaces {
         SharedAction::Put { replaces, .. } | SharedAction::Delete(replaces) => replaces,
         SharedAction::Read { .. } | SharedAction::Increment => Replaces::Nothing,
     }
+}
+
+fn is_conditional(operation: &SharedOperation) -> bool {
+    matches!(replaces(operation), Replaces::IfAbsent | Replaces::IfUnchanged(_))
 }
 
 fn expires(operation: &SharedOperation) -> Option<Moment> {

@@ -83,6 +83,14 @@ fn only_the_expiring_sibling_expires() {
 }
 
 #[test]
+fn increment_expires_only_with_the_value_of_a_register() {
+    let expiring = |replaces| SharedAction::Put { replaces, expires: Some(second(15)) };
+    expect(&[expiring(Replaces::IfAbsent), INCREMENT, READ], &[&[]], None);
+    expect(&[expiring(Replaces::Nothing), INCREMENT, READ], &[&[]], Some("missed #1"));
+    expect(&[expiring(Replaces::IfAbsent), BLIND, INCREMENT, READ], &[&[&[1]]], Some("missed #2"));
+}
+
+#[test]
 fn write_with_a_context_replaces_what_was_read() {
     let actions = [BLIND, READ, BLIND, put(Replaces::Context(1)), READ];
     expect(&actions, &[&[&[0]], &[&[2], &[3]]], None);
