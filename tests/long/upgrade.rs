@@ -149,8 +149,10 @@ fn nodes_of_two_versions_serve_together() {
         }
     }
     let status = || cluster.place.run(&["status", "--connect", &cluster.addresses[0]]);
-    eventually("the cluster is healthy", || status().code == Some(0));
-    assert!(status().out.contains("finish-upgrade"), "{:?}", status());
+    eventually("the cluster is healthy, and mentions the next step", || {
+        let out = status().out;
+        out.contains("verdict: healthy") && out.contains("finish-upgrade")
+    });
     cluster.finish_upgrade().ok();
     eventually("the upgrade is finished", || !status().out.contains("finish-upgrade"));
     cluster.put_field().ok();
