@@ -7,5 +7,6 @@ mod leases;
 mod listing;
 mod maps;
 mod pins;
+mod refusals;
 mod registers;
 mod set;
