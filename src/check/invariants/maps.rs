@@ -4,6 +4,7 @@
 //! client has seen. It looks at no contexts or records.
 
 use starling_core::causality::Dot;
+use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
 use super::expiry::CLOCKS_WITHIN;
@@ -92,10 +93,18 @@ impl Model<'_> {
         self.must_reflect(put) && !may_have_expired && !self.map.writes.iter().any(may_remove)
     }
 
+    /// Whether a replica that had lost time may have served the read alone.
+    fn may_have_lost_time(&self) -> bool {
+        let overlaps = |(from, to): &(Moment, Moment)| *from <= self.read.ended && self.read.invoked <= *to;
+        self.read.quorum == QuorumSize::Minority && self.history.lost_time.iter().any(overlaps)
+    }
+
     /// Why the read should not have returned this entry, if it should not.
     fn why_absent(&self, entry: &MapEntry, dot: Dot, put: &MapWrite) -> Option<String> {
         // The TTL starts after the edit's read.
-        if put.ttl.is_some_and(|ttl| self.read.invoked.since(put.ended) > ttl + CLOCKS_WITHIN) {
+        if put.ttl.is_some_and(|ttl| self.read.invoked.since(put.ended) > ttl + CLOCKS_WITHIN)
+            && !self.may_have_lost_time()
+        {
             return Some("has expired".to_owned());
         }
         let must_remove = |write: &&MapWrite| {
@@ -131,7 +140,7 @@ fn removes(write: &MapWrite, entry: &MapEntry) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::time::Moment;
+    use std::time::Duration;
 
     use super::*;
     use crate::history::maps::MapEntries;
@@ -182,6 +191,20 @@ mod tests {
     fn an_unknown_removal_never_takes_a_later_addition() {
         let removal = MapWrite { outcome: Outcome::Unknown, ..edit(20, &[], None) };
         assert_eq!(allowed(&[edit(10, &["a"], None), removal, edit(30, &["b"], Some(&[]))]), ["b", "ab"]);
+    }
+
+    #[test]
+    fn only_a_single_replica_that_has_lost_time_may_return_an_expired_field() {
+        let (invoked, ended) = (Moment(9_000_000), Moment(9_000_001));
+        let is_allowed = |quorum, lost_time: &[(Moment, Moment)]| {
+            let writes = vec![MapWrite { ttl: Some(Duration::from_secs(1)), ..edit(10, &["a"], None) }];
+            let reads = vec![MapRead { entries: entries(&["a"]), quorum, invoked, ended }];
+            let maps = vec![MapHistory { key: "cart".into(), writes, reads }];
+            check(&History { maps, lost_time: lost_time.to_vec(), ..History::default() }).is_empty()
+        };
+        assert!(is_allowed(QuorumSize::Minority, &[(invoked, ended)]));
+        assert!(!is_allowed(QuorumSize::Majority, &[(invoked, ended)]));
+        assert!(!is_allowed(QuorumSize::Minority, &[(Moment(20), Moment(30))]));
     }
 
     #[test]

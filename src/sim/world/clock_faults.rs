@@ -66,6 +66,7 @@ pub(super) fn check_resumed(cluster: &mut Cluster, history: &mut History, since:
         .iter()
         .any(|index| hosts[*index].node().is_some() && u128::from(lag_ms(index)) > CLOCK_SKEW_MAX.as_millis())
     {
+        history.lost_time.push((now, now + LOOK_EVERY));
         cluster.queue.push_after(LOOK_EVERY, Event::ResumeCheck { since });
     }
 }
