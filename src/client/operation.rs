@@ -182,6 +182,8 @@ pub(super) struct Failure {
     pub(super) attempts: u32,
     /// The last node that refused an attempt because of its timestamp.
     pub(super) time_refused_by: Option<NodeId>,
+    /// The last node that could not deduplicate the operation, because it started too long ago.
+    pub(super) too_old_for: Option<NodeId>,
 }
 
 impl Failure {
@@ -193,6 +195,7 @@ impl Failure {
             unknown_because: None,
             attempts: 0,
             time_refused_by: None,
+            too_old_for: None,
         }
     }
 
@@ -589,6 +592,7 @@ impl Run<'_> {
             unknown_because,
             attempts: self.attempts.count(),
             time_refused_by: self.time_refused_by,
+            too_old_for: self.too_old.last().map(|attempt| self.sent[*attempt as usize - 1].0),
         }
     }
 }

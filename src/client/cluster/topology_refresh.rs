@@ -80,8 +80,8 @@ async fn adopt_seed(cluster: &Arc<Cluster>, found: ContactedNode) -> Result<(), 
     Ok(())
 }
 
-/// Adopts the time of a node that has refused a write because of its timestamp. Only a node that knows node
-/// time does that. Returns whether the node responded.
+/// Adopts the time of a node that has refused a write because of its timestamp. Returns whether the node
+/// responded.
 pub(crate) async fn resynchronise(cluster: &Arc<Cluster>, node: NodeId) -> bool {
     let deadlines = &cluster.options.deadlines;
     let once = CommonOptions { deadline: deadlines.patience, attempts: 1, ..CommonOptions::new(deadlines) };

@@ -1,5 +1,6 @@
 //! Quorum writes: puts, deletes, increments and map edits. All attempts of a write carry the same operation id.
 
+use std::cell::Cell;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,6 +29,9 @@ use crate::options::WriteOptions;
 
 /// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
 const RESTART_AFTER: Duration = Duration::from_millis(50);
+
+/// After this many restarts, the client adopts the time of the node that keeps finding the write too old.
+const RESTARTS_MAX: u32 = 20;
 
 /// Writes with a longer value count as [large](Operation::is_large).
 const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
@@ -284,12 +288,13 @@ impl Put {
             Box::pin(self.read_context()).await?;
             self.options.common.deadline = until.since(cluster.now());
         }
+        let mut restarts = 0;
         loop {
             let failed = match self.clone().run_operation().await {
                 Err(failed @ FailedWrite { found: None, .. }) => failed,
                 result => return result,
             };
-            let Failure { outcome, problem, time_refused_by, .. } = &failed.failure;
+            let Failure { outcome, problem, time_refused_by, too_old_for, .. } = &failed.failure;
             if let Mutation::Increment { by } = self.mutation
                 && *outcome == OperationOutcome::NotApplied
                 && problem.is_key_a_register()
@@ -316,16 +321,16 @@ impl Put {
                 cluster.platform.sleep(RESTART_AFTER).await;
             }
             self.synchronised_with = None;
-            match *time_refused_by {
-                Some(node) => {
-                    let timeout = async {
-                        cluster.platform.sleep_until(until).await;
-                        false
-                    };
-                    let is_done = Box::pin(future::or(resynchronise(&cluster, node), timeout)).await;
-                    self.synchronised_with = is_done.then_some(node);
-                }
-                None => self.repeats = None,
+            self.repeats = self.repeats.filter(|_| time_refused_by.is_some());
+            restarts += 1;
+            // A node that does not know the time corrects no estimate, yet may find every new operation too old.
+            if let Some(node) = time_refused_by.or(too_old_for.filter(|_| restarts % RESTARTS_MAX == 0)) {
+                let timeout = async {
+                    cluster.platform.sleep_until(until).await;
+                    false
+                };
+                let is_done = Box::pin(future::or(resynchronise(&cluster, node), timeout)).await;
+                self.synchronised_with = is_done.then_some(node);
             }
             let now = cluster.now();
             if now >= until || self.computed_at.is_some_and(|time| !time.agrees_with(cluster.time())) {
@@ -431,15 +436,14 @@ impl Put {
             sloppy,
             sent: None,
         };
-        // After resynchronising, the estimate is right, and only a slow network could fail the check again.
-        let is_checked = write.depends_on_time() && synchronised_with.is_none();
         let mut found = None;
         let operation = WriteOperation {
             write: &write,
             reported: &mut reported,
             found: &mut found,
             cluster: &cluster,
-            time: is_checked.then(|| computed_at.unwrap_or(time)),
+            time: write.depends_on_time().then(|| computed_at.unwrap_or(time)),
+            is_synchronised: Cell::new(synchronised_with.is_some()),
             first_node: synchronised_with.or(read_by),
         };
         let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
@@ -524,6 +528,9 @@ struct WriteOperation<'a> {
     cluster: &'a Cluster,
     /// The estimate of node time that nodes must verify.
     time: Option<NodeTime>,
+    /// Whether the next attempt goes to the node whose time the client has just adopted. Only a slow network could
+    /// fail that node's check. The other nodes still check, because that node may have lost time.
+    is_synchronised: Cell<bool>,
     first_node: Option<NodeId>,
 }
 
@@ -542,7 +549,8 @@ impl Operation for WriteOperation<'_> {
     }
 
     fn request(&self, attempt: u32) -> Request {
-        let sent = self.time.map(|time| time.at(self.cluster.now()));
+        let is_checked = !self.is_synchronised.take();
+        let sent = self.time.filter(|_| is_checked).map(|time| time.at(self.cluster.now()));
         Request::Write(Write { attempt: self.write.attempt - 1 + attempt, sent, ..self.write.clone() })
     }
 
