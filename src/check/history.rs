@@ -127,8 +127,8 @@ pub struct History {
     pub leases_owed: u32,
     /// Each time that all clocks jumped, and when the last node had followed them.
     pub time_steps: Vec<(Moment, Moment)>,
-    /// The periods in which a resumed virtual machine had not yet made up for the time that it lost.
-    pub lost_time: Vec<(Moment, Moment)>,
+    /// The periods in which a node on a resumed virtual machine had not yet made up for the time that it lost.
+    pub lost_time: Vec<(NodeId, Moment, Moment)>,
     /// Whether several clocks are wrong by different amounts, so that nothing is promised about expiry.
     pub clocks_diverge: bool,
     /// The largest error of node time on any node, if it is known.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::Dot;
+use starling_core::id::NodeId;
 use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
@@ -61,6 +62,8 @@ pub struct MapRead {
     pub entries: MapEntries,
     /// Only the final read of the healed cluster uses [`QuorumSize::All`].
     pub quorum: QuorumSize,
+    /// The node that decided which entries had expired.
+    pub coordinator: NodeId,
     pub invoked: Moment,
     pub ended: Moment,
 }

@@ -4,7 +4,6 @@
 //! client has seen. It looks at no contexts or records.
 
 use starling_core::causality::Dot;
-use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
 use super::expiry::CLOCKS_WITHIN;
@@ -95,8 +94,10 @@ impl Model<'_> {
 
     /// Whether a replica that had lost time may have served the read alone.
     fn may_have_lost_time(&self) -> bool {
-        let overlaps = |(from, to): &(Moment, Moment)| *from <= self.read.ended && self.read.invoked <= *to;
-        self.read.quorum == QuorumSize::Minority && self.history.lost_time.iter().any(overlaps)
+        let MapRead { quorum, coordinator, invoked, ended, .. } = self.read;
+        let mut periods = self.history.lost_time.iter();
+        *quorum == QuorumSize::Minority
+            && periods.any(|(node, from, to)| node == coordinator && from <= ended && invoked <= to)
     }
 
     /// Why the read should not have returned this entry, if it should not.
@@ -142,6 +143,9 @@ fn removes(write: &MapWrite, entry: &MapEntry) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use starling_core::id::NodeId;
+    use starling_core::time::Moment;
+
     use super::*;
     use crate::history::maps::MapEntries;
 
@@ -165,9 +169,14 @@ mod tests {
     /// Which of the four results with the values `a` and `b` a read may have.
     fn allowed(writes: &[MapWrite]) -> Vec<String> {
         let is_allowed = |values: &&[&'static str]| {
-            let (invoked, ended) = (Moment(100), Moment(101));
-            let reads =
-                vec![MapRead { entries: entries(values), quorum: QuorumSize::Majority, invoked, ended }];
+            let (coordinator, invoked, ended) = (NodeId(1), Moment(100), Moment(101));
+            let reads = vec![MapRead {
+                entries: entries(values),
+                quorum: QuorumSize::Majority,
+                coordinator,
+                invoked,
+                ended,
+            }];
             let maps = vec![MapHistory { key: "cart".into(), writes: writes.to_vec(), reads }];
             check(&History { maps, retries_are_exact: true, ..History::default() }).is_empty()
         };
@@ -195,16 +204,17 @@ mod tests {
 
     #[test]
     fn only_a_single_replica_that_has_lost_time_may_return_an_expired_field() {
-        let (invoked, ended) = (Moment(9_000_000), Moment(9_000_001));
-        let is_allowed = |quorum, lost_time: &[(Moment, Moment)]| {
+        let (coordinator, invoked, ended) = (NodeId(1), Moment(9_000_000), Moment(9_000_001));
+        let is_allowed = |quorum, lost_time: &[(NodeId, Moment, Moment)]| {
             let writes = vec![MapWrite { ttl: Some(Duration::from_secs(1)), ..edit(10, &["a"], None) }];
-            let reads = vec![MapRead { entries: entries(&["a"]), quorum, invoked, ended }];
+            let reads = vec![MapRead { entries: entries(&["a"]), quorum, coordinator, invoked, ended }];
             let maps = vec![MapHistory { key: "cart".into(), writes, reads }];
             check(&History { maps, lost_time: lost_time.to_vec(), ..History::default() }).is_empty()
         };
-        assert!(is_allowed(QuorumSize::Minority, &[(invoked, ended)]));
-        assert!(!is_allowed(QuorumSize::Majority, &[(invoked, ended)]));
-        assert!(!is_allowed(QuorumSize::Minority, &[(Moment(20), Moment(30))]));
+        assert!(is_allowed(QuorumSize::Minority, &[(coordinator, invoked, ended)]));
+        assert!(!is_allowed(QuorumSize::Minority, &[(NodeId(2), invoked, ended)]));
+        assert!(!is_allowed(QuorumSize::Majority, &[(coordinator, invoked, ended)]));
+        assert!(!is_allowed(QuorumSize::Minority, &[(coordinator, Moment(20), Moment(30))]));
     }
 
     #[test]

@@ -98,7 +98,8 @@ impl Editor {
         let values = reading.items().into_iter().zip(reading.siblings());
         let entries: MapEntries =
             values.filter_map(|(item, sibling)| Some(((item.field?, item.value), sibling.dot))).collect();
-        let read = MapRead { entries: entries.clone(), quorum, invoked, ended: self.sim.now() };
+        let (coordinator, ended) = (reading.coordinator(), self.sim.now());
+        let read = MapRead { entries: entries.clone(), quorum, coordinator, invoked, ended };
         self.sim.history().maps[self.index].reads.push(read);
         self.held = Some((reading.into_context(), entries));
         self.held.clone()

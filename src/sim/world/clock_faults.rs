@@ -62,11 +62,10 @@ pub(super) fn check_resumed(cluster: &mut Cluster, history: &mut History, since:
         history.time_steps.push((since, now + LOOK_EVERY + LOOK_EVERY));
     }
     let lag_ms = |index: &usize| hosts[*index].client_time(now).0.abs_diff(hosts[0].clock.now(now).wall.0);
-    if machine
-        .iter()
-        .any(|index| hosts[*index].node().is_some() && u128::from(lag_ms(index)) > CLOCK_SKEW_MAX.as_millis())
-    {
-        history.lost_time.push((now, now + LOOK_EVERY));
+    let is_behind = |index: &&usize| u128::from(lag_ms(index)) > CLOCK_SKEW_MAX.as_millis();
+    let behind = Vec::from_iter(machine.iter().filter(is_behind).filter_map(|index| hosts[*index].node()));
+    history.lost_time.extend(behind.iter().map(|node| (node.id(), now, now + LOOK_EVERY)));
+    if !behind.is_empty() {
         cluster.queue.push_after(LOOK_EVERY, Event::ResumeCheck { since });
     }
 }
