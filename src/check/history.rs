@@ -139,6 +139,9 @@ pub struct History {
     pub counters: Vec<Counter>,
     /// Keys that clients update by compare-and-set.
     pub registers: Vec<Register>,
+    /// For each key that became a register, when a replica first promised a ballot. Clients cannot tell, because a
+    /// refused conditional write may or may not have run one.
+    pub first_ballots: BTreeMap<Bytes, Moment>,
     /// Keys that clients edit as maps.
     pub maps: Vec<maps::MapHistory>,
     /// Whether the healed cluster was asked to edit and read the maps, and has not done so.

@@ -67,10 +67,3 @@ pub struct MapRead {
     pub invoked: Moment,
     pub ended: Moment,
 }
-
-impl MapHistory {
-    #[must_use]
-    pub fn may_be_register(&self) -> bool {
-        self.writes.iter().any(|write| write.kind == MapWriteKind::Conditional)
-    }
-}

@@ -62,7 +62,8 @@ impl Model<'_> {
     }
 
     fn must_reflect(&self, write: &MapWrite) -> bool {
-        let is_register = self.map.may_be_register();
+        let is_register =
+            self.history.first_ballots.get(&self.map.key).is_some_and(|at| *at <= self.read.ended);
         let overlaps = match (write.quorum, self.read.quorum) {
             (QuorumSize::Minority, QuorumSize::All) => !self.has_lost_copy && !is_register,
             (QuorumSize::Minority, _) | (_, QuorumSize::Minority) => false,

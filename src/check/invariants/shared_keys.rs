@@ -58,13 +58,13 @@ pub fn check(history: &History) -> Vec<Violation> {
 /// Whether a replica may have acknowledged a plain write because it had lost its disk and no longer knew that
 /// the key was a register. The protocol makes no guarantee about such a write.
 fn may_have_lost_its_register(key: &SharedKey, history: &History) -> bool {
-    let Some(first) = key.operations.iter().find(|operation| is_conditional(operation)) else { return false };
+    let Some(first_ballot) = history.first_ballots.get(&key.key) else { return false };
     let writes =
         key.operations.iter().filter(|operation| !matches!(operation.action, SharedAction::Read { .. }));
     let plain = writes.filter(|write| !is_conditional(write) && write.outcome != Outcome::NotApplied);
     let last = plain.map(|write| write.ended.min(write.started + ATTEMPTS_END_WITHIN)).max();
     let mut losses = history.lost_disks.iter().filter(|disk| disk.may_have_held(&key.key, None));
-    losses.any(|disk| first.started <= disk.until && Some(disk.from) <= last)
+    losses.any(|disk| *first_ballot <= disk.until && Some(disk.from) <= last)
 }
 
 struct Problem {
@@ -189,18 +189,19 @@ impl<'a> Checker<'a> {
             && !self.may_have_expired_in_a_register(write, observation)
     }
 
-    /// Whether this is an increment that reached the key after it had become a register. It is then added to the
-    /// register's value, and expires with it.
+    /// Whether this increment may have been added to the value of a register, which has expired since.
     fn may_have_expired_in_a_register(&self, write: usize, observation: Observation) -> bool {
-        let increment = &self.operations[write];
-        let is_late = self.operations.iter().any(|by| is_conditional(by) && by.started <= increment.ended);
-        let applied = self.operations.iter().filter(|put| put.outcome != Outcome::NotApplied);
-        let mut expiries = applied.filter_map(expires);
+        let SharedOperation { started, ended, .. } = self.operations[write];
+        let Some(&first_ballot) = self.history.first_ballots.get(&self.key.key) else { return false };
+        let added =
+            Observation { started: started.max(first_ballot), ended: ended.min(observation.ended), by: None };
+        let has_expired = |put: &usize| {
+            expires(&self.operations[*put]).is_some_and(|at| at <= observation.ended + CLOCKS_WITHIN)
+        };
         self.is_increment(write)
-            && is_late
             && self.history.allows(Exemption::ExpiredLateIncrement)
-            && expiries
-                .any(|at| increment.started <= at + CLOCKS_WITHIN && at <= observation.ended + CLOCKS_WITHIN)
+            && added.started <= added.ended
+            && self.writes().filter(has_expired).any(|put| self.why_invisible(put, added).is_none())
     }
 
     fn may_be_replaced(&self, write: usize, observation: Observation) -> bool {

@@ -105,7 +105,10 @@ fn order_problem<'a>(
     // context can shrink when that happens.
     let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
         || history.counters.iter().any(|counter| counter.key == report.key)
-        || history.maps.iter().any(|map| map.key == report.key && !map.may_be_register());
+        || history
+            .maps
+            .iter()
+            .any(|map| map.key == report.key && !history.first_ballots.contains_key(&map.key));
     // Tombstone GC can shrink a context without changing the values, and those values may then expire. So a
     // report with an older context is wrong only if the values changed and none of the previous values had a
     // TTL.

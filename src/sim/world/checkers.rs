@@ -1,5 +1,8 @@
 //! Runs the checkers of [`crate::invariants`] that follow a run event by event, and collects all violations.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::causality::{Change, Dot, OperationId, PutKind};
 use starling_core::id::{NodeId, SessionId};
@@ -35,6 +38,8 @@ pub(super) struct Checkers {
     pub(super) rings: RingHistory,
     pub(super) pins: PinnedRetries,
     pub(super) reported_times: ReportedTimes,
+    /// When a disk first stored a ballot for each key.
+    pub(super) first_ballots: BTreeMap<Bytes, Moment>,
     forward_counts: ForwardCounts,
     /// The run stops once this is not empty.
     pub(super) violations: Vec<Violation>,
@@ -56,6 +61,7 @@ impl Checkers {
             rings: RingHistory::default(),
             pins: PinnedRetries::default(),
             reported_times: ReportedTimes::default(),
+            first_ballots: BTreeMap::new(),
             forward_counts: ForwardCounts::default(),
             violations: Vec::new(),
         }
@@ -218,6 +224,9 @@ impl Checkers {
     ) {
         if let DiskRequest::Update { key, change: Change::Merge { record, .. }, .. } = request {
             self.violations.extend(self.dots.passed(key, record));
+            if record.is_register() {
+                self.first_ballots.entry(key.clone()).or_insert(now);
+            }
         }
         if let DiskRequest::Update { key, change: Change::Put(put), .. } = request {
             self.pins.requested(put);

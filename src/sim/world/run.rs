@@ -121,6 +121,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     history.collected = Some(observer.collected());
     history.clock_error = cluster.swarm.clock_error_within(cluster.now().since(Moment::default()));
     history.lost_disks = cluster.lost_disks;
+    history.first_ballots = cluster.checkers.first_ballots;
 
     let mut violations = cluster.checkers.violations;
     violations.extend(cluster.checkers.pins.check(&history));

@@ -84,10 +84,20 @@ fn only_the_expiring_sibling_expires() {
 
 #[test]
 fn increment_expires_only_with_the_value_of_a_register() {
-    let expiring = |replaces| SharedAction::Put { replaces, expires: Some(second(15)) };
-    expect(&[expiring(Replaces::IfAbsent), INCREMENT, READ], &[&[]], None);
-    expect(&[expiring(Replaces::Nothing), INCREMENT, READ], &[&[]], Some("missed #1"));
-    expect(&[expiring(Replaces::IfAbsent), BLIND, INCREMENT, READ], &[&[&[1]]], Some("missed #2"));
+    let may_expire = |actions: &[SharedAction], first_ballot: Option<usize>| {
+        let first_ballots = first_ballot.map(|at| ("k".into(), second(at))).into_iter().collect();
+        let shared_keys = vec![key(actions, &[&[]])];
+        check(&History { shared_keys, first_ballots, retries_are_exact: true, ..History::default() })
+            .is_empty()
+    };
+    let expiring = |at| SharedAction::Put { replaces: Replaces::Nothing, expires: Some(second(at)) };
+    let delete = SharedAction::Delete(Replaces::Everything);
+    assert!(may_expire(&[expiring(15), INCREMENT, READ], Some(5)));
+    assert!(!may_expire(&[expiring(15), INCREMENT, READ], None), "the key is plain");
+    assert!(!may_expire(&[expiring(15), INCREMENT, READ], Some(12)), "the key was still plain");
+    assert!(!may_expire(&[expiring(5), INCREMENT, READ], Some(0)), "the value had expired");
+    assert!(!may_expire(&[expiring(25), delete, INCREMENT, READ], Some(0)), "the value had been deleted");
+    assert!(!may_expire(&[INCREMENT, expiring(15), READ], Some(0)), "the value came later");
 }
 
 #[test]
