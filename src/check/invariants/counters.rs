@@ -3,6 +3,7 @@
 //! mixed on the counter.
 
 use bytes::Bytes;
+use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
 use super::super::exemptions::Exemption;
@@ -36,25 +37,28 @@ fn problem(history: &History, counter: &Counter, sum: &Sum) -> Option<String> {
     }
     let sees_weak_increments = counter.final_from.is_some_and(|from| from <= sum.invoked)
         && !history.lost_disks.iter().any(|disk| disk.may_have_held(&counter.key, None));
-    let may_be_withdrawn = !counter.deletions.is_empty() && history.allows(Exemption::WithdrawnIncrement);
     let none = Increment { outcome: Outcome::NotApplied, ..Increment::default() };
     let increments = counter.increments.iter().chain(std::iter::repeat(&none));
     increments.zip(digits).enumerate().find_map(|(place, (increment, times))| {
         let is_committed = |known: &Increment| known.outcome == Outcome::Committed;
-        let may_be_deleted = counter.deletions.iter().any(|deletion| {
-            let is_over = is_committed(deletion) && deletion.ended < increment.started;
-            deletion.outcome != Outcome::NotApplied && deletion.started < sum.ended && !is_over
-        });
+        let may_be_deleted_by = |time: Moment| {
+            counter.deletions.iter().any(|deletion| {
+                let is_over = is_committed(deletion) && deletion.ended < increment.started;
+                deletion.outcome != Outcome::NotApplied && deletion.started < time && !is_over
+            })
+        };
         let is_deleted = counter.deletions.iter().any(|deletion| {
             let knew_it = is_committed(increment) && increment.ended < deletion.started;
             is_committed(deletion) && deletion.ended < sum.invoked && knew_it
         });
         let is_due = is_committed(increment)
             && increment.ended < sum.invoked
-            && !may_be_deleted
+            && !may_be_deleted_by(sum.ended)
             && (!increment.is_weak || sees_weak_increments);
         // An increment that races with a delete is reported as not applied, but reads may count it until its
         // client has received that response.
+        let may_be_withdrawn =
+            history.allows(Exemption::WithdrawnIncrement) && may_be_deleted_by(increment.ended);
         let was_refused =
             increment.outcome == Outcome::NotApplied && (!may_be_withdrawn || increment.ended < sum.invoked);
         let may_count = !was_refused && increment.started < sum.ended;
@@ -77,8 +81,6 @@ fn number_in(value: &Bytes) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::time::Moment;
-
     use super::*;
 
     #[test]
@@ -139,6 +141,22 @@ mod tests {
         assert_eq!([is_wrong(1, 9, "0"), is_wrong(1, 9, "1")], [false, true]);
         assert_eq!([is_wrong(5, 15, "0"), is_wrong(5, 15, "1")], [false, false]);
         assert_eq!([is_wrong(25, 30, "0"), is_wrong(25, 30, "1")], [true, false]);
+    }
+
+    #[test]
+    fn refused_increment_counts_only_if_it_raced_with_a_delete() {
+        let event =
+            |at, outcome| Increment { is_weak: false, started: Moment(at), ended: Moment(at + 9), outcome };
+        let is_wrong = |deleted_at| {
+            let counter = Counter {
+                increments: vec![event(20, Outcome::NotApplied)],
+                deletions: vec![event(deleted_at, Outcome::Committed)],
+                sums: vec![Sum { invoked: Moment(21), ended: Moment(22), values: vec!["1".into()] }],
+                ..Counter::default()
+            };
+            !check(&History { counters: vec![counter], ..History::default() }).is_empty()
+        };
+        assert_eq!([0, 15, 25, 40].map(is_wrong), [true, false, false, true]);
     }
 
     #[test]

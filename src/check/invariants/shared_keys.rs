@@ -169,8 +169,11 @@ impl<'a> Checker<'a> {
         self.operations[index].action == SharedAction::Increment
     }
 
+    /// Whether this is an increment that raced with a delete or overwrite of the counter.
     fn may_be_withdrawn(&self, write: usize) -> bool {
-        self.is_increment(write) && self.history.allows(Exemption::WithdrawnIncrement)
+        self.is_increment(write)
+            && self.history.allows(Exemption::WithdrawnIncrement)
+            && self.may_be_replaced(write, Observation::of(write, &self.operations[write]))
     }
 
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {

@@ -130,6 +130,15 @@ fn context_may_miss_the_retry_of_an_increment_only_if_it_raced_with_an_overwrite
 }
 
 #[test]
+fn refused_increment_is_visible_only_if_it_raced_with_a_delete() {
+    for (increment_ended, expected) in [(15, Some("not applied")), (25, None)] {
+        let mut key = key(&[INCREMENT, READ, SharedAction::Delete(Replaces::Everything)], &[&[&[0]]]);
+        (key.operations[0].outcome, key.operations[0].ended) = (Outcome::NotApplied, second(increment_ended));
+        assert_reports(key, Vec::new(), expected);
+    }
+}
+
+#[test]
 fn compare_and_set_sees_every_committed_write() {
     let swap = put(Replaces::IfUnchanged(1));
     for other in [BLIND, INCREMENT] {
