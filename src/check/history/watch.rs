@@ -49,8 +49,8 @@ pub struct KeyVersion {
     pub values: Vec<Bytes>,
     /// The dot of each value.
     pub dots: Vec<Dot>,
-    /// Whether any of the values has a TTL.
-    pub expires: bool,
+    /// The values that have a TTL.
+    pub expiring: Vec<Bytes>,
 }
 
 impl From<&ReadAnswer> for KeyVersion {
@@ -59,8 +59,9 @@ impl From<&ReadAnswer> for KeyVersion {
             answer.values.iter().filter_map(|sibling| Some((sibling.value.clone()?, sibling.dot))).collect();
         values.sort();
         let (values, dots) = values.into_iter().unzip();
-        let expires = answer.expires.is_some() || !answer.others_expire.is_empty();
+        let with_ttl = answer.values.iter().zip(answer.items()).filter(|(_, item)| item.expires.is_some());
+        let expiring = with_ttl.filter_map(|(sibling, _)| sibling.value.clone()).collect();
         let context = answer.context.as_ref().and_then(ContextToken::peek).unwrap_or_default();
-        KeyVersion { context, values, dots, expires }
+        KeyVersion { context, values, dots, expiring }
     }
 }

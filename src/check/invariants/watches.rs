@@ -42,13 +42,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     let outdated = watch.keys.iter().filter_map(|(key, WatchedKey { last, read, .. })| {
         let read = read.as_ref()?;
         // The watch and the read may disagree about values with a TTL, for two reasons. A value may expire
-        // after the read. And a resumed watch may not report that a sibling has expired until the next
-        // sibling expires.
-        let is_subset =
-            |part: &KeyVersion, all: &KeyVersion| part.values.iter().all(|value| all.values.contains(value));
-        let is_expiring = read.expires
-            && history.allows(Exemption::WatchedExpiry)
-            && (is_subset(last, read) || is_subset(read, last));
+        // after the read. And unless the key is a map, a resumed watch may not report that a sibling has expired
+        // until the next sibling expires.
+        let may_lag = watch.sessions.len() > 1 && !history.maps.iter().any(|map| map.key == key);
+        let is_expiring = history.allows(Exemption::WatchedExpiry)
+            && (may_expire_to(read, last)
+                || may_lag && !read.expiring.is_empty() && may_expire_to(last, read));
         // Like a read, a watch may report a write that was on only one disk, which was then lost.
         let may_be_lost = history.lost_disks.iter().any(|disk| disk.may_have_held(key, None))
             && last.context != read.context
@@ -64,6 +63,12 @@ pub fn check(history: &History) -> Vec<Violation> {
         .chain(out_of_order(history, watch))
         .chain(undecided_states(history, watch))
         .collect()
+}
+
+/// Whether `after` is `before` without some of the values that have a TTL.
+fn may_expire_to(before: &KeyVersion, after: &KeyVersion) -> bool {
+    after.values.iter().all(|value| before.values.contains(value))
+        && before.values.iter().all(|value| after.values.contains(value) || before.expiring.contains(value))
 }
 
 /// A watch never goes backwards, except that it may repeat itself after a resume or a reset.
@@ -115,7 +120,7 @@ fn order_problem<'a>(
     let (old, new) = (&last.state, &report.state);
     let is_older =
         !new.context.is_empty() && old.context != new.context && old.context.dominates(&new.context);
-    if is_plain && is_older && old.values != new.values && !old.expires {
+    if is_plain && is_older && old.values != new.values && old.expiring.is_empty() {
         return Some((last, "an older context"));
     }
     let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));
@@ -257,7 +262,7 @@ mod tests {
             context: context.iter().map(|number| dot(*number)).collect(),
             values: values.iter().map(|number| WriteId(*number).to_value()).collect(),
             dots: values.iter().map(|number| dot(*number)).collect(),
-            expires: false,
+            expiring: Vec::new(),
         }
     }
 
@@ -295,6 +300,24 @@ mod tests {
             is_wrong(history, &[&[two(), state(&[1, 100], &[1, 100])]]),
             "concurrent, but with a superseded value"
         );
+    }
+
+    #[test]
+    fn last_report_may_differ_from_a_read_only_by_expiry() {
+        // Only the value 1 has no TTL.
+        let version = |values: &[u64]| {
+            let expiring = values.iter().filter(|id| **id > 1).map(|id| WriteId(*id).to_value()).collect();
+            KeyVersion { expiring, ..state(values, &[3]) }
+        };
+        let is_allowed = |last: &[u64], read: &[u64], sessions| {
+            let key = WatchedKey { last: version(last), read: Some(version(read)), ..WatchedKey::default() };
+            let (keys, sessions) = ([("k".into(), key)].into(), vec![Vec::new(); sessions]);
+            let watch = Some(Watched { keys, sessions, is_complete: true, ..Watched::default() });
+            check(&History { watch, ..History::default() }).is_empty()
+        };
+        assert!(is_allowed(&[1], &[1, 2], 1) && !is_allowed(&[2], &[1, 2], 1));
+        assert!(is_allowed(&[2, 3], &[3], 2) && !is_allowed(&[1, 3], &[3], 2));
+        assert!(!is_allowed(&[2, 3], &[3], 1), "the watch was never resumed");
     }
 
     #[test]
