@@ -14,8 +14,8 @@ mod shared_bytes;
 use std::io::{self, Write};
 
 use bincode::Options;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub(crate) use self::shared_bytes::SharedBytes;
@@ -112,7 +112,7 @@ pub fn encode_named_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
 
 /// Decodes the output of [`encode_named_into`]. Unknown fields are skipped, and missing fields take their
 /// `#[serde(default)]`.
-pub fn decode_named<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode_named<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     rmp_serde::from_slice(bytes).map_err(|error| DecodeError(error.to_string()))
 }
 

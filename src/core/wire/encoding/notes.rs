@@ -3,12 +3,11 @@
 //! They travel in the body of [`Kind::EXPIRING`]. Every release since 0.2.0 accepts that extension on any message,
 //! and ignores it except on a forwarded request or its response. Notes therefore need no negotiation.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Encoder;
 use crate::causality::RecordHash;
-use crate::codec::{self, DecodeError};
+use crate::codec;
 use crate::time::WallTime;
 use crate::wire::envelope::{self, Kind};
 use crate::wire::gossip::Gossip;
@@ -29,18 +28,15 @@ pub(super) struct Notes {
     known: Option<RecordHash>,
 }
 
-#[derive(Serialize)]
-struct Noted {
-    message: Bytes,
+/// A version 1 message with its notes. It borrows the message, which may hold a large record.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Noted<'a> {
+    #[serde(with = "serde_bytes")]
+    pub(super) message: &'a [u8],
     /// Unused, but older releases require it.
     ms: u64,
-    notes: Notes,
-}
-
-#[derive(Deserialize)]
-struct OnlyNotes {
-    #[serde(default)]
-    notes: Notes,
+    /// `None` if the frame is a forwarded request or response with a TTL.
+    pub(super) notes: Option<Notes>,
 }
 
 impl Notes {
@@ -59,22 +55,20 @@ impl Notes {
         }
     }
 
-    /// Fills in the fields of `message` from the body of the frame that carried it.
-    pub(super) fn restore(message: &mut PeerMessage, body: &[u8]) -> Result<(), DecodeError> {
-        let notes = || codec::decode_named(body).map(|body: OnlyNotes| body.notes);
-        match message {
+    /// The inverse of [`of`](Notes::of).
+    pub(super) fn added_to(self, mut message: PeerMessage) -> PeerMessage {
+        match &mut message {
             PeerMessage::Gossip(gossip) => {
-                Notes { supports_format_12: gossip.supports_format_12, time: gossip.time, .. } = notes()?
+                (gossip.supports_format_12, gossip.time) = (self.supports_format_12, self.time);
             }
-            PeerMessage::Replicate { attempt, .. } => *attempt = notes()?.attempt,
+            PeerMessage::Replicate { attempt, .. } => *attempt = self.attempt,
             PeerMessage::Fetch { attempt, known, wants_time, .. } => {
-                Notes { attempt: *attempt, known: *known, .. } = notes()?;
-                *wants_time = known.is_some();
+                (*attempt, *known, *wants_time) = (self.attempt, self.known, self.known.is_some());
             }
-            PeerMessage::Stored { time, .. } | PeerMessage::Fetched { time, .. } => *time = notes()?.time,
+            PeerMessage::Stored { time, .. } | PeerMessage::Fetched { time, .. } => *time = self.time,
             _ => {}
         }
-        Ok(())
+        message
     }
 }
 
@@ -84,7 +78,10 @@ impl Encoder<'_, ()> {
         if notes == Notes::default() || !self.is_v2() {
             return self.v1(tag, fields);
         }
-        let message = codec::encode(&(tag, fields)).into();
-        envelope::encode_added(Kind::EXPIRING, 0, &Noted { message, ms: 0, notes }, self.out);
+        // `out` usually has room already, whereas a new buffer would grow several times.
+        let start = self.out.len();
+        codec::encode_into(&(tag, fields), self.out);
+        let message = &self.out.split_off(start);
+        envelope::encode_added(Kind::EXPIRING, 0, &Noted { message, ms: 0, notes: Some(notes) }, self.out);
     }
 }

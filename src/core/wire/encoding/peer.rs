@@ -2,7 +2,7 @@
 
 use super::client::{answer_v1, request_v1};
 use super::extension::Extension;
-use super::notes::Notes;
+use super::notes::{Noted, Notes};
 use super::{Encoder, unknown_tag};
 use crate::causality::Record;
 use crate::codec::{self, DecodeError};
@@ -178,12 +178,11 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
             PeerMessage::Equal(Equal { time: Some(time), ..equal })
         }
         Kind::INSERT => PeerMessage::Insert(codec::decode(body)?),
+        Kind::EXPIRING if let Noted { message, notes: Some(notes), .. } = codec::decode_named(body)? => {
+            notes.added_to(message_v1(message, None)?)
+        }
         _ => match Extension::split(kind, body)? {
-            Some((message, extension)) => {
-                let mut message = message_v1(&message, Some(extension))?;
-                Notes::restore(&mut message, body)?;
-                message
-            }
+            Some((message, extension)) => message_v1(&message, Some(extension))?,
             None => return Ok(ReceivedMessage::Unknown { kind, number }),
         },
     }))
