@@ -3,10 +3,10 @@
 //! An exemption that applies often, or with default settings, may hide a bug. [`needed`] finds out which ones a
 //! history depends on, by checking it again without each of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::history::{Action, History};
-use crate::invariants;
+use crate::invariants::{self, Violation};
 
 /// A case that the checkers excuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,15 +55,16 @@ pub const EXEMPTIONS: [(Exemption, &str); 19] = [
     (Exemption::CollectedDot, "collected-dot"),
 ];
 
-/// The exemptions without which a legal history would violate an invariant, and those that its run has already used.
+/// The exemptions without which a legal history would violate an invariant, each with the first such violation. Those
+/// that the run has already used come without one.
 #[must_use]
-pub fn needed(history: &History) -> BTreeSet<Exemption> {
-    let fails = |stricter: History| !invariants::check(&stricter).is_empty();
-    let all = EXEMPTIONS.into_iter().map(|(exemption, _)| exemption);
-    all.filter(|exemption| {
-        history.excused.contains(exemption) || without(history, *exemption).is_some_and(fails)
-    })
-    .collect()
+pub fn needed(history: &History) -> BTreeMap<Exemption, Option<Violation>> {
+    let excuses = |(exemption, _)| {
+        let violation = invariants::check(&without(history, exemption)?).into_iter().next()?;
+        Some((exemption, Some(violation)))
+    };
+    let used = history.excused.iter().map(|exemption| (*exemption, None));
+    used.chain(EXEMPTIONS.into_iter().filter_map(excuses)).collect()
 }
 
 /// The history as the checkers would see it without this exemption. `None` if that makes no difference.

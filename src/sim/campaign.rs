@@ -71,7 +71,7 @@ impl Totals {
         if let Some(needed) = &report.exemptions {
             let seeds = self.exemptions.get_or_insert_default();
             needed
-                .iter()
+                .keys()
                 .for_each(|exemption| _ = seeds.entry(*exemption).or_default().insert(report.options.seed));
         }
         for (invariant, count) in &report.checked {

@@ -48,7 +48,7 @@ pub struct Report {
     /// The combinations of operation and fragile state that the run reached.
     pub coverage: BTreeSet<Cell>,
     /// The exemptions without which the run would have failed, if the options ask for them.
-    pub exemptions: Option<BTreeSet<Exemption>>,
+    pub exemptions: Option<BTreeMap<Exemption, Option<Violation>>>,
     /// The injected single faults.
     pub injected: Vec<InjectedFault>,
     /// The virtual time that passed.
@@ -149,6 +149,15 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+fn write_violation(f: &mut fmt::Formatter<'_>, label: &str, violation: &Violation) -> fmt::Result {
+    let Violation { invariant, key, evidence, .. } = violation;
+    write!(f, "{label}: invariant {}, {}", invariant.number(), invariant.name())?;
+    if let Some(key) = key {
+        write!(f, ", on key {}", String::from_utf8_lossy(key))?;
+    }
+    writeln!(f, "\n        {evidence}")
+}
+
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counts { events, messages, lost, crashes, faults, operations, .. } = self.counts;
@@ -168,25 +177,22 @@ impl fmt::Display for Report {
         )?;
         writeln!(f, "faults: {}", self.faults())?;
         if let Some(needed) = &self.exemptions {
-            let names =
-                EXEMPTIONS.iter().filter(|(exemption, _)| needed.contains(exemption)).map(|(_, name)| *name);
-            writeln!(
-                f,
-                "exemptions: {}",
-                if needed.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
-            )?;
+            if needed.is_empty() {
+                writeln!(f, "excused: nothing")?;
+            }
+            for (exemption, name) in EXEMPTIONS {
+                match needed.get(&exemption) {
+                    Some(Some(violation)) => write_violation(f, &format!("excused by {name}"), violation)?,
+                    Some(None) => writeln!(f, "excused by {name}")?,
+                    None => {}
+                }
+            }
         }
         if self.is_ok() {
             return Ok(());
         }
         for violation in &self.violations {
-            let Violation { invariant, key, evidence, .. } = violation;
-            write!(f, "broken: invariant {}, {}", invariant.number(), invariant.name())?;
-            match key {
-                Some(key) => writeln!(f, ", on key {}", String::from_utf8_lossy(key))?,
-                None => writeln!(f)?,
-            }
-            writeln!(f, "        {evidence}")?;
+            write_violation(f, "broken", violation)?;
         }
         writeln!(f, "again:  {}", self.options.command())?;
         match &self.failure {
