@@ -192,9 +192,10 @@ impl<'a> Checker<'a> {
             && !self.may_have_expired_in_a_register(write, observation)
     }
 
-    /// Whether this increment may have been added to the value of a register, which has expired since.
+    /// Whether this increment may have been added to the value of a register, which has expired since. That
+    /// needs a late increment: one that a majority has committed is in the register's first state.
     fn may_have_expired_in_a_register(&self, write: usize, observation: Observation) -> bool {
-        let SharedOperation { started, ended, .. } = self.operations[write];
+        let SharedOperation { started, ended, outcome, .. } = self.operations[write];
         let Some(&first_ballot) = self.history.first_ballots.get(&self.key.key) else { return false };
         let added =
             Observation { started: started.max(first_ballot), ended: ended.min(observation.ended), by: None };
@@ -203,6 +204,7 @@ impl<'a> Checker<'a> {
         };
         self.is_increment(write)
             && self.history.allows(Exemption::ExpiredLateIncrement)
+            && outcome != Outcome::Committed
             && added.started <= added.ended
             && self.writes().filter(has_expired).any(|put| self.why_invisible(put, added).is_none())
     }

@@ -84,20 +84,27 @@ fn only_the_expiring_sibling_expires() {
 
 #[test]
 fn increment_expires_only_with_the_value_of_a_register() {
-    let may_expire = |actions: &[SharedAction], first_ballot: Option<usize>| {
-        let first_ballots = first_ballot.map(|at| ("k".into(), second(at))).into_iter().collect();
-        let shared_keys = vec![key(actions, &[&[]])];
-        check(&History { shared_keys, first_ballots, retries_are_exact: true, ..History::default() })
-            .is_empty()
+    // An atomic read returns the increment, and the next read nothing.
+    let may_expire = |puts: &[SharedAction], seen: &[usize], outcome, is_register: bool| {
+        let mut key = key(&[puts, &[INCREMENT, READ, READ]].concat(), &[&[seen], &[]]);
+        key.operations[puts.len()].outcome = outcome;
+        key.operations[puts.len() + 1].action = SharedAction::Read { atomic: true };
+        let first_ballots = is_register.then(|| (key.key.clone(), second(5))).into_iter().collect();
+        check(&History {
+            shared_keys: vec![key],
+            first_ballots,
+            retries_are_exact: true,
+            ..History::default()
+        })
+        .is_empty()
     };
     let expiring = |at| SharedAction::Put { replaces: Replaces::Nothing, expires: Some(second(at)) };
     let delete = SharedAction::Delete(Replaces::Everything);
-    assert!(may_expire(&[expiring(15), INCREMENT, READ], Some(5)));
-    assert!(!may_expire(&[expiring(15), INCREMENT, READ], None), "the key is plain");
-    assert!(!may_expire(&[expiring(15), INCREMENT, READ], Some(12)), "the key was still plain");
-    assert!(!may_expire(&[expiring(5), INCREMENT, READ], Some(0)), "the value had expired");
-    assert!(!may_expire(&[expiring(25), delete, INCREMENT, READ], Some(0)), "the value had been deleted");
-    assert!(!may_expire(&[INCREMENT, expiring(15), READ], Some(0)), "the value came later");
+    assert!(may_expire(&[expiring(25)], &[0, 1], Outcome::Unknown, true));
+    assert!(!may_expire(&[expiring(25)], &[0, 1], Outcome::Unknown, false), "the key is plain");
+    assert!(!may_expire(&[expiring(25)], &[0, 1], Outcome::Committed, true), "a majority had it");
+    assert!(!may_expire(&[expiring(7)], &[1], Outcome::Unknown, true), "the value had expired");
+    assert!(!may_expire(&[expiring(35), delete], &[2], Outcome::Unknown, true), "the value had been deleted");
 }
 
 #[test]
