@@ -18,8 +18,9 @@
 //! The first promise turns a key into a register, and from then on replicas do not acknowledge plain writes
 //! to it. The register's first state is built from the plain values that a majority held. When a record with
 //! an accepted state is merged with one that has only plain values, the state wins, except that it keeps
-//! [late increments](super::late_increments). The key becomes plain again only through tombstone GC, long after the register is deleted. That takes two GC rounds: the first
-//! *closes* the register, and the second removes the record.
+//! [late increments](super::late_increments). The key becomes plain again only through tombstone GC, long after
+//! the register is deleted. That takes two GC rounds: the first *closes* the register, and the second removes the
+//! record.
 
 use std::sync::Arc;
 
@@ -90,8 +91,10 @@ pub struct ConditionalWrite {
 
 impl ConditionalWrite {
     /// Whether this is a delete or an overwrite, which discards concurrent increments as it does on a plain key.
-    fn discards_increments(&self) -> bool {
-        self.value.is_none() || !self.guard.depends_on_values() || matches!(self.guard, Guard::Unchanged(_))
+    /// A conditional delete that finds no value in `shown` is neither: GC and Redis's `WATCH` use it to leave a tombstone.
+    fn discards_increments(&self, shown: &Record) -> bool {
+        let deletes_a_value = self.value.is_none() && !Condition::Absent.holds(shown);
+        deletes_a_value || !self.guard.depends_on_values() || matches!(self.guard, Guard::Unchanged(_))
     }
 }
 
@@ -267,7 +270,7 @@ impl Record {
         let parts = Arc::make_mut(&mut next.parts);
         let decision = write.map(|write| parts.decide(ballot, write, &shown, now));
         let is_done = decision == Some(Decision::Done(dot_of(ballot)));
-        parts.stop_counting_if(is_done && write.is_some_and(ConditionalWrite::discards_increments), now);
+        parts.stop_counting_if(is_done && write.is_some_and(|write| write.discards_increments(&shown)), now);
         parts.context = parts.dots().collect();
         parts.register = Some(Register { promised: ballot, accepted: Some(ballot), closed: self.closed() });
         (next, decision)

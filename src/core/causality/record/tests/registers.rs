@@ -280,3 +280,19 @@ fn late_increments_count_once_until_the_value_is_overwritten() {
     let (text, _) = decide(&added, 10, &write(Condition::Value("23".into()), "text", 2));
     assert!(!text.merged(&add(&cut_off, 3, 100)).has_late_increments());
 }
+
+#[test]
+fn delete_discards_late_increments_only_if_it_finds_a_value() {
+    let cut_off = after(&absent(), Put { kind: PutKind::Increment(5), base: None, ..put(&[], dot_a(1), "") });
+    let keeps_counting = |record: &Record, guard| {
+        let delete = ConditionalWrite { guard, value: None, ..write(Condition::Absent, "", 2) };
+        let (deleted, decision) = decide(record, 8, &delete);
+        assert!(is_done(decision));
+        deleted.merged(&cut_off).has_late_increments()
+    };
+    let register =
+        |expires| decide(&absent(), 7, &ConditionalWrite { expires, ..write(Condition::Absent, "10", 1) }).0;
+    assert!(keeps_counting(&register(Some(NOW)), Guard::Condition(Condition::Absent)));
+    assert!(keeps_counting(&absent(), Guard::Atomic(Expected::Revision(absent().revision_at(NOW)))));
+    assert!(!keeps_counting(&register(None), Guard::Condition(Condition::Version(7))));
+}
