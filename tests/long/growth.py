@@ -1,0 +1,238 @@
+#!/usr/bin/env python3
+"""Measures how one node's costs grow with its data: random keys of 40 bytes, and values of 100. Needs Linux.
+
+costs: CPU per imported key and per Redis GET, peak memory, disk use, and the time to serve after kill -9.
+expiry: the number of expired keys that are still stored, while new ones arrive next to the permanent keys.
+"""
+
+import argparse
+import hashlib
+import json
+import os
+import random
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+from compare_builds import REPOSITORY, start_lab, summary
+from redis_load import call_each, connect, spawn
+
+CONNECTIONS = 64
+KEYS_PER_MSET = 100
+# A server that uses less than this share of a core has finished its background work.
+IDLE_SHARE = 0.1
+SETTLE_SECONDS_MAX = 300
+START_SECONDS_MAX = 900
+REPORT_SECONDS = 20
+
+
+def record(number: int) -> tuple[str, str]:
+    text = hashlib.shake_128(number.to_bytes(8, "little")).hexdigest(70)
+    return text[:40], text[40:]
+
+
+def cpu_seconds(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def peak_memory_mib(pid: int) -> int:
+    words = Path(f"/proc/{pid}/status").read_text().split()
+    return int(words[words.index("VmHWM:") + 1]) >> 10
+
+
+class Starling:
+    """A lab of one node. The gateway is a separate process, which is not measured."""
+
+    def __init__(self, cleanup: ExitStack, binary: Path, options: argparse.Namespace) -> None:
+        self.lab = cleanup.enter_context(start_lab(binary, options, nodes=1))
+        self.cleanup, self.directory = cleanup, self.lab.directory / "lab/n1/data"
+        self.port, self.pid = self.lab.start_gateway(cleanup), self.status("pid")
+
+    def status(self, field: str) -> int:
+        return json.loads(self.lab.run("lab --dir lab --json status").splitlines()[0])[field]
+
+    def load(self, keys: int) -> None:
+        with tempfile.NamedTemporaryFile("w", dir=self.lab.directory, suffix=".tsv") as file:
+            file.write("key\tvalue\n")
+            file.writelines("\t".join(record(number)) + "\n" for number in range(keys))
+            file.flush()
+            self.lab.run(f"import {Path(file.name).name} --lab lab")
+
+    def crash_and_restart(self) -> None:
+        self.lab.run("lab --dir lab kill n1")
+        self.lab.run("lab --dir lab restart n1")
+        # The old gateway would add the time that it takes to reconnect.
+        self.port, self.pid = self.lab.start_gateway(self.cleanup), self.status("pid")
+
+
+class Kvrocks:
+    """Kvrocks with synced writes, and a cache as large as Starling's default."""
+
+    def __init__(self, cleanup: ExitStack, binary: Path, options: argparse.Namespace) -> None:
+        self.cleanup, self.binary = cleanup, binary
+        self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=options.scratch)))
+        with socket.create_server(("127.0.0.1", 0)) as unused:
+            self.port = unused.getsockname()[1]
+        self.start()
+
+    def start(self) -> None:
+        flags = f"--bind 127.0.0.1 --port {self.port}"
+        flags += " --rocksdb.write_options.sync yes --rocksdb.block_cache_size 200"
+        paths = ["--dir", self.directory, "--log-dir", self.directory]
+        self.process = spawn(self.cleanup, self.binary, *paths, *flags.split())
+        self.pid = self.process.pid
+
+    def load(self, keys: int) -> None:
+        with connect(self.port) as connection:
+            for first in range(0, keys, KEYS_PER_MSET):
+                numbers = range(first, min(first + KEYS_PER_MSET, keys))
+                command = "MSET " + " ".join(word for number in numbers for word in record(number))
+                replies = call_each([connection], [command])
+                assert replies == ["+OK"], replies
+
+    def crash_and_restart(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        self.start()
+
+
+Store = Starling | Kvrocks
+
+
+def await_reply(store: Store, command: str, expected: str) -> None:
+    deadline, last = time.monotonic() + START_SECONDS_MAX, None
+    while time.monotonic() < deadline:
+        try:
+            with connect(store.port) as connection:
+                [last] = call_each([connection], [command])
+        except ConnectionError as error:
+            last = error
+        if last == expected:
+            return
+        time.sleep(0.02)
+    raise SystemExit(f"{command} did not succeed within {START_SECONDS_MAX} s: {last}")
+
+
+def settle(store: Store) -> None:
+    """Waits for flushes and compactions, so that their CPU time counts towards the work that caused them."""
+    for _ in range(SETTLE_SECONDS_MAX):
+        before = cpu_seconds(store.pid)
+        time.sleep(1)
+        if cpu_seconds(store.pid) - before < IDLE_SHARE:
+            return
+    print(f"the server is still busy after {SETTLE_SECONDS_MAX} s; its later work is not counted")
+
+
+def cpu_per_get(store: Store, keys: int, seconds: int) -> float:
+    connections = [connect(store.port) for _ in range(CONNECTIONS)]
+    before, gets, until = cpu_seconds(store.pid), 0, time.monotonic() + seconds
+    while time.monotonic() < until:
+        records = [record(random.randrange(keys)) for _ in connections]
+        lengths = call_each(connections, (f"GET {key}" for key, _ in records))
+        for connection, length, (key, value) in zip(connections, lengths, records, strict=True):
+            assert length == f"${len(value)}" and connection.readline().decode().strip() == value, (
+                key,
+                length,
+            )
+        gets += CONNECTIONS
+    return (cpu_seconds(store.pid) - before) / gets
+
+
+def costs_of(store: Store, keys: int, seconds: int) -> Iterator[tuple[str, float]]:
+    await_reply(store, "SET probe 1", "+OK")
+    before = cpu_seconds(store.pid)
+    store.load(keys)
+    settle(store)
+    yield "CPU per imported key, µs", (cpu_seconds(store.pid) - before) / keys * 1e6
+    # The first window warms the cache.
+    cpu_per_get(store, keys, seconds)
+    yield "CPU per GET, µs", cpu_per_get(store, keys, seconds) * 1e6
+    # du fails if a file disappears meanwhile, but still prints the total.
+    usage = subprocess.run(["du", "-sm", store.directory], capture_output=True, check=False)
+    yield "disk, MiB", int(usage.stdout.split()[0])
+    peak, started = peak_memory_mib(store.pid), time.monotonic()
+    store.crash_and_restart()
+    await_reply(store, f"EXISTS {record(keys - 1)[0]}", ":1")
+    await_reply(store, "SET probe 2", "+OK")
+    yield "first read and write after kill -9, s", time.monotonic() - started
+    yield "peak memory, MiB", max(peak, peak_memory_mib(store.pid))
+
+
+def costs(options: argparse.Namespace) -> None:
+    """Alternates between the stores, because the machine's speed drifts."""
+    stores = [(Starling, binary) for binary in [options.starling, *options.beside]]
+    peers = [(Kvrocks, options.kvrocks)] if options.kvrocks else []
+    print("| keys | median (range) |", " | ".join(binary.name for _, binary in [*stores, *peers]), "|")
+    for keys in options.keys:
+        figures: dict[str, dict[Path, list[float]]] = {}
+        for kind, binary in [*stores, *peers] * options.rounds:
+            with ExitStack() as cleanup:
+                for name, value in costs_of(kind(cleanup, binary, options), keys, options.seconds):
+                    figures.setdefault(name, {}).setdefault(binary, []).append(value)
+        for name, columns in figures.items():
+            print(f"| {keys:,} | {name} |", " | ".join(map(summary, columns.values())), "|", flush=True)
+
+
+def expiry_of(store: Starling, keys: int, rate: int, minutes: int) -> Iterator[list[float]]:
+    """Writes keys that live for one second. GC may remove them a minute later, so their number should level off."""
+    store.load(keys)
+    settle(store)
+    connections = [connect(store.port) for _ in range(CONNECTIONS)]
+    started, written = time.monotonic(), 0
+    for second in range(REPORT_SECONDS, 60 * minutes + 1, REPORT_SECONDS):
+        written_before, cpu_before = written, cpu_seconds(store.pid)
+        while time.monotonic() < started + second:
+            records = (record(keys + written + number) for number in range(CONNECTIONS))
+            replies = call_each(connections, (f"SET {key} {value} EX 1" for key, value in records))
+            assert set(replies) == {"+OK"}, set(replies)
+            written += CONNECTIONS
+            time.sleep(max(0, started + written / rate - time.monotonic()))
+        new, cpu = written - written_before, cpu_seconds(store.pid) - cpu_before
+        yield [second, new / REPORT_SECONDS, written, store.status("keys") - keys, 100 * cpu / REPORT_SECONDS]
+
+
+def expiry(options: argparse.Namespace) -> None:
+    print("| binary | permanent keys | second | new keys/s | written | still stored | node CPU, % |")
+    for keys in options.keys:
+        for binary in [options.starling, *options.beside]:
+            with ExitStack() as cleanup:
+                for row in expiry_of(Starling(cleanup, binary, options), keys, options.rate, options.minutes):
+                    cells = " | ".join(f"{cell:,.0f}" for cell in [keys, *row])
+                    print(f"| {binary.name} | {cells} |", flush=True)
+
+
+def executable(text: str) -> Path:
+    if not os.access(text, os.X_OK):
+        raise argparse.ArgumentTypeError(f"{text} is not the path of an executable")
+    return Path(text).resolve()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("mode", choices=["costs", "expiry"])
+    add("--starling", type=executable, default="target/release/starling", help="the binary to measure")
+    add("--beside", type=executable, action="append", default=[], help="another binary, such as a release")
+    add("--keys", type=int, nargs="+", default=[100_000, 1_000_000, 4_000_000], help="the sizes to measure")
+    add("--kvrocks", type=executable, help="costs: the path of kvrocks, to measure it too")
+    add("--seconds", type=int, default=20, help="costs: the length of the window of GETs")
+    add("--rounds", type=int, default=3, help="costs: runs per store and size")
+    add("--rate", type=int, default=1_000, help="expiry: new keys per second")
+    add("--minutes", type=int, default=4, help="expiry: the length of each run")
+    options = parser.parse_args()
+    # The system's temporary directory may be in memory, where syncs are free.
+    (REPOSITORY / "target").mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=REPOSITORY / "target") as scratch:
+        options.scratch = Path(scratch)
+        (costs if options.mode == "costs" else expiry)(options)
+
+
+if __name__ == "__main__":
+    main()
