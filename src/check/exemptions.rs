@@ -84,6 +84,7 @@ fn without(history: &History, exemption: Exemption) -> Option<History> {
         Exemption::UnsteadyTime => {
             history.time_steps.clear();
             history.lost_time.clear();
+            history.lagging_quorums.clear();
             (history.clocks_diverge, history.clocks_are_skewed) = (false, false);
         }
         Exemption::WideSkew => history.retries_are_exact = true,

@@ -20,6 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{Dot, Record, Sibling};
 use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome};
 
@@ -129,6 +131,9 @@ pub struct History {
     pub time_steps: Vec<(Moment, Moment)>,
     /// The periods in which a node on a resumed virtual machine had not yet made up for the time that it lost.
     pub lost_time: Vec<(NodeId, Moment, Moment)>,
+    /// The periods in which such a node shared these slots with a replica that did not know the time, and so could
+    /// not contradict it.
+    pub lagging_quorums: Vec<(SlotSet, Moment, Moment)>,
     /// Whether several clocks are wrong by different amounts, so that nothing is promised about expiry.
     pub clocks_diverge: bool,
     /// The largest error of node time on any node, if it is known.
@@ -523,12 +528,21 @@ impl History {
         self.clocks_diverge || !self.time_steps.is_empty()
     }
 
-    /// Whether node time ran without a jump from `from` to `to`. If not, a value may have expired early, or
+    /// Whether the key's replicas kept the right time from `from` to `to`. If not, a value may have expired early, or
     /// returned after it had expired.
     #[must_use]
-    pub fn is_time_steady(&self, from: Moment, to: Moment) -> bool {
+    pub fn is_time_steady(&self, key: &Bytes, from: Moment, to: Moment) -> bool {
         !self.clocks_diverge
             && self.time_steps.iter().all(|(stepped, followed)| to < *stepped || *followed < from)
+            && !self.may_quorum_lag(key, from, to)
+    }
+
+    /// Whether a quorum of the key may have used the time of a paused virtual machine between `from` and `to`.
+    #[must_use]
+    pub fn may_quorum_lag(&self, key: &Bytes, from: Moment, to: Moment) -> bool {
+        let mut periods = self.lagging_quorums.iter();
+        periods
+            .any(|(slots, began, ended)| *began <= to && from <= *ended && slots.contains(Slot::of_key(key)))
     }
 
     /// Whether another write that has started may have replaced this one. The response to a retry then counts

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_core::time::Moment;
 
 use super::super::history::{ExpiringValue, History};
@@ -11,6 +12,16 @@ use super::{Invariant, Violation, seconds};
 
 /// The maximum error of a node's clock and a client's estimate of it together, in runs that use TTLs.
 pub(super) const CLOCKS_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// Whether an operation on the key that ran from `from` to `to` must treat a value as expired.
+pub(super) fn must_have_expired(
+    history: &History,
+    key: &Bytes,
+    expires: Moment,
+    (from, to): (Moment, Moment),
+) -> bool {
+    from > expires + CLOCKS_WITHIN && !history.may_quorum_lag(key, from, to)
+}
 
 /// Checks every read of a value with a TTL. Each such key is written only once.
 #[must_use]
@@ -33,7 +44,7 @@ fn first_wrong_read(
     let is_wrong = |(invoked, ended, is_found): &&(Moment, Moment, bool)| {
         let is_committed = value.committed.is_some_and(|committed| committed < *invoked);
         match is_found {
-            _ if !history.is_time_steady(value.started, *ended) => false,
+            _ if !history.is_time_steady(&value.key, value.started, *ended) => false,
             true => *invoked > expires + error,
             false => is_committed && *ended + error < expires,
         }
@@ -51,7 +62,21 @@ fn first_wrong_read(
 
 #[cfg(test)]
 mod tests {
+    use starling_core::ring::slot::Slot;
+
     use super::*;
+
+    #[test]
+    fn lagging_quorum_excuses_only_its_own_keys_and_period() {
+        let second = |number: u64| Moment(number * 1_000_000);
+        let lagging_quorums = vec![([Slot::of_key(b"k")].into_iter().collect(), second(10), second(12))];
+        let history = History { lagging_quorums, ..History::default() };
+        let is_gone = |key: &'static str, at| {
+            must_have_expired(&history, &key.into(), second(1), (second(at), second(at)))
+        };
+        assert_eq!([9, 11, 13].map(|at| is_gone("k", at)), [true, false, true]);
+        assert!(is_gone("other", 11));
+    }
 
     #[test]
     fn reports_value_that_expires_too_early_or_too_late() {

@@ -29,8 +29,8 @@ fn problem(history: &History, earlier: &LeaseTerm, later: &LeaseTerm) -> Option<
             later.client, later.token, earlier.client, earlier.token
         ));
     }
-    let is_promised =
-        !history.clocks_are_skewed && history.is_time_steady(earlier.asked.min(later.asked), later.granted);
+    let is_promised = !history.clocks_are_skewed
+        && history.is_time_steady(&later.name, earlier.asked.min(later.asked), later.granted);
     (is_promised && later.granted < earlier.until.min(later.until)).then(|| {
         let (granted, until) = (seconds(later.granted), seconds(earlier.until));
         format!("c{} got the lease at {granted}, but c{} held it until {until}", later.client, earlier.client)

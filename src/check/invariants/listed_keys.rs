@@ -155,7 +155,8 @@ fn as_reads(history: &History) -> Vec<Violation> {
 
 fn register_problem(history: &History, register: &Register) -> Option<Violation> {
     let mut answers = answers(history, &register.key).into_iter();
-    let (listing, exists) = answers.find(|(listing, exists)| !is_possible(register, listing, *exists))?;
+    let (listing, exists) =
+        answers.find(|(listing, exists)| !is_possible(history, register, listing, *exists))?;
     let evidence = format!(
         "a listing between {} and {} {} the register, which no recent or concurrent write explains",
         seconds(listing.invoked),
@@ -168,15 +169,17 @@ fn register_problem(history: &History, register: &Register) -> Option<Violation>
 /// Whether some write explains why the listing includes the register (if `exists` is true) or omits it (if
 /// false). A listing is a regular read, not a linearizable one: it reflects the last completed write or a
 /// concurrent one.
-fn is_possible(register: &Register, listing: &Listing, exists: bool) -> bool {
+fn is_possible(history: &History, register: &Register, listing: &Listing, exists: bool) -> bool {
     let completed = register.operations.iter().filter(|operation| {
         matches!(operation.result, RegisterResult::Done(_)) && operation.ended < listing.invoked
     });
     let last_started = completed.map(|operation| operation.started).max();
+    let has_expired =
+        |at| expiry::must_have_expired(history, &register.key, at, (listing.invoked, listing.ended));
     let explains = |operation: &RegisterOperation| {
         let RegisterAction::Write { value, expires, .. } = &operation.action else { return false };
         let fits = match exists {
-            true => value.is_some() && expires.is_none_or(|at| listing.invoked <= at + CLOCKS_WITHIN),
+            true => value.is_some() && expires.is_none_or(|at| !has_expired(at)),
             false => value.is_none() || expires.is_some_and(|at| at <= listing.ended + CLOCKS_WITHIN),
         };
         let is_superseded = last_started.is_some_and(|started| operation.ended < started);

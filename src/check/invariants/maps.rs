@@ -6,7 +6,7 @@
 use starling_core::causality::Dot;
 use starling_core::wire::client::Outcome;
 
-use super::expiry::CLOCKS_WITHIN;
+use super::expiry::{CLOCKS_WITHIN, must_have_expired};
 use super::{Invariant, Violation, seconds};
 use crate::exemptions::Exemption;
 use crate::history::History;
@@ -104,7 +104,8 @@ impl Model<'_> {
     /// Why the read should not have returned this entry, if it should not.
     fn why_absent(&self, entry: &MapEntry, dot: Dot, put: &MapWrite) -> Option<String> {
         // The TTL starts after the edit's read.
-        if put.ttl.is_some_and(|ttl| self.read.invoked.since(put.ended) > ttl + CLOCKS_WITHIN)
+        let span = (self.read.invoked, self.read.ended);
+        if put.ttl.is_some_and(|ttl| must_have_expired(self.history, &self.map.key, put.ended + ttl, span))
             && !self.may_have_lost_time()
         {
             return Some("has expired".to_owned());

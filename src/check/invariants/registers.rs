@@ -11,17 +11,16 @@ use super::super::exemptions::Exemption;
 use super::super::history::{
     History, REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult,
 };
-use super::expiry::CLOCKS_WITHIN;
+use super::expiry::{CLOCKS_WITHIN, must_have_expired};
 use super::{Invariant, Violation, seconds};
 
 /// Checks each register independently.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
-    let may_be_late = history.allows(Exemption::RetriedCondition);
     history
         .registers
         .iter()
-        .filter_map(|register| problem(&after_lost_disks(register, history), may_be_late))
+        .filter_map(|register| problem(&after_lost_disks(register, history), history))
         .collect()
 }
 
@@ -49,7 +48,7 @@ fn after_lost_disks(register: &Register, history: &History) -> Register {
     register
 }
 
-fn problem(register: &Register, may_be_late: bool) -> Option<Violation> {
+fn problem(register: &Register, history: &History) -> Option<Violation> {
     // Drop failed reads, which carry no information, and writes reported as not applied, which must have no
     // effect.
     let counts = |operation: &&RegisterOperation| match operation.result {
@@ -61,7 +60,7 @@ fn problem(register: &Register, may_be_late: bool) -> Option<Violation> {
     let operations = &operations[..];
     let evidence = match version_that_fell(operations) {
         Some(evidence) => evidence,
-        None if has_order(operations, may_be_late) => return None,
+        None if has_order(history, &register.key, operations) => return None,
         None => format!("these operations are not linearizable: {}", describe(operations)),
     };
     let span = (operations.first()?.started, operations.iter().map(|operation| operation.started).max()?);
@@ -101,7 +100,8 @@ fn version_that_fell(operations: &[RegisterOperation]) -> Option<String> {
 /// Whether the operations are linearizable: whether they can be ordered so that each takes effect at one
 /// instant between its start and its end (Herlihy and Wing, 1990). Searches all orders without visiting any
 /// state twice (Wing and Gong, 1993; Lowe, 2017).
-fn has_order(operations: &[RegisterOperation], may_be_late: bool) -> bool {
+fn has_order(history: &History, key: &Bytes, operations: &[RegisterOperation]) -> bool {
+    let may_be_late = history.allows(Exemption::RetriedCondition);
     let is_certain = |operation: &RegisterOperation| {
         matches!(operation.result, RegisterResult::Done(_) | RegisterResult::Shown(_))
     };
@@ -123,7 +123,8 @@ fn has_order(operations: &[RegisterOperation], may_be_late: bool) -> bool {
             let operation = &operations[at];
             let expires = value.and_then(|value| expiries.get(value));
             // Node clocks differ, so near the expiry time the value may be either visible or gone.
-            let is_there = expires.is_none_or(|expires| operation.started <= *expires + CLOCKS_WITHIN);
+            let span = (operation.started, operation.ended);
+            let is_there = expires.is_none_or(|at| !must_have_expired(history, key, *at, span));
             let is_gone = expires.is_some_and(|expires| operation.ended + CLOCKS_WITHIN >= *expires);
             if (is_there && fits(operation, value, may_be_late))
                 || (is_gone && fits(operation, None, may_be_late))

@@ -28,7 +28,7 @@ use starling_core::wire::client::Outcome;
 use super::super::exemptions::Exemption;
 use super::super::history::shared_keys::{Replaces, SharedAction, SharedKey, SharedOperation};
 use super::super::history::{History, Listing};
-use super::expiry::CLOCKS_WITHIN;
+use super::expiry::{CLOCKS_WITHIN, must_have_expired};
 use super::{Invariant, Violation, seconds};
 
 /// The time from the start of a write until all of its attempts have passed their deadlines.
@@ -252,7 +252,8 @@ impl<'a> Checker<'a> {
             let is_withdrawn = self.may_be_withdrawn(write) && observation.started <= operation.ended;
             return (!is_withdrawn).then(|| "was not applied".into());
         }
-        if expires(operation).is_some_and(|expires| observation.started > expires + CLOCKS_WITHIN) {
+        let span = (observation.started, observation.ended);
+        if expires(operation).is_some_and(|at| must_have_expired(self.history, &self.key.key, at, span)) {
             return Some("had expired".into());
         }
         // Until a write has ended, another attempt of it may still take effect.

@@ -228,6 +228,7 @@ fn undecided_state(history: &History, watch: &Watched, register: &Register) -> O
     }
     let linearize = |register| {
         registers::check(&History {
+            lagging_quorums: history.lagging_quorums.clone(),
             registers: vec![register],
             retries_are_exact: true,
             ..History::default()

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use starling_check::history::History;
 use starling_core::config::CLOCK_SKEW_MAX;
+use starling_core::id::NodeId;
+use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_protocol::node::Node;
 
@@ -51,15 +53,20 @@ pub(super) fn pause_virtual_machine(cluster: &mut Cluster, span: Duration, is_co
 }
 
 /// Follows a virtual machine that resumed at `since`, until its node time is right again. Only a replica that knows
-/// the time can contradict it, so nothing is promised about expiry if another node has not known it meanwhile.
+/// the time can contradict it, so nothing is promised about expiry if another replica has not known it meanwhile.
 pub(super) fn check_resumed(cluster: &mut Cluster, history: &mut History, since: Moment) {
     let (now, machine, hosts) = (cluster.now(), cluster.hosts.of_machine(WRONG), &cluster.hosts);
     let is_unsure = |host: &host::Host| {
         let time = |node: &Node| node.membership().time(host.clock.now(now));
         host.started_at >= since || host.node().is_some_and(|node| !time(node).is_known())
     };
-    if hosts.iter().enumerate().any(|(index, host)| !machine.contains(&index) && is_unsure(host)) {
-        history.time_steps.push((since, now + LOOK_EVERY + LOOK_EVERY));
+    let resumed = Vec::from_iter(machine.iter().filter_map(|index| hosts[*index].id));
+    let unsure = hosts.iter().filter(|host| is_unsure(host)).filter_map(|host| host.id);
+    let unsure = Vec::from_iter(unsure.filter(|node| !resumed.contains(node)));
+    if let Some(view) = hosts.newest_view().filter(|_| !unsure.is_empty()) {
+        let is_held_by = |slot, nodes: &[NodeId]| view.holders(slot).iter().any(|node| nodes.contains(node));
+        let slots = Slot::all().filter(|slot| is_held_by(*slot, &resumed) && is_held_by(*slot, &unsure));
+        history.lagging_quorums.push((slots.collect(), since, now + LOOK_EVERY + LOOK_EVERY));
     }
     let lag_ms = |index: &usize| hosts[*index].client_time(now).0.abs_diff(hosts[0].clock.now(now).wall.0);
     let is_behind = |index: &&usize| u128::from(lag_ms(index)) > CLOCK_SKEW_MAX.as_millis();
