@@ -458,6 +458,11 @@ impl Collector {
                 self.rounds.remove(&slot);
                 self.forget(slot);
             }
+            Step::Partial => {
+                // The round has made progress, so the backoff starts over.
+                self.candidates.entry(slot).and_modify(|candidate| candidate.pause = RETRY_MIN);
+                self.step(slot, Step::Failed(GcCause::Unequal), env);
+            }
             Step::Failed(why) => {
                 self.rounds.remove(&slot);
                 self.retry_later(slot, why, env.now);

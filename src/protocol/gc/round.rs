@@ -110,6 +110,8 @@ pub(super) enum Step {
     Resend(GcMessage),
     /// The round is over. If there is more to collect, the next one starts after this delay.
     Done(Option<Duration>),
+    /// The round has committed only some of its keys. The others differ, or a replica reached its read limit first.
+    Partial,
     /// The round has failed.
     Failed(GcCause),
 }
@@ -384,7 +386,7 @@ impl Round {
     fn finish(&self) -> Step {
         match self.next_ready_in {
             _ if self.has_more => Step::Done(Some(Duration::ZERO)),
-            _ if self.has_differences => Step::Failed(GcCause::Unequal),
+            _ if self.has_differences => Step::Partial,
             next_ready_in => Step::Done(next_ready_in),
         }
     }

@@ -380,6 +380,27 @@ fn values_and_partly_replicated_tombstones_are_kept() {
 }
 
 #[test]
+fn round_that_removes_some_of_its_keys_resets_the_backoff() {
+    let (mut replicas, deleted) = (ReplicaGroup::new(), tombstone(BEGIN - 100_000));
+    let [first, second] = ["k0", "k35733"].map(Bytes::from);
+    assert_eq!(Slot::of_key(&first), Slot::of_key(&second));
+    let behind = (replicas.driver(&first) + 1) % 3;
+    for at in (0..3).filter(|at| *at != behind) {
+        replicas.store(at, &first, &deleted);
+        replicas.store(at, &second, &deleted);
+    }
+    replicas.pass(2 * RETRY_MAX, |_, _, _| true);
+    for (key, wait_max) in [(first, RETRY_MAX), (second, RETRY_MIN)] {
+        replicas.store(behind, &key, &deleted);
+        let is_removed = (0..=wait_max.as_secs()).any(|_| {
+            replicas.pass(Duration::from_secs(1), |_, _, _| true);
+            replicas.held(&key) == [None, None, None]
+        });
+        assert!(is_removed, "{key:?} is still stored after {wait_max:?}");
+    }
+}
+
+#[test]
 fn round_waits_for_unreachable_replicas_hints_and_recent_operations() {
     let mut replicas = ReplicaGroup::new();
     let driver = replicas.driver(&key());
