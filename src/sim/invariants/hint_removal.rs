@@ -18,9 +18,24 @@ pub fn check_removal<'a>(
 #[cfg(test)]
 mod tests {
     use starling_check::invariants::fixture::{put, record};
+    use starling_core::consensus::Ballot;
+    use starling_core::id::Actor;
 
     use super::super::honest_contexts::ExecutedWrite;
     use super::*;
+
+    #[test]
+    fn state_of_a_register_may_be_removed_once_gc_has_closed_it() {
+        let state = |round| {
+            let ballot = Some(Ballot { round, actor: Actor(1) });
+            RecordSummary { promised: ballot, accepted: ballot, ..RecordSummary::default() }
+        };
+        let mut writes_of_key = KeyWrites::default();
+        writes_of_key.compacted(&state(5));
+        let is_lost =
+            |round| check_removal(&state(round), &writes_of_key, [("n1".to_owned(), None)]).is_some();
+        assert_eq!([4, 5, 6].map(is_lost), [false, false, true]);
+    }
 
     #[test]
     fn hint_may_be_removed_only_when_every_replica_has_it() {

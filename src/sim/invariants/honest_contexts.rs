@@ -29,6 +29,8 @@ use starling_core::time::{Timestamp, WallTime};
 /// it belongs to.
 #[derive(Clone, Debug, Default)]
 pub struct KeyWrites {
+    /// The highest ballot at which tombstone GC has closed the register. All replicas had that state.
+    closed: Option<Ballot>,
     writes: BTreeMap<Dot, ExecutedWrite>,
     /// The dots in the order in which the writes were executed.
     order: Vec<Dot>,
@@ -235,6 +237,7 @@ impl KeyWrites {
     /// Records that a GC round compacted a context, which forgets only the dots of dead values.
     pub fn compacted(&mut self, summary: &RecordSummary) {
         if summary.is_register() {
+            self.closed = self.closed.max(summary.promised);
             self.forgotten.extend(&self.displaced);
             self.forgotten.extend(self.writes.keys().filter(|dot| summary.context.covers(**dot)));
         }
@@ -265,7 +268,8 @@ impl KeyWrites {
     /// Whether `held` is missing any part of `wanted` that has not been garbage-collected.
     #[must_use]
     pub fn lacks(&self, held: Option<&RecordSummary>, wanted: &RecordSummary) -> bool {
-        if wanted.is_register() && held.is_none_or(|held| held.has_lower_ballots(wanted)) {
+        let has_open_ballot = wanted.is_register() && wanted.promised > self.closed;
+        if has_open_ballot && held.is_none_or(|held| held.has_lower_ballots(wanted)) {
             return true;
         }
         if wanted.accepted.is_some() || held.is_some_and(|held| held.accepted.is_some()) {
