@@ -173,7 +173,7 @@ pub(super) struct Success<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) outcome: OperationOutcome,
-    /// The error of the attempt that failed last, or a timeout if no attempt reported an error. As an
+    /// The error that ended the retries, or else that of the attempt that failed last, or else a timeout. As an
     /// exception, a connection error does not replace a node's report that too few replicas are available.
     pub(super) problem: Problem,
     /// Why an attempt's outcome is unknown. `None` if every attempt's outcome is known.
@@ -271,6 +271,8 @@ pub(super) async fn run_admitted<O: Operation>(
     let mut next_at = Some(started);
     // A provisional success, and its attempt.
     let mut held = None;
+    // Whether an error has ended the retries. Earlier attempts may still be in flight.
+    let mut is_final = false;
     loop {
         let now = cluster.now();
         if now >= run.deadline || run.gave_up_on_replicas(&operation, now) {
@@ -346,8 +348,10 @@ pub(super) async fn run_admitted<O: Operation>(
         }
         // An operation that is in doubt cannot start over, and its attempt may only have been delayed.
         let is_worth_retrying = is_wrong_time && run.attempts.outcome() == OperationOutcome::Unknown;
+        let ends_retries = !retry::is_retryable(problem.code) && !is_worth_retrying;
+        is_final |= ends_retries;
         match problem.code {
-            _ if !retry::is_retryable(problem.code) && !is_worth_retrying => next_at = None,
+            _ if ends_retries => next_at = None,
             // A late failure of an earlier attempt does not reschedule the next one.
             _ if attempt != run.attempts.count() => {}
             // A broken connection says nothing about other nodes, so try the next node without a backoff, but
@@ -375,7 +379,7 @@ pub(super) async fn run_admitted<O: Operation>(
             run.unknown_because = Some(problem.clone());
         }
         // A node's "too few replicas" error is more useful than a later failure to reach some other node.
-        if is_from_node || !run.too_few_replicas {
+        if ends_retries || !is_final && (is_from_node || !run.too_few_replicas) {
             run.problem = Some(problem);
         }
     }

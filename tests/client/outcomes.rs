@@ -98,6 +98,17 @@ fn retried_write_keeps_its_operation_id_and_counts_attempts() {
     );
 }
 
+#[test]
+fn late_failure_of_an_earlier_attempt_does_not_hide_the_error_that_ended_the_retries() {
+    let earlier = arrivals();
+    let cluster = Cluster::start(3, move |_, frame| match earlier(frame) {
+        0 => Reaction::Later(Duration::from_secs(2), refused(Code::Overloaded, "too much")),
+        _ => ScriptedReply::TooManySiblings.reaction(),
+    });
+    let put = cluster.client().put_blind("k", "v").deadline(Duration::from_secs(20));
+    assert_eq!(block_on(put.into_future()).unwrap_err().problem().code, Code::TooManySiblings);
+}
+
 /// For every sequence of up to three attempts, the outcome is *committed* if any attempt was, *not applied*
 /// only if all were explicitly rejected, and *unknown* otherwise.
 #[test]
