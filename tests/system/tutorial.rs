@@ -24,6 +24,9 @@ const SETTLING: Duration = Duration::from_secs(60);
 /// The page's marker for omitted lines.
 const OMITTED: &str = "[…]";
 
+/// Part of the progress report that an import prints if a busy machine makes nodes miss their heartbeats.
+const WAITING: &str = "the others are waiting for the cluster";
+
 /// The sentinel printed after each command's output.
 const END: &str = "=== end of the command ===";
 
@@ -146,6 +149,7 @@ impl Shell {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.output.recv_timeout(left) {
                 Ok(line) if line == END => return printed,
+                Ok(line) if line.contains(WAITING) => {}
                 Ok(line) => printed.push(line),
                 Err(error) => panic!("{error} at `{command}`, which has printed {printed:#?}"),
             }

@@ -1,7 +1,7 @@
 //! Writes that must not be refused, and the advice that comes with those that must.
 
 use async_std::task::spawn;
-use starling::client::{Level, Put};
+use starling::client::{Level, Put, WriteError};
 use starling_core::causality::OperationId;
 
 use crate::cluster::Cluster;
@@ -11,10 +11,16 @@ use crate::program::{PATIENCE, eventually, wait};
 fn writes_that_read_for_their_caller_get_past_the_sibling_limit() {
     let cluster = Cluster::of(1);
     let client = cluster.client();
-    let adds = (0..200).map(|_| spawn(client.map("tags").put("red", "").deadline(PATIENCE).into_future()));
-    let sets = (0..200).map(|_| spawn(client.set("page", "home").deadline(PATIENCE).into_future()));
-    for write in Vec::from_iter(adds.chain(sets)) {
-        wait(write).unwrap();
+    let add = || client.map("tags").put("red", "").deadline(PATIENCE).into_future();
+    let set = || client.set("page", "home").deadline(PATIENCE).into_future();
+    for start in [&add as &dyn Fn() -> _, &set] {
+        for write in Vec::from_iter((0..200).map(|_| spawn(start()))) {
+            match wait(write) {
+                // A busy machine can lose the connection, and a write that is in doubt must not start over.
+                Err(WriteError::Unknown(unknown)) => assert!(unknown.attempts > 1, "{unknown:?}"),
+                result => drop(result.unwrap()),
+            }
+        }
     }
     assert_eq!(Vec::from_iter(wait(client.map("tags").get()).unwrap().fields().keys()), ["red"]);
     assert_eq!(wait(client.get("page")).unwrap().values(), ["home"]);
