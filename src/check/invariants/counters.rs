@@ -6,7 +6,6 @@ use bytes::Bytes;
 use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
-use super::super::exemptions::Exemption;
 use super::super::history::{Counter, History, INCREMENTS_MAX, Increment, Sum};
 use super::{Invariant, Violation, seconds};
 
@@ -55,13 +54,7 @@ fn problem(history: &History, counter: &Counter, sum: &Sum) -> Option<String> {
             && increment.ended < sum.invoked
             && !may_be_deleted_by(sum.ended)
             && (!increment.is_weak || sees_weak_increments);
-        // An increment that races with a delete is reported as not applied, but reads may count it until its
-        // client has received that response.
-        let may_be_withdrawn =
-            history.allows(Exemption::WithdrawnIncrement) && may_be_deleted_by(increment.ended);
-        let was_refused =
-            increment.outcome == Outcome::NotApplied && (!may_be_withdrawn || increment.ended < sum.invoked);
-        let may_count = !was_refused && increment.started < sum.ended;
+        let may_count = increment.outcome != Outcome::NotApplied && increment.started < sum.ended;
         let (least, most) = (i64::from(is_due), i64::from(may_count && !is_deleted));
         (times < least || times > most).then(|| {
             format!(
@@ -144,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_increment_counts_only_if_it_raced_with_a_delete() {
+    fn refused_increment_never_counts_even_if_it_raced_with_a_delete() {
         let event =
             |at, outcome| Increment { is_weak: false, started: Moment(at), ended: Moment(at + 9), outcome };
         let is_wrong = |deleted_at| {
@@ -156,7 +149,7 @@ mod tests {
             };
             !check(&History { counters: vec![counter], ..History::default() }).is_empty()
         };
-        assert_eq!([0, 15, 25, 40].map(is_wrong), [true, false, false, true]);
+        assert_eq!([0, 15, 25, 40].map(is_wrong), [true; 4]);
     }
 
     #[test]

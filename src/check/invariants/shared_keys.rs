@@ -179,8 +179,7 @@ impl<'a> Checker<'a> {
     fn must_be_visible(&self, write: usize, observation: Observation) -> bool {
         let operation = &self.operations[write];
         // A write must be visible once it is committed, or once an atomic read has returned it, because an
-        // atomic read writes its result back to a majority. The exception is a rejected increment, which is
-        // withdrawn even if it has been read.
+        // atomic read writes its result back to a majority.
         let proves_it = |(index, by): (usize, &SharedOperation)| {
             let is_atomic = by.action == SharedAction::Read { atomic: true };
             by.ended < observation.started
@@ -247,10 +246,7 @@ impl<'a> Checker<'a> {
             return Some("had not started".into());
         }
         if operation.outcome == Outcome::NotApplied {
-            // An increment that races with a delete is reported as not applied, but reads may include it
-            // until its client has received that response.
-            let is_withdrawn = self.may_be_withdrawn(write) && observation.started <= operation.ended;
-            return (!is_withdrawn).then(|| "was not applied".into());
+            return Some("was not applied".into());
         }
         let span = (observation.started, observation.ended);
         if expires(operation).is_some_and(|at| must_have_expired(self.history, &self.key.key, at, span)) {

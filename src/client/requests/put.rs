@@ -276,11 +276,30 @@ impl Put {
     }
 
     /// Runs the write and returns the key with the successful response.
+    async fn run_attempts(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
+        let mut was_withdrawn = false;
+        self.run_operations(&mut was_withdrawn).await.map_err(|mut failed| {
+            if was_withdrawn && failed.failure.outcome == OperationOutcome::NotApplied {
+                let message = format!(
+                    "the increment raced with a delete or overwrite, and reads may have counted it: {}",
+                    failed.failure.problem.message
+                );
+                failed.failure.outcome = OperationOutcome::Unknown;
+                failed.failure.unknown_because = Some(Problem::new(Code::NotReady, message));
+            }
+            failed
+        })
+    }
+
+    /// Runs the write as one or more operations, and notes any [withdrawal](Written::is_withdrawal).
     ///
     /// A node rejects a write as expired if the client's estimate of node time is wrong, or if a register (a CAS
     /// key) changes so often that its replicas cannot tell a new write from a late duplicate. If nothing was
     /// applied, the write starts over under a new operation id.
-    async fn run_attempts(mut self) -> Result<(Bytes, Success<Written>), FailedWrite> {
+    async fn run_operations(
+        mut self,
+        was_withdrawn: &mut bool,
+    ) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let (cluster, started) = (Arc::clone(&self.cluster), self.cluster.now());
         let (until, expiry) = (started + self.options.common.deadline, self.expiry);
         if self.mutation.as_map_edit().is_some_and(|edit| !edit.is_exact) {
@@ -290,7 +309,7 @@ impl Put {
         }
         let mut restarts = 0;
         loop {
-            let failed = match self.clone().run_operation().await {
+            let failed = match self.clone().run_operation(was_withdrawn).await {
                 Err(failed @ FailedWrite { found: None, .. }) => failed,
                 result => return result,
             };
@@ -343,7 +362,7 @@ impl Put {
         }
     }
 
-    /// Repeats an increment that a register has refused. No attempt of it has been logged.
+    /// Repeats an increment that a register has refused. No earlier attempt can take effect.
     async fn increment_atomically(
         self,
         by: i64,
@@ -396,7 +415,7 @@ impl Put {
     }
 
     /// Runs all attempts of one operation.
-    async fn run_operation(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
+    async fn run_operation(self, was_withdrawn: &mut bool) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let Put {
             cluster,
             key,
@@ -441,6 +460,7 @@ impl Put {
             write: &write,
             reported: &mut reported,
             found: &mut found,
+            was_withdrawn,
             cluster: &cluster,
             time: write.depends_on_time().then(|| computed_at.unwrap_or(time)),
             is_synchronised: Cell::new(synchronised_with.is_some()),
@@ -525,6 +545,7 @@ struct WriteOperation<'a> {
     write: &'a Write,
     reported: &'a mut ReportedCopies,
     found: &'a mut Option<Written>,
+    was_withdrawn: &'a mut bool,
     cluster: &'a Cluster,
     /// The estimate of node time that nodes must verify.
     time: Option<NodeTime>,
@@ -574,6 +595,7 @@ impl Operation for WriteOperation<'_> {
                 };
                 let no_reason = || Problem::new(Code::Unavailable, "the node gave no reason");
                 let problem = written.problem.clone().unwrap_or_else(no_reason);
+                *self.was_withdrawn |= self.write.mutation.is_increment() && written.is_withdrawal();
                 if written.found.is_some() {
                     *self.found = Some(written);
                 } else if outcome == AttemptOutcome::Unknown {

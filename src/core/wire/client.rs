@@ -311,6 +311,15 @@ pub struct Written {
     pub found: Option<Box<ReadAnswer>>,
 }
 
+impl Written {
+    /// Whether this attempt of an increment was logged, and then removed by a concurrent delete or overwrite. A
+    /// retry is safe. But reads may have counted the attempt, so if no retry commits, the outcome is unknown.
+    #[must_use]
+    pub fn is_withdrawal(&self) -> bool {
+        self.outcome == Outcome::NotApplied && self.dot.is_some()
+    }
+}
+
 /// The response to a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {

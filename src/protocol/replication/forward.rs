@@ -215,7 +215,9 @@ impl Forward {
         if self.expired.is_some() {
             return self.on_expired(env);
         }
-        if answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
+        // The client must learn of a withdrawal, which another replica's refusal would hide.
+        if !matches!(&answer, Answer::Written(written) if written.is_withdrawal())
+            && answer.problem().is_none_or(|problem| may_succeed_elsewhere(problem.code))
             && let Some(next) = self.next_unasked(env)
         {
             self.send(next, env);

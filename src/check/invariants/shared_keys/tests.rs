@@ -137,11 +137,11 @@ fn context_may_miss_the_retry_of_an_increment_only_if_it_raced_with_an_overwrite
 }
 
 #[test]
-fn refused_increment_is_visible_only_if_it_raced_with_a_delete() {
-    for (increment_ended, expected) in [(15, Some("not applied")), (25, None)] {
+fn refused_increment_is_never_visible_even_if_it_raced_with_a_delete() {
+    for increment_ended in [15, 25] {
         let mut key = key(&[INCREMENT, READ, SharedAction::Delete(Replaces::Everything)], &[&[&[0]]]);
         (key.operations[0].outcome, key.operations[0].ended) = (Outcome::NotApplied, second(increment_ended));
-        assert_reports(key, Vec::new(), expected);
+        assert_reports(key, Vec::new(), Some("not applied"));
     }
 }
 

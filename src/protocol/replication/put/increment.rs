@@ -3,7 +3,7 @@
 use starling_core::causality::{Applied, Dot, Record, Refusal, VersionVector};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::view::SlotDigest;
-use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, Written};
 
 use super::{Put, State, issue, uncommitted};
 use crate::disk_tracker::{DiskPurpose, Reply};
@@ -23,6 +23,8 @@ pub(super) struct Withdrawal {
     /// The replicas that have the deletion.
     quorum: Quorum,
     digest: SlotDigest,
+    /// The increment's dot, which marks the response as [a withdrawal](Written::is_withdrawal).
+    dot: Dot,
 }
 
 /// Starts an increment. If an earlier attempt was already applied, reads back the local record instead.
@@ -159,7 +161,7 @@ impl Put {
                 env.replicate(replica, self.request, dot.actor, key, record, *epoch);
             }
         }
-        self.withdrawal = Some(Box::new(Withdrawal { quorum, digest: slot.digest }));
+        self.withdrawal = Some(Box::new(Withdrawal { quorum, digest: slot.digest, dot: *dot }));
     }
 
     fn on_deletion_stored(&mut self, replica: NodeId, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -173,6 +175,8 @@ impl Put {
         }
         env.writes.increments.remove(self.write.operation);
         let message = "the counter was concurrently deleted or replaced; try again";
-        self.refuse(Problem::new(Code::NotReady, message), env)
+        let refusal = uncommitted(Outcome::NotApplied, Problem::new(Code::NotReady, message));
+        env.answer(self.origin, Answer::Written(Written { dot: Some(withdrawal.dot), ..refusal }));
+        Progress::Done
     }
 }
