@@ -28,6 +28,16 @@ const EASE_STEP: u64 = 25;
 /// rebuilds report their timers, so tombstone GC would otherwise be left with whatever rate they ended on.
 const EASE_LASTS: Duration = Duration::from_secs(5);
 
+/// The GC credit for a write, in reads of its record. The driver reads a register four times to remove it, and
+/// also scans its slot.
+const GC_READS_PER_WRITE: u64 = 6;
+
+/// A record counts as one more read for each multiple of this size.
+const GC_BYTES_PER_READ: u64 = 4 << 10;
+
+/// The most GC credit that can be saved up, so that a mass expiry is still collected at the configured rate.
+const GC_CREDIT_MAX: u64 = 1 << 17;
+
 /// An adaptive rate limiter shared by all repair work: hint replay, read repair, anti-entropy, rebuilds,
 /// tombstone GC and scrubbing. It has two token buckets, one for bytes and one for keys, and backs off in
 /// favour of clients.
@@ -45,6 +55,8 @@ pub struct RepairBudget {
     last_wakeup: Moment,
     read_repairs: ReadRepairs,
     bytes_charged: u64,
+    /// See [`credit_gc`](RepairBudget::credit_gc).
+    gc_credit: u64,
 }
 
 /// Counts of stale replicas found by reads since the node started.
@@ -101,6 +113,7 @@ impl RepairBudget {
             last_wakeup: Moment::default(),
             read_repairs: ReadRepairs::default(),
             bytes_charged: 0,
+            gc_credit: 0,
         }
     }
 
@@ -137,6 +150,28 @@ impl RepairBudget {
         self.keys.balance = self.keys.balance.saturating_sub(
             i64::try_from(keys.saturating_mul(1_000_000) / LISTED_PER_KEY).unwrap_or(i64::MAX),
         );
+    }
+
+    /// Reports a write whose record GC will have to remove. It earns GC enough *credit* to remove one such record
+    /// outside the budget, so GC keeps pace with any rate of writes.
+    pub fn credit_gc(&mut self, record_bytes: u64) {
+        let earned = GC_READS_PER_WRITE * (1 + record_bytes / GC_BYTES_PER_READ);
+        self.gc_credit = (self.gc_credit + earned).min(GC_CREDIT_MAX);
+    }
+
+    /// Charges records that GC has read: to its credit if that is enough, and otherwise to the budget.
+    pub fn charge_gc(&mut self, now: Moment, keys: u64, bytes: u64) {
+        let reads = keys + bytes / GC_BYTES_PER_READ;
+        if reads > self.gc_credit {
+            self.charge(now, keys, bytes);
+        }
+        self.gc_credit = self.gc_credit.saturating_sub(reads);
+    }
+
+    /// Like [`available_at`](RepairBudget::available_at), but GC does not wait while it has credit.
+    #[must_use]
+    pub fn available_for_gc_at(&mut self, now: Moment) -> Moment {
+        if self.gc_credit > 0 { now } else { self.available_at(now) }
     }
 
     /// Charges one read repair. Returns false if the budget is in debt, in which case anti-entropy repairs
@@ -236,6 +271,21 @@ mod tests {
             }
             assert!(done_in_a_second.contains(&pieces), "{pieces}");
         }
+    }
+
+    #[test]
+    fn gc_keeps_pace_with_writes_while_the_budget_is_overdrawn_but_cannot_save_much() {
+        let (mut budget, now) = (ledger(), Moment(5_000_000));
+        budget.charge(now, 1_000, 0);
+        let paid_at = budget.available_at(now);
+        for _ in 0..GC_CREDIT_MAX {
+            budget.credit_gc(10_000);
+            assert_eq!(budget.available_for_gc_at(now), now);
+            budget.charge_gc(now, 4, 40_000);
+        }
+        assert_eq!(budget.available_at(now), paid_at);
+        budget.charge_gc(now, GC_CREDIT_MAX + 1, 0);
+        assert!(budget.available_for_gc_at(now) > paid_at);
     }
 
     #[test]

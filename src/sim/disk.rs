@@ -194,6 +194,7 @@ impl Disk {
                 DiskRequest::List { keys_max, .. } | DiskRequest::ListKeys { keys_max, .. } => {
                     *keys_max = most.min(*keys_max)
                 }
+                DiskRequest::ListDue(query) => query.keys_max = most.min(query.keys_max),
                 DiskRequest::History(HistoryQuery::Changes { changes_max, .. }) => *changes_max = 4 * most,
                 DiskRequest::ReadMany { bytes_max, .. } => *bytes_max = PAGE_BYTES.min(*bytes_max),
                 _ => {}

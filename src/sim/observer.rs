@@ -272,6 +272,7 @@ impl Observer {
             // when they are merged, and direct reads are checked through the client history.
             DiskRequest::Sums { .. }
             | DiskRequest::List { .. }
+            | DiskRequest::ListDue(_)
             | DiskRequest::ListKeys { .. }
             | DiskRequest::History(_)
             | DiskRequest::ReadHash { .. }
@@ -371,6 +372,7 @@ impl Observer {
             DiskReply::MetaApplied { .. }
             | DiskReply::Sums { .. }
             | DiskReply::Listed { .. }
+            | DiskReply::DueListed { .. }
             | DiskReply::KeysListed { .. }
             | DiskReply::History { .. }
             | DiskReply::ReadHash { .. }

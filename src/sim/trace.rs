@@ -475,6 +475,9 @@ pub(super) fn show_disk_reply(reply: &DiskReply) -> String {
         DiskReply::Listed { page, .. } => {
             format!("disk: lists {} keys", page.as_ref().map_or(0, |page| page.entries.len()))
         }
+        DiskReply::DueListed { page, .. } => {
+            format!("disk: listed {} due keys", page.as_ref().map_or(0, |page| page.keys.entries.len()))
+        }
         DiskReply::Compared { is_equal, .. } => {
             let equal = is_equal.iter().filter(|is_equal| **is_equal).count();
             format!("disk: has {equal} of {} records", is_equal.len())

@@ -13,6 +13,7 @@ use crate::id::{Actor, GcEpoch};
 
 mod compaction;
 mod counter;
+mod due_time;
 mod encoding;
 mod expiry;
 mod hash;

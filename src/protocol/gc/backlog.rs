@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::Record;
+use starling_core::causality::{Record, START_ERROR_MAX};
 use starling_core::ring::slot::Slot;
-use starling_core::time::Moment;
+use starling_core::time::{Moment, WallTime};
 
 use super::reader::SlotReader;
-use super::round::time_until_old_enough;
+use super::round::{scan_interval, time_until_aged, time_until_old_enough};
 use super::{Effect, GcEnv};
 use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
@@ -106,10 +106,10 @@ impl Backlog {
     }
 
     /// The next disk request, if one is due. Its reply must be passed to [`on_reply`](Backlog::on_reply).
-    pub(super) fn request(&mut self, now: Moment) -> Option<DiskRequest> {
+    pub(super) fn request(&mut self, now: Moment, node_time: WallTime) -> Option<DiskRequest> {
         while self.due() <= now {
             let Some(scan) = &mut self.scan else {
-                self.start_scan();
+                self.start_scan(node_time);
                 continue;
             };
             if let Some(request) = scan.reader.request() {
@@ -125,14 +125,15 @@ impl Backlog {
         None
     }
 
-    fn start_scan(&mut self) {
+    fn start_scan(&mut self, node_time: WallTime) {
         let mut in_turn = self.queue.range(self.last..).filter(|slot| **slot != self.last).chain(&self.queue);
         let Some(&slot) = in_turn.next() else { return };
         self.queue.remove(&slot);
         self.last = slot;
         let found = Contents { tombstones: 0, due: Moment::NEVER };
         self.slots.entry(slot).or_insert(found).due = Moment::NEVER;
-        let reader = SlotReader::new(slot, PAGE_KEYS);
+        // Even the newest tombstones are read, to count them.
+        let reader = SlotReader::new(slot, PAGE_KEYS, node_time.plus(START_ERROR_MAX), node_time);
         self.scan = Some(Scan { slot, reader, found, resume_at: Moment::default() });
     }
 
@@ -141,9 +142,15 @@ impl Backlog {
         let Some(scan) = &mut self.scan else { return };
         scan.resume_at = env.now;
         match reply {
-            DiskReply::Listed { page: Some(page), .. } => scan.reader.on_page(page),
+            DiskReply::DueListed { page: Some(page), .. } => {
+                if let Some(time) = page.next_due {
+                    scan.found.due =
+                        scan.found.due.min(env.now + time_until_aged(time, grace, env.node_time));
+                }
+                scan.reader.on_page(page.keys);
+            }
             DiskReply::ReadMany { found, .. } => {
-                scan.reader.on_read(found.len());
+                scan.reader.on_read(&found);
                 for (key, stored) in found {
                     if let Stored::Present(record) = stored {
                         scan.inspect(key, &record, grace, env);
@@ -151,7 +158,7 @@ impl Backlog {
                 }
             }
             // The slot is corrupt. Try again when it has been rebuilt.
-            _ => scan.found.due = env.now + grace,
+            _ => (scan.reader, scan.found.due) = (SlotReader::of_keys(Vec::new()), env.now + grace),
         }
     }
 }
@@ -161,7 +168,8 @@ impl Scan {
         self.found.tombstones += u64::from(record.is_tombstone());
         let Some(wait) = time_until_deletable(record, grace, env) else { return };
         // The delete may fail, so the next scan checks for it.
-        self.found.due = self.found.due.min(env.now + if wait.is_zero() { grace } else { wait });
+        let next_scan_in = if wait.is_zero() { grace } else { wait.max(scan_interval(grace)) };
+        self.found.due = self.found.due.min(env.now + next_scan_in);
         if wait.is_zero() && record.gone_from() <= Some(env.expired_by(self.slot)) {
             // All of the record's values have expired, so its context covers no other value.
             env.out.push(Effect::Delete { key, context: record.context().clone() });

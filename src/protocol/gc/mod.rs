@@ -54,9 +54,9 @@ use crate::peers::Peers;
 use crate::slots::gc::GcTable;
 use crate::storage::op::{DiskReply, DiskRequest, Stored};
 
-/// The maximum number of concurrent rounds. Running several lets them share a log sync.
-/// A round costs each replica two small messages and two syncs.
-const ROUNDS_MAX: usize = 8;
+/// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
+/// Running several lets them share a log sync. A round costs each replica two small messages and two syncs.
+const KEYS_IN_FLIGHT_MAX: usize = 8 * round::KEYS_MAX;
 
 /// The backoff after a slot's first failed round; doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(5);
@@ -66,10 +66,6 @@ const RETRY_MAX: Duration = Duration::from_secs(120);
 
 /// The delay before checking an unreachable replica, or an overdrawn repair budget, again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
-
-/// A context is compacted only if the number of entries removed would exceed this constant plus the number of
-/// replicas.
-const SPARE_ENTRIES: usize = 8;
 
 /// Soft limit on the record bytes per disk request.
 const READ_BYTES: u64 = 1 << 20;
@@ -181,7 +177,7 @@ struct Candidate {
 enum RequestPurpose {
     /// The sweep looks for slots with tombstones.
     Sums,
-    /// The driver of a round reads the slot, to find what can be removed or compacted.
+    /// The driver of a round reads the slot's due records, to find what can be removed or compacted.
     Read(Slot),
     /// A blocked slot is scanned for expired values.
     Backlog,
@@ -260,10 +256,15 @@ impl Collector {
     pub fn next_deadline(&self) -> Moment {
         let rounds = self.rounds.values().map(Round::due).min().unwrap_or(Moment::NEVER);
         let next = match self.due.first() {
-            Some((due, _)) if self.rounds.len() < ROUNDS_MAX => *due,
+            Some((due, _)) if self.has_room() => *due,
             _ => Moment::NEVER,
         };
         rounds.min(next.min(self.sweep.due()).min(self.backlog.due()).max(self.available_at))
+    }
+
+    /// Whether another round may start.
+    fn has_room(&self) -> bool {
+        self.rounds.values().map(Round::weight).sum::<usize>() < KEYS_IN_FLIGHT_MAX
     }
 
     /// Inspects a record that was just changed locally, and makes its slot a candidate if there is something
@@ -280,26 +281,21 @@ impl Collector {
                 self.schedule(slot, env.now + RECHECK_AFTER, RETRY_MIN, GcCause::Young);
             }
         }
-        let will_be_gone = record.gone_from().is_some();
         let is_ahead = round::has_marks_ahead(record, env.node_time);
         let pins_wait = round::time_until_pins_are_old(record, self.config.rest, env.node_time);
-        if !will_be_gone && !is_ahead && pins_wait.is_none() && record.context().len() <= SPARE_ENTRIES {
+        if !is_ahead && record.due_time().is_none() {
             return;
         }
         self.backlog.note(slot, record, self.config.rest, env);
-        let spared = SPARE_ENTRIES + env.view.slot(slot).read_set().len();
-        let is_long = !record.is_register() && record.context().len() > spared;
         // Every replica tracks values that expire, because the driver may be down by then.
         let may_drive = self.is_driver(slot, env.view, env.peers)
             || record.has_expiry() && env.view.slot(slot).is_replica(self.own);
-        if !(will_be_gone || is_long || is_ahead || pins_wait.is_some()) || !may_drive {
+        if !may_drive {
             return;
         }
         // Compact a long context even while its key is still being written. If compaction waited for the key
         // to become idle, a driver that restarts often would never get to it.
-        let is_due = is_ahead
-            || !record.is_tombstone()
-                && record.compactable(&[], env.node_time.minus(self.config.rest)) > spared;
+        let is_due = is_ahead || record.has_long_context(env.node_time.minus(self.config.rest));
         let wait = if is_due {
             Duration::ZERO
         } else {
@@ -367,13 +363,13 @@ impl Collector {
         if self.available_at > env.now {
             return;
         }
-        while self.rounds.len() < ROUNDS_MAX {
+        while self.has_room() {
             let Some((_, slot)) = self.due.first().copied().filter(|(due, _)| *due <= env.now) else {
                 break;
             };
             self.attempt(slot, env);
         }
-        if let Some(request) = self.backlog.request(env.now) {
+        if let Some(request) = self.backlog.request(env.now, env.node_time) {
             self.ask(RequestPurpose::Backlog, request, env.out);
         }
         if env.now >= self.sweep.due() {
@@ -406,7 +402,7 @@ impl Collector {
         if let Some(candidate) = self.candidates.get(&slot) {
             self.due.remove(&(candidate.due, slot));
         }
-        let mut round = Round::new(slot, view.read_set().to_vec(), view.digest, self.config.rest, env);
+        let round = Round::new(slot, view.read_set().to_vec(), view.digest, self.config.rest, env);
         let step = round.read_next();
         self.rounds.insert(slot, round);
         self.step(slot, step, env);
@@ -615,7 +611,7 @@ impl Collector {
                     }
                 }
             }
-            (RequestPurpose::Read(slot), DiskReply::Listed { page, .. }) => {
+            (RequestPurpose::Read(slot), DiskReply::DueListed { page, .. }) => {
                 let Some(round) = self.rounds.get_mut(&slot) else { return };
                 let step = round.on_page(page);
                 self.step(slot, step, env);
@@ -634,8 +630,15 @@ impl Collector {
             (RequestPurpose::Commit, DiskReply::Removed { is_gone, .. }) => {
                 self.counts.collected += u64::from(is_gone)
             }
-            (RequestPurpose::Commit, DiskReply::Applied { applied, .. }) => {
-                self.counts.compacted += u64::from(matches!(applied, Applied::Changed { .. }));
+            (
+                RequestPurpose::Commit,
+                DiskReply::Applied { slot, applied: Applied::Changed { record, .. }, .. },
+            ) => {
+                self.counts.compacted += 1;
+                // The round itself follows up on the records that will be removed.
+                if record.gone_from().is_none() {
+                    self.note(slot, &record, env);
+                }
             }
             _ => {}
         }

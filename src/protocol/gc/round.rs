@@ -8,18 +8,15 @@ use starling_core::causality::Record;
 use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
-use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
 
 use super::reader::SlotReader;
-use super::{GcEnv, SPARE_ENTRIES, stored_hash};
-use crate::storage::op::{DiskRequest, Page, Stored};
+use super::{GcEnv, READ_BYTES, stored_hash};
+use crate::storage::op::{DiskRequest, DuePage, Stored};
 
 /// Keys per round, and per page of the slot.
-const KEYS_MAX: usize = 256;
-
-/// A record's pins are released once it has more old ones than this. Fewer are not worth a scan of the slot.
-const SPARE_PINS: usize = 8;
+pub(super) const KEYS_MAX: usize = 256;
 
 /// How long to wait for the other replicas to confirm that a value has expired.
 const UNCONFIRMED_EXPIRY_WAIT: Duration = Duration::from_secs(10);
@@ -55,6 +52,12 @@ pub(super) struct Round {
     marks_before: WallTime,
     /// The records that the round proposes to remove or to compact.
     keys: Vec<(CertifiedKey, Kind)>,
+    /// The size of those records, up to what a replica compares.
+    bytes: u64,
+    /// The registers that the commit closes.
+    closed: Vec<Bytes>,
+    /// Whether this round removes the registers that the previous one has closed.
+    is_follow_up: bool,
     /// Registers that need a ballot: deleted ones whose last ballot has not completed, and those with late increments.
     unsettled: Vec<Bytes>,
     /// How long until the first of the tombstones that were too recent for this round can be collected.
@@ -124,6 +127,7 @@ impl Round {
         min_age: Duration,
         env: &GcEnv<'_>,
     ) -> Round {
+        let marks_before = env.node_time.minus(min_age);
         Round {
             slot,
             replicas,
@@ -131,15 +135,18 @@ impl Round {
             min_age,
             started: env.node_time,
             expired_by: env.expired_by(slot),
-            marks_before: env.node_time.minus(min_age),
+            marks_before,
             keys: Vec::new(),
+            bytes: 0,
+            closed: Vec::new(),
+            is_follow_up: false,
             unsettled: Vec::new(),
             next_ready_in: None,
             has_more: false,
             has_differences: false,
             proposals: 0,
             highest_epoch: GcEpoch::default(),
-            stage: Stage::Reading(SlotReader::new(slot, KEYS_MAX)),
+            stage: Stage::Reading(SlotReader::new(slot, KEYS_MAX, marks_before, env.node_time)),
             due: Moment::NEVER,
         }
     }
@@ -152,6 +159,18 @@ impl Round {
     /// The highest GC epoch that, as far as this driver knows, any replica has raised its epoch to.
     pub(super) fn highest_epoch(&self) -> GcEpoch {
         self.highest_epoch
+    }
+
+    /// How many keys the round counts as, towards the limit on concurrent rounds.
+    pub(super) fn weight(&self) -> usize {
+        match self.stage {
+            Stage::Reading(_) if !self.is_follow_up => KEYS_MAX,
+            _ => self
+                .keys
+                .len()
+                .max(KEYS_MAX * self.bytes as usize / READ_BYTES as usize)
+                .clamp(KEYS_MAX / 4, KEYS_MAX),
+        }
     }
 
     pub(super) fn others(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
@@ -167,26 +186,32 @@ impl Round {
         waiting.into_iter().flatten().copied()
     }
 
-    /// Handles a page of the slot's keys.
-    pub(super) fn on_page(&mut self, page: Option<Page>) -> Step {
+    /// Handles a page of the slot's due keys.
+    pub(super) fn on_page(&mut self, page: Option<DuePage>) -> Step {
         let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
         let Some(page) = page else {
             let own = self.replicas.first().copied().unwrap_or(NodeId(0));
             return Step::Failed(GcCause::Declined(own, Obstacle::Untrusted));
         };
-        reader.on_page(page);
+        let pause = if page.keys.entries.is_empty() { Duration::ZERO } else { scan_interval(self.min_age) };
+        let next_due = page.next_due.filter(|_| page.keys.next.is_none());
+        reader.on_page(page.keys);
+        if let Some(time) = next_due {
+            self.repeat_within(time_until_aged(time, self.min_age, self.started).max(pause));
+        }
         self.read_next()
     }
 
     /// Handles the records read for the first unread keys. They may have been written after the round began.
     pub(super) fn on_read(&mut self, found: Vec<(Bytes, Stored)>, node_time: WallTime) -> Step {
         let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
-        reader.on_read(found.len());
+        reader.on_read(&found);
+        let is_at_end = reader.request().is_none();
         for (key, stored) in found {
             self.consider(key, &stored, node_time);
         }
         if self.keys.len() >= KEYS_MAX {
-            self.has_more = true;
+            self.has_more |= !is_at_end;
             return Step::Propose;
         }
         self.read_next()
@@ -194,8 +219,6 @@ impl Round {
 
     fn consider(&mut self, key: Bytes, stored: &Stored, node_time: WallTime) {
         let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
-        // Each replica may have one live actor, whose context entry must be kept.
-        let spared = SPARE_ENTRIES + self.replicas.len();
         let wait = record.gone_from().map(|gone_from| {
             let wait = time_until_old_enough(record, self.min_age, self.started);
             planted!(CollectedBeforeExpiry => return wait);
@@ -216,7 +239,6 @@ impl Round {
         } else if wait == Some(Duration::ZERO) && record.is_register() {
             // A deleted register (a key written with CAS) takes two rounds. This round only closes the
             // register, and the next round removes the record.
-            self.next_ready_in = Some(Duration::ZERO);
             Kind::DeletedRegister
         } else if wait == Some(Duration::ZERO) {
             Kind::Tombstone
@@ -233,11 +255,12 @@ impl Round {
             }
             // A value with an expiry time can be rewritten many times, so its context can grow like any
             // other.
-            if record.is_tombstone() || record.compactable(&[], self.marks_before) <= spared {
+            if !record.has_long_context(self.marks_before) {
                 return;
             }
             Kind::LongContext
         };
+        self.bytes = (self.bytes + record.encoded_len()).min(READ_BYTES);
         self.keys.push(((key, hash), kind));
     }
 
@@ -252,11 +275,11 @@ impl Round {
     }
 
     /// Continues with the next part of the slot.
-    pub(super) fn read_next(&mut self) -> Step {
-        let Stage::Reading(reader) = &mut self.stage else { return Step::Wait };
+    pub(super) fn read_next(&self) -> Step {
+        let Stage::Reading(reader) = &self.stage else { return Step::Wait };
         match reader.request() {
             Some(request) => Step::Read(request),
-            None if self.keys.is_empty() => Step::Done(self.next_ready_in),
+            None if self.keys.is_empty() => self.finish(),
             None => Step::Propose,
         }
     }
@@ -335,7 +358,8 @@ impl Round {
         if removed.is_empty() && compacted.is_empty() {
             return Step::Failed(GcCause::Unequal);
         }
-        self.has_differences = removed.len() + compacted.len() < self.keys.len();
+        self.closed = of_kinds(&[Kind::DeletedRegister]).into_iter().map(|(key, _)| key).collect();
+        self.has_differences |= removed.len() + compacted.len() < self.keys.len();
         let message = GcMessage::Commit {
             slot: self.slot,
             digest: self.digest,
@@ -380,13 +404,25 @@ impl Round {
         if *epoch == round {
             waiting.remove(&from);
         }
-        if waiting.is_empty() { self.finish() } else { Step::Wait }
+        if !waiting.is_empty() {
+            return Step::Wait;
+        }
+        if self.closed.is_empty() || self.is_follow_up { self.finish() } else { self.follow_up() }
+    }
+
+    /// Starts the round that removes the closed registers. It needs no scan, and finds them in the memtable.
+    fn follow_up(&mut self) -> Step {
+        self.stage = Stage::Reading(SlotReader::of_keys(std::mem::take(&mut self.closed)));
+        self.keys.clear();
+        (self.is_follow_up, self.bytes, self.proposals, self.due) = (true, 0, 0, Moment::NEVER);
+        self.read_next()
     }
 
     fn finish(&self) -> Step {
         match self.next_ready_in {
             _ if self.has_more => Step::Done(Some(Duration::ZERO)),
             _ if self.has_differences => Step::Partial,
+            _ if !self.closed.is_empty() => Step::Done(Some(Duration::ZERO)),
             next_ready_in => Step::Done(next_ready_in),
         }
     }
@@ -423,19 +459,21 @@ pub(super) fn time_until_pins_are_old(
     min_age: Duration,
     node_time: WallTime,
 ) -> Option<Duration> {
-    let ready_at = record.start_of_pin(SPARE_PINS).filter(|_| !record.is_register())?.plus(min_age);
-    Some(Duration::from_millis(ready_at.0.saturating_add(1).saturating_sub(node_time.0)))
+    Some(time_until_aged(record.spare_pins_from()?, min_age, node_time))
 }
 
 /// How long until all operations on the record are old enough to be forgotten.
 pub(super) fn time_until_old_enough(record: &Record, min_age: Duration, node_time: WallTime) -> Duration {
-    let gone_from = record.gone_from().unwrap_or_default();
-    planted!(CollectedBeforeExpiry => let gone_from = WallTime::default());
-    let newest = record.operations().newest().unwrap_or_default().max(gone_from);
-    // A later Paxos ballot must exceed the last promised ballot even after the record is gone. Ballots are
-    // derived from the time, so wait until the clocks have passed the time of the promised ballot.
-    let promised = record.promised().map(|ballot| Timestamp(ballot.round).millis()).unwrap_or_default();
-    let newest = newest.max(promised);
-    let ready_at = if newest == WallTime::default() { 0 } else { newest.plus(min_age).0.saturating_add(1) };
+    time_until_aged(record.idle_from(), min_age, node_time)
+}
+
+/// How long until `time` is more than `min_age` ago.
+pub(super) fn time_until_aged(time: WallTime, min_age: Duration, node_time: WallTime) -> Duration {
+    let ready_at = if time == WallTime::default() { 0 } else { time.plus(min_age).0.saturating_add(1) };
     Duration::from_millis(ready_at.saturating_sub(node_time.0))
+}
+
+/// The minimum interval between two scans of a slot. Keys that become due meanwhile share one scan and one round.
+pub(super) fn scan_interval(min_age: Duration) -> Duration {
+    min_age / 2
 }

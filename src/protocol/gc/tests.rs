@@ -1,6 +1,7 @@
 //! Tests of what GC rounds remove and keep, with real storage engines and a simulated network.
 
 mod backlog;
+mod due_keys;
 mod slow_scans;
 
 use std::collections::VecDeque;
@@ -85,6 +86,8 @@ struct ReplicaGroup {
     unsettled: Vec<Bytes>,
     /// While this is set, reads that may wait are collected here with their tokens instead of being executed.
     waiting_reads: Option<Vec<(u64, DiskRequest)>>,
+    /// The keys whose records scans have read.
+    scanned: Vec<Bytes>,
 }
 
 fn view() -> RingView {
@@ -129,6 +132,7 @@ impl ReplicaGroup {
             deletes: Vec::new(),
             unsettled: Vec::new(),
             waiting_reads: None,
+            scanned: Vec::new(),
         }
     }
 
@@ -174,9 +178,12 @@ impl ReplicaGroup {
                     reads.push((token, request));
                 }
                 Effect::Disk { token, mut request } => {
+                    if let DiskRequest::ReadMany { keys, may_wait: true, .. } = &request {
+                        self.scanned.extend_from_slice(keys);
+                    }
                     // Small pages, so that a slot has several.
-                    if let DiskRequest::List { keys_max, .. } = &mut request {
-                        *keys_max = 2;
+                    if let DiskRequest::ListDue(query) = &mut request {
+                        query.keys_max = 2;
                     }
                     match self.execute(at, request) {
                         DiskReply::MetaApplied { lsn, .. } => self.replicas[at].unsynced.push((lsn, token)),

@@ -28,16 +28,16 @@ impl Node {
         match reply {
             DiskReply::Applied { ticket, slot, lsn, applied } => {
                 self.membership.on_own_write(lsn);
-                if let Applied::Changed { record, .. } = &applied {
-                    self.with_collector(now, out, |collector, env| collector.note(slot, record, env));
-                    if record.accepted().is_some() {
-                        self.steady.on_logged(self.steady_ring(), lsn);
-                    }
-                }
                 let purpose = self.disk_tracker.take_purpose(ticket);
                 if let Some(DiskPurpose::Gc(token)) = purpose {
                     let reply = DiskReply::Applied { ticket, slot, lsn, applied };
                     return self.on_gc_reply(now, token, reply, out);
+                }
+                if let Applied::Changed { record, .. } = &applied {
+                    self.note_for_gc(now, slot, record, out);
+                    if record.accepted().is_some() {
+                        self.steady.on_logged(self.steady_ring(), lsn);
+                    }
                 }
                 self.on_applied(now, purpose, lsn, applied, out);
             }
@@ -103,6 +103,7 @@ impl Node {
             }
             DiskReply::Sums { ticket, .. }
             | DiskReply::Listed { ticket, .. }
+            | DiskReply::DueListed { ticket, .. }
             | DiskReply::ReadMany { ticket, .. } => match self.disk_tracker.take_purpose(ticket) {
                 Some(DiskPurpose::AntiEntropy(token)) => {
                     self.with_antientropy(now, out, |antientropy, _, effects| {

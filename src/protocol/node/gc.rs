@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{OperationId, VersionVector};
+use starling_core::causality::{OperationId, Record, VersionVector};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, Now};
@@ -15,6 +15,7 @@ use super::{Node, RunState};
 use crate::disk_tracker::DiskPurpose;
 use crate::gc::{Collector, Effect, GcEnv};
 use crate::output::{Notice, Output};
+use crate::repair_budget::LISTED_PER_KEY;
 use crate::replication::coordinator::Event;
 use crate::replication::env::{DrivenGcRounds, Origin};
 use crate::slots::table::SlotStatus;
@@ -65,12 +66,21 @@ impl Node {
         }
     }
 
+    /// Reports a record that anything but GC itself has changed.
+    pub(super) fn note_for_gc(&mut self, now: Now, slot: Slot, record: &Record, out: &mut Vec<Output>) {
+        // A record without siblings is usually a promise, which a value is about to replace.
+        if record.gone_from().is_some() && !record.siblings().is_empty() {
+            self.antientropy.budget_mut().credit_gc(record.encoded_len());
+        }
+        self.with_collector(now, out, |collector, env| collector.note(slot, record, env));
+    }
+
     /// Charges a slot scan to the repair budget, and passes the disk's reply to tombstone GC.
     pub(super) fn on_gc_reply(&mut self, now: Now, token: u64, reply: DiskReply, out: &mut Vec<Output>) {
         let budget = self.antientropy.budget_mut();
         match &reply {
-            DiskReply::Listed { page: Some(page), .. } => {
-                budget.charge_listing(now.monotonic, page.entries.len() as u64);
+            DiskReply::DueListed { page: Some(page), .. } => {
+                budget.charge_gc(now.monotonic, page.scanned as u64 / LISTED_PER_KEY, 0);
             }
             DiskReply::ReadMany { found, .. } => {
                 let length = |stored: &Stored| match stored {
@@ -78,7 +88,7 @@ impl Node {
                     Stored::Absent | Stored::Lost => 0,
                 };
                 let bytes = found.iter().map(|(key, stored)| key.len() as u64 + length(stored)).sum();
-                budget.charge(now.monotonic, found.len() as u64, bytes);
+                budget.charge_gc(now.monotonic, found.len() as u64, bytes);
             }
             _ => {}
         }
@@ -103,7 +113,7 @@ impl Node {
     ) {
         let Some(view) = &self.view else { return };
         let mut effects = Vec::new();
-        let available_at = self.antientropy.budget_mut().available_at(now.monotonic);
+        let available_at = self.antientropy.budget_mut().available_for_gc_at(now.monotonic);
         let (hint_holders, slots) = (&self.handoff.holders, self.recovery.slots());
         let time = self.membership.time(now);
         let obstacle = |slot: Slot| {
@@ -155,7 +165,7 @@ impl Node {
     fn delete_expired(&mut self, now: Now, key: Bytes, context: &VersionVector, out: &mut Vec<Output>) {
         let operation = OperationId { started: self.membership.time(now).now, nonce: self.rng.bits() };
         self.counts.expired_deletes += 1;
-        self.antientropy.budget_mut().charge(now.monotonic, 1, key.len() as u64);
+        self.antientropy.budget_mut().charge_gc(now.monotonic, 1, key.len() as u64);
         let Some((coordinator, mut env)) = self.replication_if_running(now, out) else { return };
         env.node.out.push(Output::Notice(Notice::DeletesExpired(key.clone(), operation)));
         let mutation = Mutation::Delete { context: Some(env.keyring.sign(context, &key)) };

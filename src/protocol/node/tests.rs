@@ -121,6 +121,7 @@ impl Harness {
                 DiskRequest::Sums { first, last } => {
                     DiskReply::Sums { ticket, first, last, sums: Vec::new() }
                 }
+                DiskRequest::ListDue(_) => DiskReply::DueListed { ticket, page: None },
                 DiskRequest::List { .. } => DiskReply::Listed { ticket, page: None },
                 DiskRequest::ListKeys { .. } => DiskReply::KeysListed { ticket, lsn, page: None },
                 DiskRequest::ReadHash { .. } => DiskReply::ReadHash { ticket, lsn, found: None },

@@ -20,6 +20,7 @@ use starling_core::wire::frame::LARGE_BYTES;
 pub use self::comparison::Depth;
 use self::lookup::{Current, Expectation};
 use super::cache::RecordCache;
+use super::due_index::DueIndex;
 use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
@@ -27,6 +28,7 @@ use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
 use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
+use super::slot_map::SlotMap;
 use super::store::{Store, StoreError};
 use super::sums::Sums;
 
@@ -73,6 +75,7 @@ pub struct Engine<S> {
     /// The memory budget shared by the memtable and the cache. The cache gets whatever the memtable leaves.
     memory_bytes: u64,
     key_filter: KeyFilter,
+    due_indexes: SlotMap<DueIndex>,
     /// The latest entry that removed a key.
     last_removal: Lsn,
     history: ChangeHistory,
@@ -109,6 +112,7 @@ impl<S: Store> Engine<S> {
             cache: RecordCache::default(),
             memory_bytes: 0,
             key_filter: KeyFilter::default(),
+            due_indexes: SlotMap::default(),
             last_removal: Lsn(0),
             history: std::mem::take(&mut scan.history),
             encoded: Vec::new(),
@@ -141,6 +145,9 @@ impl<S: Store> Engine<S> {
         engine.sums = checkpoint.sums.into_iter().collect();
         for (lsn, entry) in scan.entries {
             engine.replay(lsn, entry, checkpointed_at);
+        }
+        for (slot, _) in engine.sums.iter() {
+            engine.due_indexes.get_or_insert_default(slot).reset();
         }
         engine.count_others_as_flushed();
         Ok(engine)
@@ -215,6 +222,9 @@ impl<S: Store> Engine<S> {
             }
             DiskRequest::List { slot, after, keys_max } => {
                 DiskReply::Listed { ticket, page: Some(self.page(slot, after.as_ref(), keys_max.max(1))?) }
+            }
+            DiskRequest::ListDue(query) => {
+                DiskReply::DueListed { ticket, page: Some(self.due_page(&query)?) }
             }
             DiskRequest::ListKeys { range, keys_max } => {
                 let (lsn, page) = self.key_page(&range, keys_max.max(1))?;
@@ -291,6 +301,7 @@ impl<S: Store> Engine<S> {
         };
         let lsn = self.append(|group| group.push_put(slot, &key, current.hash, value));
         self.history.push(lsn, slot, &key, stored, Some(value));
+        self.due_indexes.get_or_insert_default(slot).on_change(&key, stored, Some(record));
         self.count_and_keep(slot, &key, Some(value), state, Version { lsn, old: current.hash });
         self.encoded = buffer;
         Ok((lsn, applied))
@@ -312,12 +323,13 @@ impl<S: Store> Engine<S> {
         }
         let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old: current.hash });
         self.history.push(lsn, slot, &key, Some(&record), None);
+        self.due_indexes.get_or_insert_default(slot).on_change(&key, Some(&record), None);
         self.count_and_keep(slot, &key, None, None, Version { lsn, old: current.hash });
         Ok(Some(lsn))
     }
 
     /// Reads keys until their records add up to `bytes_max`. Always reads at least one.
-    fn read_many(&self, keys: Vec<Bytes>, bytes_max: u64) -> Result<Vec<(Bytes, Stored)>, StoreError> {
+    fn read_many(&mut self, keys: Vec<Bytes>, bytes_max: u64) -> Result<Vec<(Bytes, Stored)>, StoreError> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for (index, key) in keys.iter().enumerate() {
             if index % READ_AHEAD_KEYS == 0 {
@@ -325,8 +337,10 @@ impl<S: Store> Engine<S> {
                     keys[index..].iter().take(READ_AHEAD_KEYS).map(|key| (Slot::of_key(key), key)),
                 );
             }
-            let Current { stored, .. } = self.current(Slot::of_key(key), key)?;
+            let slot = Slot::of_key(key);
+            let Current { stored, .. } = self.current(slot, key)?;
             if let Stored::Present(record) = &stored {
+                self.due_indexes.get_or_insert_default(slot).on_read(key, Some(record));
                 bytes += record.encoded_len();
             }
             found.push((key.clone(), stored));

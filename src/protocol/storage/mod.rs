@@ -9,6 +9,7 @@
 //! ```
 
 mod cache;
+mod due_index;
 mod encoded;
 pub mod engine;
 mod flush_batch;

@@ -14,6 +14,7 @@ use starling_core::causality::{Applied, Change, Record, RecordHash};
 use starling_core::id::{Lsn, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::version::RingVersion;
+use starling_core::time::WallTime;
 use starling_core::wire::history::{HistoryQuery, HistoryReply};
 use starling_core::wire::keys::{KeyPage, KeyRange};
 
@@ -89,6 +90,8 @@ pub enum DiskRequest {
         /// The approximate page size; at least one.
         keys_max: usize,
     },
+    /// Like `List`, but skips most keys that tombstone GC has no reason to read.
+    ListDue(DueQuery),
     /// Lists a page of keys from all slots, in key order.
     ListKeys {
         range: KeyRange,
@@ -154,6 +157,7 @@ impl DiskRequest {
             | DiskRequest::Read { slot, .. }
             | DiskRequest::ReadHash { slot, .. }
             | DiskRequest::List { slot, .. }
+            | DiskRequest::ListDue(DueQuery { slot, .. })
             | DiskRequest::Remove { slot, .. } => (Some(*slot), &[][..], &[][..]),
             DiskRequest::ReadMany { keys, .. } => (None, &keys[..], &[][..]),
             DiskRequest::Compare { records, .. } => (None, &[][..], &records[..]),
@@ -209,6 +213,32 @@ pub struct Page {
     pub next: Option<Bytes>,
 }
 
+/// The parameters of a [`DiskRequest::ListDue`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DueQuery {
+    pub slot: Slot,
+    /// Start after this key; `None` starts at the beginning of the slot.
+    pub after: Option<Bytes>,
+    /// The approximate page size; at least one.
+    pub keys_max: usize,
+    /// List the records whose [due time](Record::due_time) is not after this time.
+    pub due_by: WallTime,
+    /// Also list the plain records with an operation mark after this time.
+    pub marks_after: WallTime,
+}
+
+/// The result of a [`DiskRequest::ListDue`]. The caller must read the listed keys with
+/// [`DiskRequest::ReadMany`], because the disk may not know their due times yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DuePage {
+    /// May be empty even if another page follows.
+    pub keys: Page,
+    /// The earliest known due time in the slot after `due_by`.
+    pub next_due: Option<WallTime>,
+    /// How many keys of the store were examined.
+    pub scanned: usize,
+}
+
 /// A reply from the disk. Replies arrive in request order and carry the request's `ticket`. The LSN in
 /// `Durable` only increases.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -252,6 +282,12 @@ pub enum DiskReply {
         ticket: Ticket,
         /// `None` if the slot is marked as corrupt.
         page: Option<Page>,
+    },
+    /// Reply to `ListDue`.
+    DueListed {
+        ticket: Ticket,
+        /// `None` if the slot is marked as corrupt.
+        page: Option<DuePage>,
     },
     /// Reply to `ListKeys`.
     KeysListed {

@@ -115,6 +115,9 @@ impl SuspectSlots {
             DiskRequest::List { slot, .. } if self.slots.contains(slot) => {
                 Some(DiskReply::Listed { ticket, page: None })
             }
+            DiskRequest::ListDue(query) if self.slots.contains(&query.slot) => {
+                Some(DiskReply::DueListed { ticket, page: None })
+            }
             DiskRequest::ListKeys { .. } if !self.slots.is_empty() => {
                 Some(DiskReply::KeysListed { ticket, lsn, page: None })
             }

@@ -38,7 +38,7 @@ pub(super) fn observe_reply(cluster: &mut Cluster, index: usize, reply: &DiskRep
         DiskReply::ReadHash { lsn, ticket, .. } => (b'H', lsn.0 << 32 | ticket.0),
         DiskReply::Removed { lsn, ticket, .. } => (b'x', lsn.0 << 32 | ticket.0),
         DiskReply::Sums { ticket, .. } => (b's', ticket.0),
-        DiskReply::Listed { ticket, .. } => (b'l', ticket.0),
+        DiskReply::Listed { ticket, .. } | DiskReply::DueListed { ticket, .. } => (b'l', ticket.0),
         DiskReply::History { ticket, .. } => (b'h', ticket.0),
         DiskReply::KeysListed { lsn, ticket, .. } => (b'k', lsn.0 << 32 | ticket.0),
         DiskReply::ReadMany { ticket, .. } => (b'R', ticket.0),

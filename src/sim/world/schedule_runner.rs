@@ -257,6 +257,7 @@ impl ScheduleRunner {
             DiskReply::Read { .. }
             | DiskReply::Sums { .. }
             | DiskReply::Listed { .. }
+            | DiskReply::DueListed { .. }
             | DiskReply::KeysListed { .. }
             | DiskReply::History { .. }
             | DiskReply::ReadHash { .. }

@@ -1,6 +1,6 @@
 //! Holds back the reads of a background scan until their records are loaded.
 //!
-//! Tombstone GC reads every record once per sweep. On a slow disk, reading a slot in order with the other
+//! Tombstone GC reads every record once after a start. On a slow disk, reading a slot in order with the other
 //! requests would stall the node for as long as all of those reads take.
 
 use bytes::Bytes;

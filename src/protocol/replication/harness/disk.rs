@@ -112,6 +112,7 @@ impl Harness {
                 let page = self.can_list_slots.then_some(KeyPage { keys, through });
                 DiskReply::KeysListed { ticket, lsn: self.log_end, page }
             }
+            DiskRequest::ListDue(_) => panic!("this harness does not run GC"),
             DiskRequest::History(_) => panic!("this disk has no history"),
             DiskRequest::Compare { records, .. } => {
                 let is_equal = |(key, hash): &(Bytes, RecordHash)| {
@@ -245,6 +246,7 @@ impl Harness {
             | DiskReply::CorruptionFound { .. } => Vec::new(),
             DiskReply::Sums { ticket, .. }
             | DiskReply::Listed { ticket, .. }
+            | DiskReply::DueListed { ticket, .. }
             | DiskReply::ReadMany { ticket, .. } => {
                 self.take_purpose(ticket);
                 self.with_hints_env(|env| scan::on_reply(reply, env))

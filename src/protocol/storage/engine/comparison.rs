@@ -130,6 +130,7 @@ impl<S: Store> Engine<S> {
         // has lost.
         self.clear_cache();
         self.key_filter.forget_slot(slot);
+        self.due_indexes.get_or_insert_default(slot).reset();
         let mut stored = BTreeMap::new();
         self.store.scan(slot, slot, &mut |_, key, value| {
             stored.insert(Bytes::copy_from_slice(key), value.check(key).ok());

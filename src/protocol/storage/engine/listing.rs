@@ -8,12 +8,15 @@ use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 
-use super::super::op::Page;
+use super::super::op::{DuePage, DueQuery, Page};
 use super::super::store::{Store, StoreError};
 use super::Engine;
 
 /// A page stops after this many bytes of keys.
 const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// A page of due keys stops after examining this many keys.
+const SCANNED_KEYS_MAX: usize = 4_096;
 
 /// A page read from the store, and its last key if more may follow.
 type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
@@ -41,6 +44,35 @@ impl<S: Store> Engine<S> {
         let waiting = self.memtable.page(slot, after, keys_max.saturating_add(1));
         let (entries, next) = lay_over((found, until), waiting, keys_max);
         Ok(Page { entries, next })
+    }
+
+    /// Returns the next page of a slot's due keys. Does not read the store if none is due.
+    pub(super) fn due_page(&mut self, query: &DueQuery) -> Result<DuePage, StoreError> {
+        let DueQuery { slot, due_by, .. } = *query;
+        let (after, keys_max) = (query.after.as_ref(), query.keys_max.max(1));
+        let index = self.due_indexes.get_or_insert_default(slot);
+        // This is rare, so the index does not say which records have those marks.
+        if after.is_none() && index.has_marks_after(query.marks_after) {
+            index.reset();
+        }
+        let mut page = DuePage { next_due: index.next_after(due_by), ..DuePage::default() };
+        if let Some(is_due) = index.filter(due_by) {
+            let (mut found, mut until): StoredPage<RecordHash> = (BTreeMap::new(), None);
+            self.store.page(slot, after.map(|key| &key[..]), &mut |key, hash| {
+                page.scanned += 1;
+                if is_due(key) {
+                    found.insert(Bytes::copy_from_slice(key), hash);
+                }
+                if found.len() == keys_max || page.scanned == SCANNED_KEYS_MAX {
+                    until = Some(Bytes::copy_from_slice(key));
+                }
+                until.is_none()
+            })?;
+            let waiting = self.memtable.page(slot, after, usize::MAX).filter(|(key, _)| is_due(key));
+            (page.keys.entries, page.keys.next) = lay_over((found, until), waiting, keys_max);
+        }
+        index.on_listed(after, &page.keys);
+        Ok(page)
     }
 
     /// Returns the first keys of a range across all slots, and the latest LSN that the page depends on.

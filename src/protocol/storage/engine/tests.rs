@@ -1,4 +1,5 @@
 mod crashes;
+mod due_keys;
 
 use starling_core::causality::{Dot, OperationId, Put, PutKind, RecordAge};
 use starling_core::id::{Actor, NodeId};
