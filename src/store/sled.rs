@@ -37,8 +37,7 @@ use self::blocks::{BlockMap, Change};
 use self::durability::DatabaseSync;
 use self::tree::BlockTree;
 use super::OpenError;
-use super::directory::files::{files_in, sync_folder};
-use super::startup::opening::database_bytes;
+use super::directory::files::{disk_usage, files_in, if_exists, sync_folder};
 
 /// A block is split when it exceeds this size before compression. Larger blocks save memory, but every update
 /// rewrites its whole block, and every cache miss reads a page of up to 16 blocks.
@@ -281,6 +280,13 @@ impl Drop for Database {
             mem::forget(self.db.take());
         }
     }
+}
+
+/// The size of sled's main file and its blobs.
+pub(crate) fn database_bytes(folder: &Path) -> Result<u64, OpenError> {
+    let failed = |source| OpenError::io("get the size of", folder, source);
+    let blobs = if_exists(disk_usage(&folder.join("blobs"))).map_err(failed)?.unwrap_or_default();
+    Ok(folder.join("db").metadata().map_err(failed)?.len() + blobs)
 }
 
 /// Decodes the value that [`Database::set_position`] writes.

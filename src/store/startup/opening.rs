@@ -12,13 +12,13 @@ use starling_protocol::storage::op::CorruptionKind;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 
 use crate::DiskOptions;
-use crate::directory::files::{disk_usage, files_in, if_exists, rewrite_file};
+use crate::directory::files::{files_in, if_exists, rewrite_file};
 use crate::directory::stores::{StoreNumber, Stores};
 use crate::directory::{Directory, Failure, OpenError};
 use crate::records::value_log;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
 use crate::sled::files::{Inspection, Unreadable};
-use crate::sled::{self, parse_position};
+use crate::sled::{self, database_bytes, parse_position};
 use crate::startup::migration;
 
 /// A sled database up to this size is inspected in full before it is opened. For larger ones, only the part
@@ -184,13 +184,6 @@ fn read_value_log(store: &Path) -> Result<(), OpenError> {
         std::fs::read(&path).map_err(|source| OpenError::io("read", &path, source))?;
     }
     Ok(())
-}
-
-/// The size of sled's main file and its blobs.
-pub(crate) fn database_bytes(folder: &Path) -> Result<u64, OpenError> {
-    let failed = |source| OpenError::io("get the size of", folder, source);
-    let blobs = if_exists(disk_usage(&folder.join("blobs"))).map_err(failed)?.unwrap_or_default();
-    Ok(folder.join("db").metadata().map_err(failed)?.len() + blobs)
 }
 
 pub(crate) fn exists(path: &Path) -> Result<bool, OpenError> {

@@ -6,13 +6,14 @@ use std::path::Path;
 use starling_protocol::storage::log::Untrusted;
 use starling_protocol::storage::store::StoreError;
 
-use super::opening::{OpenedStore, Opening, database_bytes};
+use super::opening::{OpenedStore, Opening};
 use crate::OpenError;
 use crate::directory::os;
 use crate::directory::stores::StoreNumber;
 use crate::records::value_log;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
 use crate::sled;
+use crate::sled::database_bytes;
 use crate::sled::{Database, parse_position};
 
 impl Opening<'_> {
