@@ -4,10 +4,34 @@ use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
 
+use crate::DiskOptions;
+
 /// A checkpoint is due once this long has passed without record reads, record writes or checkpoints. An idle
 /// node can make a checkpoint without delaying any requests. On a busy node, checkpoints this frequent would
 /// cost more CPU time than they save in log replay at the next start.
 pub(crate) const QUIET_SPAN: Duration = Duration::from_secs(30);
+
+/// Flushing a full memtable ends with a checkpoint if at least this many bytes were logged since the last
+/// checkpoint. This ensures that the records to replay after a restart fit in memory.
+const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
+
+/// The checkpoint interval on a nearly full disk, where deletes must free their space quickly.
+pub(super) const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
+
+/// The state of the disk, as far as checkpoints depend on it.
+#[derive(Default)]
+pub(super) struct DiskState {
+    /// Whether anything has changed since the last checkpoint.
+    pub(super) is_dirty: bool,
+    pub(super) is_replayed: bool,
+    pub(super) is_nearly_full: bool,
+    pub(super) is_memtable_full: bool,
+    /// Whether a compaction needs a checkpoint to delete its segments.
+    pub(super) is_compaction_waiting: bool,
+    pub(super) memtable_bytes: u64,
+    /// How much unflushed data the free space allows.
+    pub(super) deferred_bytes_max: u64,
+}
 
 pub(crate) struct CheckpointSchedule {
     /// Bytes written to the log since the last checkpoint began.
@@ -45,6 +69,67 @@ impl CheckpointSchedule {
             is_flushed_since: false,
             unconfirmed_low_water: None,
             after_replay,
+        }
+    }
+
+    /// Whether to make a checkpoint as soon as the memtable has been flushed.
+    pub(super) fn is_due(&self, disk: &DiskState, options: &DiskOptions, now: Instant) -> bool {
+        let (logged, age) = (self.logged_bytes, now.duration_since(self.last));
+        let bounds_replay = logged >= options.checkpoint_bytes
+            || logged >= FLUSH_CHECKPOINT_BYTES && disk.is_memtable_full
+            || age >= options.checkpoint_interval;
+        let frees_space = logged >= disk.deferred_bytes_max
+            || disk.is_nearly_full && age >= FULL_DISK_INTERVAL
+            || disk.is_compaction_waiting && disk.memtable_bytes < FLUSH_CHECKPOINT_BYTES;
+        let is_cheap =
+            age.min(now.duration_since(self.used_at)) >= QUIET_SPAN || self.after_replay && disk.is_replayed;
+        disk.is_dirty
+            && self.unconfirmed_low_water.is_none()
+            && (self.wanted.is_some() || bounds_replay || frees_space || is_cheap)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Change = fn(&mut CheckpointSchedule, &mut DiskState);
+
+    /// Whether a checkpoint is due after these changes to a busy disk that made its last one 5 s ago.
+    fn is_due(changes: &[Change]) -> bool {
+        let last = Instant::now() + Duration::from_secs(3_600);
+        let mut schedule = CheckpointSchedule::new(last, Lsn(1), false);
+        let mut disk = DiskState { is_dirty: true, deferred_bytes_max: u64::MAX, ..DiskState::default() };
+        disk.memtable_bytes = FLUSH_CHECKPOINT_BYTES;
+        changes.iter().for_each(|change| change(&mut schedule, &mut disk));
+        schedule.is_due(&disk, &DiskOptions::default(), last + Duration::from_secs(5))
+    }
+
+    #[test]
+    fn each_trigger_needs_all_of_its_conditions_a_change_and_no_checkpoint_in_progress() {
+        let triggers: [&[Change]; 9] = [
+            &[|schedule, _| schedule.wanted = Some(Lsn(2))],
+            &[|schedule, _| schedule.logged_bytes = DiskOptions::default().checkpoint_bytes],
+            &[
+                |schedule, _| schedule.logged_bytes = FLUSH_CHECKPOINT_BYTES,
+                |_, disk| disk.is_memtable_full = true,
+            ],
+            &[|schedule, _| schedule.last -= DiskOptions::default().checkpoint_interval],
+            &[|schedule, _| schedule.logged_bytes = 9, |_, disk| disk.deferred_bytes_max = 9],
+            &[|_, disk| disk.is_nearly_full = true],
+            &[|_, disk| disk.is_compaction_waiting = true, |_, disk| disk.memtable_bytes -= 1],
+            &[|schedule, _| schedule.last -= QUIET_SPAN, |schedule, _| schedule.used_at -= QUIET_SPAN],
+            &[|schedule, _| schedule.after_replay = true, |_, disk| disk.is_replayed = true],
+        ];
+        let obstacles: [Change; 2] =
+            [|_, disk| disk.is_dirty = false, |schedule, _| schedule.unconfirmed_low_water = Some(Lsn(1))];
+        for (number, trigger) in triggers.into_iter().enumerate() {
+            assert!(is_due(trigger), "trigger {number}");
+            assert!(!is_due(&trigger[1..]) && !is_due(&trigger[..trigger.len() - 1]), "trigger {number}");
+            assert!(
+                obstacles.iter().all(|obstacle| !is_due(&[trigger, &[*obstacle]].concat())),
+                "trigger {number}"
+            );
         }
     }
 }

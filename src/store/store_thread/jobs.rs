@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::StoreJob;
-use super::checkpoint_schedule::QUIET_SPAN;
+use super::checkpoint_schedule::{DiskState, FULL_DISK_INTERVAL};
 use crate::Disk;
 
 /// The maximum number of records per flush batch. Urgent batches are larger, so that they need fewer syncs of
@@ -18,13 +18,6 @@ const URGENT_FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 1_024 };
 /// The store thread rests for this many times as long as its last job took, up to [`REST_MAX`].
 const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(50);
-
-/// Flushing a full memtable ends with a checkpoint if at least this many bytes were logged since the last
-/// checkpoint. This ensures that the records to replay after a restart fit in memory.
-const FLUSH_CHECKPOINT_BYTES: u64 = 16 << 20;
-
-/// The checkpoint interval on a nearly full disk, where deletes must free their space quickly.
-const FULL_DISK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 2 });
 
 impl Disk {
     /// Picks a job for the idle store thread. Flushing alternates with maintenance. A due checkpoint runs as
@@ -96,19 +89,16 @@ impl Disk {
     }
 
     fn is_checkpoint_due(&self) -> bool {
-        let checkpoints = &self.checkpoints;
-        self.is_dirty()
-            && checkpoints.unconfirmed_low_water.is_none()
-            && (checkpoints.wanted.is_some()
-                || checkpoints.logged_bytes >= self.options.checkpoint_bytes
-                || checkpoints.logged_bytes >= self.space.deferred_bytes_max(&self.options)
-                || checkpoints.logged_bytes >= FLUSH_CHECKPOINT_BYTES && self.is_memtable_full()
-                || checkpoints.last.elapsed() >= self.options.checkpoint_interval
-                || checkpoints.used_at.max(checkpoints.last).elapsed() >= QUIET_SPAN
-                || self.full_disk_checkpoint_at().is_some_and(|at| at <= Instant::now())
-                || self.compaction.awaits_checkpoint()
-                    && self.engine.unflushed_bytes() < FLUSH_CHECKPOINT_BYTES
-                || checkpoints.after_replay && self.engine.is_replayed())
+        let disk = DiskState {
+            is_dirty: self.is_dirty(),
+            is_replayed: self.engine.is_replayed(),
+            is_nearly_full: self.space.is_nearly_full(&self.options),
+            is_memtable_full: self.is_memtable_full(),
+            is_compaction_waiting: self.compaction.awaits_checkpoint(),
+            memtable_bytes: self.engine.unflushed_bytes(),
+            deferred_bytes_max: self.space.deferred_bytes_max(&self.options),
+        };
+        self.checkpoints.is_due(&disk, &self.options, Instant::now())
     }
 
     /// When the next checkpoint is due because the disk is nearly full.
