@@ -422,6 +422,7 @@ impl Node {
             hint_holders: &mut self.handoff.holders,
             repair_budget: self.antientropy.budget_mut(),
             gc_rounds: &self.collector,
+            disk_space: &self.disk_space,
         };
         Some((&mut self.coordinator, env))
     }

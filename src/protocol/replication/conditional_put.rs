@@ -223,6 +223,11 @@ impl ConditionalPut {
     }
 
     fn propose(&mut self, record: &Record, env: &mut ReplicationEnv<'_>) -> Progress {
+        // A full disk accepts promises, because a delete needs them, and each one logs the whole record.
+        if let Some(refusal) = env.disk_refusal().filter(|_| self.change.value.is_some()) {
+            let message = format!("{} is refusing writes: {refusal}", env.node.peers.name(env.node.id));
+            return self.give_up(Problem::new(Code::Unavailable, message), env);
+        }
         let (change, seen) = (Some(self.change.clone()), record.promised());
         let proposer = RegisterProposer::start(self.request, &self.write.key, change, seen, env);
         self.state = State::Proposing(Box::new(proposer.with_level(self.write.w)));

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_core::causality::{Keyring, Record};
+use starling_core::causality::{Keyring, Record, Refusal};
 use starling_core::config::{CLOCK_SKEW_MAX, Limits, ReplicationConfig};
 use starling_core::id::{Actor, GcEpoch, Incarnation, NodeId, RequestId, SessionId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Problem};
@@ -55,6 +56,8 @@ pub struct ReplicationEnv<'a> {
     pub node: LocalNode<'a>,
     /// The incarnation in which the node's data directory was created.
     pub directory: Incarnation,
+    /// The local disk's free space at its last check.
+    pub disk_space: &'a DiskSpace,
     /// Request timeouts and limits.
     pub config: &'a ReplicationConfig,
     /// Maximum sizes of keys, values and records.
@@ -74,6 +77,12 @@ pub struct ReplicationEnv<'a> {
 }
 
 impl ReplicationEnv<'_> {
+    /// The refusal that the local disk would give a new value, if it is full.
+    pub(super) fn disk_refusal(&self) -> Option<Refusal> {
+        let DiskSpace { free_bytes, floor_bytes, .. } = *self.disk_space;
+        (free_bytes < floor_bytes).then_some(Refusal::DiskFull { free_bytes, floor_bytes })
+    }
+
     /// Whether this node's clock is so far from node time that another replica should coordinate its clients'
     /// writes.
     #[must_use]

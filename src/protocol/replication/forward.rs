@@ -323,7 +323,9 @@ impl Operation for Forward {
 pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
     // A clock that is too far from the others would give the write's dot a wrong timestamp. Without node time,
     // this node cannot tell, and cannot check the write's operation id either.
-    if (env.is_clock_off() || !env.node.time().is_known()) && !write.mutation.is_increment() {
+    let lacks_time = (env.is_clock_off() || !env.node.time().is_known()) && !write.mutation.is_increment();
+    // A full node proposes no values, but the other replicas may still form a majority.
+    if lacks_time || write.mutation.is_conditional() && env.disk_refusal().is_some() {
         let mut replicas = env.node.slots.of_key(&write.key).read_set().iter();
         return replicas
             .any(|node| *node != env.node.id && env.node.can_reach(*node) && !is_stalled(*node, env));

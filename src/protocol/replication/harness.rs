@@ -12,6 +12,7 @@ use bytes::Bytes;
 use starling_core::causality::{ClusterSecret, Keyring, Record, Refusal};
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, ReplicationConfig};
 use starling_core::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, RequestId, SessionId};
+use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{RingMember, Weight, Zone};
 use starling_core::ring::replicas::Replicas;
@@ -304,6 +305,7 @@ impl Harness {
             hint_holders: &mut self.hint_holders,
             repair_budget: &mut self.repair_budget,
             gc_rounds: &YoungTombstones,
+            disk_space: &DiskSpace::UNKNOWN,
         };
         act(&mut self.coordinator, &mut env);
         self.queue_disk_requests(out)
