@@ -54,9 +54,9 @@ class Lab:
             raise SystemExit(f"{result['failed']} operations failed: {result['last_failure']}")
         return result
 
-    def start_gateway(self, cleanup):
+    def start_gateway(self, cleanup, *options):
         flags = ["--lab", self.directory / "lab", "--redis", "127.0.0.1:0", "--log", "error"]
-        process = redis_load.spawn(cleanup, self.binary, "gateway", *flags)
+        process = redis_load.spawn(cleanup, self.binary, "gateway", *flags, *options)
         return int(process.stdout.readline().rsplit(":", 1)[1])
 
     def attempts(self, operation):

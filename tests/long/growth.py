@@ -16,6 +16,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from itertools import cycle
 from pathlib import Path
 
 from compare_builds import REPOSITORY, start_lab, summary
@@ -23,6 +24,8 @@ from redis_load import call_each, connect, spawn
 
 CONNECTIONS = 64
 KEYS_PER_MSET = 100
+# Enough writes in flight to saturate a node.
+PIPELINES, PIPELINE_DEPTH = 8, 64
 # A server that uses less than this share of a core has finished its background work.
 IDLE_SHARE = 0.1
 SETTLE_SECONDS_MAX = 300
@@ -182,15 +185,20 @@ def expiry_of(store: Starling, keys: int, rate: int, minutes: int) -> Iterator[l
     """Writes keys that live for one second. GC may remove them a minute later, so their number should level off."""
     store.load(keys)
     settle(store)
-    connections = [connect(store.port) for _ in range(CONNECTIONS)]
+    port = store.lab.start_gateway(store.cleanup, "--pipelines", "concurrent")
+    connections = cycle([connect(port) for _ in range(PIPELINES)])
     started, written = time.monotonic(), 0
     for second in range(REPORT_SECONDS, 60 * minutes + 1, REPORT_SECONDS):
         written_before, cpu_before = written, cpu_seconds(store.pid)
         while time.monotonic() < started + second:
-            records = (record(keys + written + number) for number in range(CONNECTIONS))
-            replies = call_each(connections, (f"SET {key} {value} EX 1" for key, value in records))
-            assert set(replies) == {"+OK"}, set(replies)
-            written += CONNECTIONS
+            connection = next(connections)
+            if written >= PIPELINES * PIPELINE_DEPTH:
+                replies = {connection.readline() for _ in range(PIPELINE_DEPTH)}
+                assert replies == {b"+OK\r\n"}, replies
+            records = (record(keys + written + number) for number in range(PIPELINE_DEPTH))
+            connection.write("".join(f"SET {key} {value} EX 1\r\n" for key, value in records).encode())
+            connection.flush()
+            written += PIPELINE_DEPTH
             time.sleep(max(0, started + written / rate - time.monotonic()))
         new, cpu = written - written_before, cpu_seconds(store.pid) - cpu_before
         yield [second, new / REPORT_SECONDS, written, store.status("keys") - keys, 100 * cpu / REPORT_SECONDS]
@@ -224,7 +232,7 @@ def main() -> None:
     add("--kvrocks", type=executable, help="costs: the path of kvrocks, to measure it too")
     add("--seconds", type=int, default=20, help="costs: the length of the window of GETs")
     add("--rounds", type=int, default=3, help="costs: runs per store and size")
-    add("--rate", type=int, default=1_000, help="expiry: new keys per second")
+    add("--rate", type=int, default=1_000, help="expiry: new keys per second, if the node keeps up")
     add("--minutes", type=int, default=4, help="expiry: the length of each run")
     options = parser.parse_args()
     # The system's temporary directory may be in memory, where syncs are free.
