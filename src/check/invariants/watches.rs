@@ -120,7 +120,11 @@ fn order_problem<'a>(
     let (old, new) = (&last.state, &report.state);
     let is_older =
         !new.context.is_empty() && old.context != new.context && old.context.dominates(&new.context);
-    if is_plain && is_older && old.values != new.values && old.expiring.is_empty() {
+    // Without deduplication, the same writes can have another value: a second attempt of a removed one.
+    let may_be_retry = !history.retries_are_exact
+        && new.context.iter().all(|dot| old.context.get(dot.actor) == dot.at)
+        && old.dots.iter().all(|dot| new.dots.contains(dot));
+    if is_plain && is_older && old.values != new.values && old.expiring.is_empty() && !may_be_retry {
         return Some((last, "an older context"));
     }
     let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));

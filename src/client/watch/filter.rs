@@ -117,15 +117,19 @@ impl Summary {
         }
     }
 
-    fn order_by_contexts(&self, new: &Summary) -> Order {
-        let live = match &self.lineage {
+    /// The part of the context that GC cannot compact, or all of it if that part is unknown.
+    fn live(&self) -> &VersionVector {
+        match &self.lineage {
             Some(Lineage::Plain(live)) => live,
             _ => &self.context,
-        };
+        }
+    }
+
+    fn order_by_contexts(&self, new: &Summary) -> Order {
         // If a key is written again after tombstone GC, its new context does not cover the writes in the
         // tombstone's context, but all its dots are newer.
         let is_recreated = || self.values == 0 && new.context.iter().all(|dot| dot.at > self.newest());
-        match (new.context.dominates(live), self.context.dominates(&new.context)) {
+        match (new.context.dominates(self.live()), self.context.dominates(&new.context)) {
             (true, true) => self.order_of_same_writes(new),
             (true, false) => Order::Newer,
             (false, true) => Order::Older,
@@ -138,7 +142,9 @@ impl Summary {
         if read.context.is_empty() {
             return if self.values == 0 { Order::Same } else { Order::Newer };
         }
-        if self.context == read.context {
+        // Compaction drops whole entries from a context, but none on which a sibling depends.
+        let has_equal_entries = read.context.iter().all(|dot| self.context.get(dot.actor) == dot.at);
+        if has_equal_entries && read.context.dominates(self.live()) {
             return match self.order_of_same_writes(read) {
                 Order::Unknown => Order::Newer,
                 order => order,

@@ -111,6 +111,14 @@ fn order_survives_compaction_and_tombstone_gc() {
 }
 
 #[test]
+fn read_with_a_compacted_context_corrects_the_values() {
+    let watch = &mut watch();
+    assert!(plain(watch, &[33], &[11, 22, 33]));
+    assert!(!read(watch, state(&[22], &[11, 22])) && !read(watch, state(&[33], &[33])));
+    assert!(read(watch, state(&[22, 33], &[22, 33])));
+}
+
+#[test]
 fn checkpoints_carry_undecided_keys_while_the_watch_is_behind() {
     let mut watch = watch();
     watch.on_page(ChangePage { undecided: vec![KEY], has_more: true, ..page(0) });
