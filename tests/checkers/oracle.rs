@@ -15,12 +15,13 @@
 //! There is one exemption. Each attempt of a write may have its own dot, and until the replicas have merged
 //! them, a context supersedes only the dot that it contains. A value that was returned under two dots, or
 //! committed under an unknown one, may therefore be returned even though a write in the past has replaced it.
+//! A majority read may not do that once the write is [pinned](is_pinned).
 //!
 //! The oracle tries all assignments. It shares no code with the checker and is deliberately simple.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling::check::history::{Action, Basis, Ending, History, WriteId};
+use starling::check::history::{Action, Basis, Ending, History, Operation, WriteId};
 use starling::protocol::causality::Dot;
 use starling::protocol::wire::client::Level;
 
@@ -44,6 +45,8 @@ struct Read {
     must: Set,
     may: Set,
     shown: Option<Set>,
+    /// The writes that the exemption does not cover in this read.
+    pinned: Set,
 }
 
 /// Whether a single-key history is legal. Deletes without a context are not supported.
@@ -80,7 +83,7 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
         else {
             continue;
         };
-        let (mut must, mut may) = (0, 0);
+        let (mut must, mut may, mut pinned) = (0, 0, 0);
         for write in operations {
             let Action::Write { id, w, .. } = &write.action else { continue };
             let bit = 1 << bit_of[id];
@@ -99,11 +102,23 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
             let left = if copies >= majority { copies } else { copies.saturating_sub(wiped.len()) };
             if is_committed && write.ended < operation.invoked && meets(*r, left) {
                 must |= bit;
+                if copies >= majority && r.of(history.replicas) >= majority && is_pinned(history, *id, write)
+                {
+                    pinned |= bit;
+                }
             }
         }
         let shown = seen.ids().iter().map(|id| bit_of.get(id).map(|bit| 1 << bit)).sum::<Option<Set>>();
         let is_atomic = *atomic && ask == ReadMode::Atomic;
-        reads.push(Read { index, is_atomic, meets_majorities: meets(*r, majority), must, may, shown });
+        reads.push(Read {
+            index,
+            is_atomic,
+            meets_majorities: meets(*r, majority),
+            must,
+            may,
+            shown,
+            pinned,
+        });
     }
     reads.sort_by_key(|read| operations[read.index].invoked);
     let late = values_with_several_dots(history)
@@ -113,6 +128,7 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
     let visible_values = |past: Set| values & past & !bits(past).fold(0, |set, bit| set | covers[bit]);
     let fits = |read: &Read, past: Set| {
         let Some(shown) = read.shown else { return false };
+        let late = late & !read.pinned;
         // Values returned in addition to the visible ones must be in the past, and have several dots.
         visible_values(past) & !shown == 0 && shown & !past == 0 && shown & !visible_values(past) & !late == 0
     };
@@ -124,6 +140,21 @@ pub(crate) fn is_legal(history: &History, ask: ReadMode) -> bool {
         })
         .collect();
     assign(history, &reads, &fits, &mut Vec::new())
+}
+
+/// Whether only majority reads that began after the commit have seen other attempts of this majority write.
+fn is_pinned(history: &History, id: WriteId, write: &Operation) -> bool {
+    let misses_the_pin = |read: &Operation| {
+        let (Action::Read { r, .. }, Ending::Answered(seen)) = (&read.action, &read.ending) else {
+            return false;
+        };
+        (read.invoked <= write.ended || r.of(history.replicas) <= history.replicas / 2)
+            && seen
+                .values
+                .iter()
+                .any(|(value, dot)| *value == id && write.ending != Ending::Committed(Some(*dot)))
+    };
+    !history.lacks_pins && history.retries_are_exact && !history.operations.iter().any(misses_the_pin)
 }
 
 /// The values that were returned under several dots, or committed under an unknown one.
