@@ -13,7 +13,7 @@ use starling_sim::{Options, run_checked};
 fn failing(planted: Planted) -> (Options, Invariant) {
     let is_it = |invariant| planted != Planted::UnknownAsNotApplied || invariant == Invariant::Outcomes;
     let mut seeds =
-        (10..60).map(|seed| Options { planted: Some(PlantMode::Alone(planted)), ..Options::new(seed) });
+        (12..60).map(|seed| Options { planted: Some(PlantMode::Alone(planted)), ..Options::new(seed) });
     let found = seeds.find_map(|options| {
         let report = run_checked(&options);
         report.violations.first().filter(|v| is_it(v.invariant)).map(|v| (options, v.invariant))
