@@ -92,6 +92,18 @@ fn write_that_races_with_a_gc_round_is_not_missed() {
 }
 
 #[test]
+fn retry_that_only_an_old_record_recognises_is_undecided() {
+    let first = &put(&Record::default(), 1);
+    // This write is late enough to evict the mark of the first.
+    let later = &put(first, 99_000);
+    let (dot, operation) =
+        (Dot { actor: Actor(2), at: Timestamp(2) }, OperationId { started: WallTime(1), nonce: 1 });
+    let retry = Change::Put(Put::new(PutKind::plain(Some("1".into())), dot, operation));
+    let Applied::Changed { record: both, .. } = &Record::apply(&retry, Some(later)) else { panic!() };
+    assert_eq!(report(&[first; 3], &[(OWN, both), (B, both)]), "99000 ?");
+}
+
+#[test]
 fn only_chosen_states_of_a_register_are_reported() {
     let first = &swap(&Record::default(), 1);
     let (dropped, third) = (&swap(first, 2), &swap(first, 3));

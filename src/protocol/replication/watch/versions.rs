@@ -81,7 +81,9 @@ impl KeyVersions {
             self.of_register(news, replicas)
         } else {
             let states = self.merged(&news);
-            let is_undecided = states.last().is_some_and(|last| self.has_write_missing_from(last, &news));
+            let is_undecided = states.last().is_some_and(|last| {
+                self.has_write_missing_from(last, &news) || self.has_value_missing_from(last, replicas)
+            });
             Report { states, is_undecided }
         };
         // An old record found in the logs of only a minority may also predate a garbage-collected tombstone.
@@ -110,6 +112,13 @@ impl KeyVersions {
         let records = news.iter().copied().chain(self.before.values());
         let mut lineages = records.filter(|record| record.epoch() < state.epoch()).filter_map(Lineage::of);
         lineages.any(|lineage| matches!(lineage, Lineage::Plain(live) if !state.context().dominates(&live)))
+    }
+
+    /// Whether a replica has seen the same writes as `state`, but has kept a sibling that `state` has dropped. Old
+    /// records in the logs can have a mark that identifies the sibling as a retry, after the replicas have evicted it.
+    fn has_value_missing_from(&self, state: &Record, replicas: &[NodeId]) -> bool {
+        let mut complete = self.of_replicas(replicas).filter(|held| held.context() == state.context());
+        complete.any(|held| held.siblings().len() > state.siblings().len())
     }
 
     /// All records returned by the key's replicas.
