@@ -20,7 +20,7 @@ pub struct PinnedRetries {
     values: BTreeSet<Dot>,
     /// The dots under which each operation has been stored. A bulk insert uses one operation for several keys.
     stored: BTreeMap<(OperationId, Bytes), BTreeSet<Dot>>,
-    /// The operations for which some coordinator has asked for a pin. The others cannot have one.
+    /// The operations for which some coordinator has asked for a pin. The others need none.
     candidates: BTreeSet<OperationId>,
     /// The dots in the responses that came with a pin.
     pinned: BTreeSet<Dot>,
@@ -31,7 +31,7 @@ impl PinnedRetries {
     pub fn requested(&mut self, put: &Put) {
         self.operations.insert(put.dot, put.operation);
         self.values.extend(matches!(put.kind, PutKind::Value { .. }).then_some(put.dot));
-        self.candidates.extend((put.pin != Pin::No).then_some(put.operation));
+        self.candidates.extend(matches!(put.pin, Pin::IfRoom | Pin::Required).then_some(put.operation));
     }
 
     /// A node sends a record to a replica.

@@ -22,11 +22,17 @@ use crate::time::WallTime;
 /// The number of pins at which a record accepts no more retries. Merges are exempt, and no pin is ever evicted.
 pub const PINS_MAX: usize = 1_024;
 
+/// Clock skew and ordinary delays reorder operations by less than this.
+const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
+
 /// Whether a put pins its mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pin {
-    /// A first attempt.
+    /// The write leaves no mark, or the cluster has no pins yet.
     No,
+    /// A first attempt. It counts as [`IfRoom`](Pin::IfRoom) if operations that seem to have started much later would
+    /// push its mark out of the window early, as they do after the clocks have stepped back.
+    IfOvertaken,
     /// Probably a first attempt. It pins its mark while the record has less than half of [`PINS_MAX`].
     IfRoom,
     /// A retry, which is refused if the record has no room.
@@ -95,7 +101,15 @@ impl Record {
     /// Pins a mark, unless its operation has a pin. Returns whether the record changed.
     pub(super) fn pin(&mut self, mark: OperationMark, pin: Pin) -> bool {
         planted!(RetriesUnpinned => return false);
-        let is_wanted = pin == Pin::Required || (pin == Pin::IfRoom && self.pins() < PINS_MAX / 2);
+        let has_room = self.pins() < PINS_MAX / 2;
+        let is_wanted = match pin {
+            Pin::No => false,
+            Pin::IfOvertaken => {
+                has_room && self.operations().newest() > Some(mark.operation.started.plus(OVERTAKEN_AFTER))
+            }
+            Pin::IfRoom => has_room,
+            Pin::Required => true,
+        };
         let is_new = is_wanted
             && !self.is_pinned(mark.operation)
             && mark.operation.started >= self.parts.retained.released_before;

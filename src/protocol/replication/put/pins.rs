@@ -24,7 +24,7 @@ pub(super) fn pin_of(write: &Write, env: &ReplicationEnv<'_>) -> Pin {
         _ if write.is_retry() => Pin::Required,
         Some(attempt) if reads.has_rival(attempt) => Pin::Required,
         Some(_) if reads.may_have_forgotten(write.operation, node.now.monotonic, node.time()) => Pin::IfRoom,
-        Some(_) | None => Pin::No,
+        Some(_) | None => Pin::IfOvertaken,
     }
 }
 

@@ -35,10 +35,17 @@ fn a_full_record_refuses_retries_but_neither_first_attempts_nor_merges() {
     let full = with_pins(PINS_MAX);
     let next = || attempt_of(2_000, put(&[], dot_b(1), "milk"));
     assert_eq!(apply(&full, Put { pin: Pin::Required, ..next() }), Applied::Refused(Refusal::TooManyPins));
-    for pin in [Pin::No, Pin::IfRoom] {
+    for pin in [Pin::No, Pin::IfOvertaken, Pin::IfRoom] {
         assert_eq!(after(&full, Put { pin, ..next() }).pins(), PINS_MAX);
     }
     assert_eq!(full.merged(&after(&absent(), retry(2_000, next()))).pins(), PINS_MAX + 1);
+}
+
+#[test]
+fn first_attempt_pins_only_behind_a_much_later_operation() {
+    let record = after(&absent(), attempt_of(MUCH_LATER, put(&[], dot_a(1), "tea")));
+    let first = |started| Put { pin: Pin::IfOvertaken, ..attempt_of(started, put(&[], dot_b(1), "milk")) };
+    assert_eq!([1_000, 3_000].map(|behind| after(&record, first(MUCH_LATER - behind)).pins()), [0, 1]);
 }
 
 #[test]
