@@ -88,8 +88,12 @@ pub(crate) fn start_log(config: &LogConfig) -> Result<(WorkerGuard, FilterHandle
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
         .with_ansi(output::shows_colours(&std::io::stderr()));
-    // At trace level sled logs keys and values, which are user data.
-    let data = filter_fn(|about| *about.level() != Level::TRACE || !about.target().starts_with("sled"));
+    // At trace level the storage libraries log keys and values, which are user data. lsm-tree also logs routine work as info.
+    let data = filter_fn(|about| match about.target() {
+        target if target.starts_with("sled") => *about.level() != Level::TRACE,
+        target if target.starts_with("lsm_tree") => *about.level() <= Level::WARN,
+        _ => true,
+    });
     let log = Registry::default().with(filter).with(data);
     let started = match config.format {
         LogFormat::Text => log.with(lines).try_init(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::causality::{KeyState, Record, RecordHash};
+use crate::causality::{Record, RecordHash, RecordSummary};
 use crate::codec;
 
 const VERSION: u8 = 1;
@@ -71,12 +71,11 @@ impl StoredValue {
         (claimed_hash(bytes), record.ok_or(Corrupt))
     }
 
-    /// Whether the record's siblings are values, deletions or a mix of both. An unreadable record counts as
-    /// mixed.
+    /// Summarises the record without verifying its checksum.
     #[must_use]
-    pub fn key_state(&self) -> KeyState {
-        let (_, record) = StoredValue::open_trusted(&self.0);
-        record.map_or(KeyState::Mixed, |record| record.key_state())
+    pub fn summary(&self) -> RecordSummary {
+        let (_, record) = codec::sharing(&self.0, StoredValue::open_trusted);
+        record.map(|record| record.summary()).unwrap_or_default()
     }
 
     /// Separates the entries of the version vector from the rest of the record, its *body*. Returns the

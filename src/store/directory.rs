@@ -31,7 +31,7 @@ use self::files::sync_folder;
 use self::stores::CORRUPT_PREFIX;
 
 /// The data directory format that this release writes. Earlier ones are [migrated](super::startup::migration).
-pub(super) const FORMAT: u32 = 12;
+pub(super) const FORMAT: u32 = 13;
 
 /// How long startup waits for another process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -24,7 +24,7 @@
 //! | `startup` | opens the log and the store, after a migration or salvage if necessary |
 //! | `directory` | the data directory: its lock, format, stores and free space |
 //! | `log` | the write-ahead log |
-//! | `records` | the store: each record's header in sled, and its values in the value log |
+//! | `records` | the store: each record's header in sled, its values in the value log, and the key index |
 //! | `loader` | reads records on a pool of threads, ahead of the requests that need them |
 //! | `sled` | everything that depends on sled, including a reader for its files |
 //! | `store_thread` | flushes, checkpoints, scrub and compaction |

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A thread is only worth its cost if the read has to wait: handing a load over takes CPU time, and breaks up the
-//! node's batches. Records that are in sled's cache and the page cache are therefore read inline.
+//! node's batches. Records that are in sled's cache or the page cache are therefore read inline.
 //!
 //! Loading is only an optimisation: [`Disk::submit`] reads whatever has not been loaded. The engine asks the
 //! store only for keys that are not in memory, so a write after the load is harmless until it is flushed.
@@ -157,9 +157,15 @@ impl Disk {
     pub fn needs_load(&mut self, key: &Bytes, wanted: Wanted) -> bool {
         let Some(slot) = self.slot_if_missed(key) else { return false };
         let store = self.engine.store();
-        let may_read = self.are_headers_cached() && store.loaded.len() < BATCH_RECORDS_MAX;
-        let cached = may_read.then(|| store.load_if_cached(slot, key, wanted));
-        let Some(loaded) = cached.flatten() else { return true };
+        let read = || store.load_if_cached(slot, key, wanted);
+        let cached = if store.loaded.len() >= BATCH_RECORDS_MAX || !self.is_verified() {
+            None
+        } else if self.are_headers_cached() {
+            read()
+        } else {
+            store.recent_reads.were_fast().then(|| store.recent_reads.observe(read)).flatten()
+        };
+        let Some(loaded) = cached else { return true };
         self.engine.store_mut().keep_loaded(key.clone(), loaded);
         false
     }
@@ -177,10 +183,10 @@ impl Disk {
         is_miss.then_some(slot)
     }
 
-    /// sled has no read that fails instead of waiting. But the verification has read every header, so sled still has
-    /// them all if they fit in its cache.
+    /// The verification has read every header, so sled still has them all if they fit in its cache. It also caches dead
+    /// entries, and rounds the size of each page up.
     fn are_headers_cached(&self) -> bool {
-        self.is_verified() && self.store_size.headers() <= self.options.page_cache_bytes()
+        3 * self.store_size.headers() <= self.options.page_cache_bytes()
     }
 
     /// Queues the load of a key that [needs](Disk::needs_load) one now. [`take_loaded`](Disk::take_loaded) will

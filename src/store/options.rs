@@ -7,8 +7,11 @@ use starling_protocol::storage::history::HISTORY_BYTES;
 /// Enough space for the largest memtable flush that is allowed on a nearly full disk.
 const FREE_SPACE_RESERVE_MAX: u64 = 128 << 20;
 
-/// The approximate memory that sled needs to cache the header and key index entry of a short key.
+/// The approximate memory that sled needs to cache the header of a short key.
 const CACHED_HEADER_BYTES: u64 = 120;
+
+/// The memory that a busy node needs besides its cache and its backlog.
+const FIXED_MEMORY_BYTES: u64 = 250 << 20;
 
 /// A node's disk options, set in the `[disk]` table of the configuration.
 #[derive(Clone, Debug)]
@@ -54,6 +57,17 @@ pub struct DiskOptions {
 }
 
 impl DiskOptions {
+    /// The defaults, lowered if necessary for a process that may use only this much memory.
+    #[must_use]
+    pub fn within_memory(limit: u64) -> DiskOptions {
+        let (default, spare) = (DiskOptions::default(), limit.saturating_sub(FIXED_MEMORY_BYTES));
+        DiskOptions {
+            cache_bytes: (spare / 3).clamp(16 << 20, default.cache_bytes),
+            backlog_bytes_max: (spare / 2).clamp(64 << 20, default.backlog_bytes_max),
+            ..default
+        }
+    }
+
     /// The share of `cache_bytes` for the memtable and the record cache. sled gets the rest, which grows with
     /// the number of records: a header takes less memory than a record, and costs more to fetch.
     pub(super) fn record_memory_bytes(&self, records: u64) -> u64 {
@@ -61,13 +75,13 @@ impl DiskOptions {
         self.cache_bytes - records.saturating_mul(CACHED_HEADER_BYTES).clamp(fifth, 3 * fifth)
     }
 
-    /// The cache size to configure in sled: its largest share of `cache_bytes`. sled rejects a tiny cache,
-    /// hence the minimum.
+    /// The cache size to configure in sled: less than its largest share of `cache_bytes`, because sled evicts late.
+    /// It rejects a tiny cache, hence the minimum.
     ///
     /// sled cannot reload a page until its latest change is synced. If the headers far exceed this cache, a
     /// request during a flush can therefore wait for one sync.
     pub(super) fn page_cache_bytes(&self) -> u64 {
-        (self.cache_bytes / 5 * 3).max(1 << 20)
+        (self.cache_bytes / 5 * 2).max(1 << 20)
     }
 
     /// Free bytes below which even deletes are refused. Deletes and compaction may use the space between this

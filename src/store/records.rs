@@ -1,40 +1,50 @@
 //! The store: version vectors in sled, values in the [value log](crate::records::value_log).
 //!
 //! ```text
-//! key in sled                        value
-//! slot (2 bytes, big-endian) · key   the record's header: version vector, hash, location of its body
-//! 0xfffe · key                       the key's state (the key index)
-//! 0xffff · name                      metadata
+//! STORE/db          sled: each record's header, in the log of its slot; and metadata, under 0xffff · name
+//! STORE/values      each record's body
+//! STORE/slot-logs   an empty file, which stores of earlier formats do not have
+//! store-index       all keys in order
 //! ```
-//!
-//! The first form is called a *store key*. It makes each slot one range.
 
+pub(crate) mod block;
 pub(crate) mod header;
+pub(crate) mod headers;
 pub(crate) mod key_index;
 pub(crate) mod loading;
+mod slot_log;
 pub(crate) mod usage;
 pub(crate) mod value_log;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io;
-use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use starling_core::causality::{KeyState, RecordHash};
+use starling_core::causality::{IndexState, RecordHash, RecordSummary};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
+use starling_core::time::WallTime;
+use starling_protocol::storage::op::DueQuery;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
+use starling_protocol::storage::sums::SlotSum;
 
+use self::block::Entry;
 use self::header::Header;
-use self::loading::{Loaded, LoadedRecords};
+use self::headers::Headers;
+use self::key_index::KeyIndex;
+use self::loading::{Loaded, LoadedRecords, RecentReads};
 use self::usage::Usage;
 use self::value_log::ValueLog;
 use super::sled::Database;
 use super::{DiskOptions, OpenError};
+
+/// The name of the file that identifies this layout.
+pub(crate) const LAYOUT_MARKER: &str = "slot-logs";
 
 /// sled's segment size, which is part of the format. sled writes a page larger than a quarter of it to a
 /// separate file.
@@ -43,11 +53,20 @@ pub(crate) const SLED_SEGMENT_BYTES: u64 = 2 << 20;
 /// The metadata key of the *applied LSN*, the log position up to which the store has all entries.
 pub(crate) const APPLIED_LSN_KEY: &[u8] = b"\xff\xffthrough";
 
+/// The metadata key of the [key index](key_index)'s generation.
+pub(crate) const INDEX_GENERATION_KEY: &[u8] = b"\xff\xffindex";
+
+/// A key, and its new header unless it is removed.
+pub(crate) type HeaderChange<'a> = (Slot, &'a Bytes, Option<Header<'a>>);
+
 /// A handle to the store. Any thread may read, but only one may write.
 #[derive(Clone, Debug)]
 pub(crate) struct SledStore {
     pub(crate) database: Arc<Database>,
+    pub(crate) headers: Arc<Headers>,
     pub(crate) values: Arc<ValueLog>,
+    pub(crate) index: Arc<KeyIndex>,
+    pub(crate) recent_reads: Arc<RecentReads>,
     /// `get` and `hash` use these instead of reading. The handle's owner discards them after each batch of requests.
     pub(crate) loaded: LoadedRecords,
     /// Set whenever `get` or `hash` has had to read.
@@ -57,76 +76,94 @@ pub(crate) struct SledStore {
 impl SledStore {
     /// Opens or creates the store in `folder`.
     pub(crate) fn open(folder: &Path, options: &DiskOptions) -> Result<SledStore, OpenError> {
-        // The value log comes first, because a database without one counts as a store of an earlier format.
-        let values = ValueLog::open(folder, options.value_segment_bytes())
+        let values = open_value_log(folder, options)
             .map_err(|source| OpenError::io("open the store in", folder, source))?;
         let database = Database::open(folder, SLED_SEGMENT_BYTES, options.page_cache_bytes())?;
-        Ok(SledStore::new(database, values))
+        let generation = database.metadata(INDEX_GENERATION_KEY)?;
+        let generation = generation.and_then(|bytes| Some(u64::from_be_bytes(*bytes.first_chunk()?)));
+        let index = KeyIndex::open(&folder.with_file_name(key_index::FOLDER), generation)?;
+        Ok(SledStore::new(database, values, index.into()))
     }
 
-    pub(crate) fn new(database: Database, values: ValueLog) -> SledStore {
-        SledStore::sharing(database.into(), values.into())
+    pub(crate) fn new(database: Database, values: ValueLog, index: Arc<KeyIndex>) -> SledStore {
+        let (database, values) = (Arc::new(database), Arc::new(values));
+        let headers = Arc::new(Headers::new(Arc::clone(&database)));
+        let (recent_reads, loaded, has_read) = Default::default();
+        SledStore { database, headers, values, index, recent_reads, loaded, has_read }
     }
 
     /// Another handle to the same store, without this one's loaded records.
     pub(crate) fn new_handle(&self) -> SledStore {
-        SledStore::sharing(Arc::clone(&self.database), Arc::clone(&self.values))
-    }
-
-    fn sharing(database: Arc<Database>, values: Arc<ValueLog>) -> SledStore {
-        SledStore { database, values, loaded: LoadedRecords::new(), has_read: Cell::new(false) }
+        SledStore { loaded: LoadedRecords::new(), has_read: Cell::new(false), ..self.clone() }
     }
 
     /// Replaces or removes records, and updates `usage`. Leaves the applied LSN unchanged.
     pub(crate) fn write(&self, batch: &[Replacement], usage: &mut Usage) -> Result<(), StoreError> {
-        self.write_index(batch.iter().filter(|new| new.value.is_none()).map(|new| (&new.key[..], None)))?;
-        let records =
-            BTreeMap::from_iter(batch.iter().map(|new| (store_key(new.slot, &new.key), &new.value)));
+        batch
+            .iter()
+            .filter(|new| new.value.is_none())
+            .try_for_each(|new| self.index.write(&new.key, None))?;
+        let records = BTreeMap::from_iter(batch.iter().map(|new| ((new.slot, &new.key), &new.value)));
         let mut bodies = Vec::with_capacity(2 * records.len());
-        let headers = Vec::from_iter(records.iter().map(|(store_key, record)| {
-            (&store_key[..], record.as_ref().map(|record| Header::split_from(record, &mut bodies)))
+        let changes = Vec::from_iter(records.into_iter().map(|((slot, key), record)| {
+            (slot, key, record.as_ref().map(|record| Header::split_from(record, &mut bodies)))
         }));
-        self.write_split(&headers, &bodies, usage)
+        self.write_split(changes, &bodies, usage)
     }
 
     /// Appends `bodies` to the value log, and then stores the headers with their new locations. Both must be
-    /// in the order of the store keys. A key without a header is removed.
+    /// sorted by slot and key.
     pub(crate) fn write_split(
         &self,
-        headers: &[(&[u8], Option<Header<'_>>)],
+        mut changes: Vec<HeaderChange<'_>>,
         bodies: &[&[u8]],
         usage: &mut Usage,
     ) -> Result<(), StoreError> {
         let mut appended = self.values.append(bodies).map_err(value_log_failed)?;
-        let mut locate =
-            |header: Header<'_>| Header { body: appended.split_off(header.body.length), ..header }.encode();
-        let encoded =
-            Vec::from_iter(headers.iter().map(|(store_key, header)| (*store_key, header.map(&mut locate))));
-        let changes = encoded.iter().map(|(store_key, header)| (*store_key, header.as_deref()));
-        self.database.apply(changes, |(store_key, new), old| {
-            if let Some((slot, key)) = slot_and_key(store_key) {
-                usage.replace(slot, key, old.map(Header::decode), new.map(Header::decode));
-            }
-        })
+        for header in changes.iter_mut().filter_map(|(_, _, header)| header.as_mut()) {
+            header.body = appended.split_off(header.body.length);
+        }
+        self.write_headers(&changes, usage)
     }
 
-    /// Calls `visit` for each record from the store key `from` to the end of slot `last`, until it returns
-    /// false.
-    pub(crate) fn headers(
+    /// Stores headers whose bodies are durable. They must be sorted by slot and key.
+    pub(crate) fn write_headers(
         &self,
-        from: Bound<&[u8]>,
-        last: Slot,
-        mut visit: impl FnMut(Slot, &[u8], Header<'_>) -> io::Result<bool>,
+        changes: &[HeaderChange<'_>],
+        usage: &mut Usage,
     ) -> Result<(), StoreError> {
-        self.database.scan(from, |store_key, header| match slot_and_key(store_key) {
-            Some((slot, key)) if slot <= last => visit(slot, key, Header::decode(&header)),
-            _ => Ok(false),
-        })
+        for of_slot in changes.chunk_by(|one, other| one.0 == other.0) {
+            let slot = of_slot[0].0;
+            let entries = of_slot.iter().map(|&(_, key, header)| {
+                usage.replace(slot, key, None, header);
+                Entry {
+                    key: key.clone(),
+                    header: header.map(|header| header.encode()).unwrap_or_default().into(),
+                }
+            });
+            for old in self.headers.apply(slot, entries.collect())? {
+                usage.replace(slot, &old.key, Some(old.header()), None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` for each record in the slots `first` to `last`, ordered by slot and key.
+    pub(crate) fn scan_headers(
+        &self,
+        first: Slot,
+        last: Slot,
+        mut visit: impl FnMut(Slot, &[u8], Header<'_>) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        for slot in (first.get()..=last.get()).flat_map(Slot::new) {
+            self.headers.scan(slot, None, |entry| visit(slot, &entry.key, entry.header()).map(|()| true))?;
+        }
+        Ok(())
     }
 
     /// Reads a record's body and joins it to its header. If the body is missing, the record is corrupt.
-    pub(crate) fn record(&self, header: Header<'_>) -> io::Result<StoredValue> {
-        match self.record_unless_missing(header)? {
+    pub(crate) fn record(&self, header: Header<'_>) -> Result<StoredValue, StoreError> {
+        match self.record_unless_missing(header).map_err(value_log_failed)? {
             Some(record) => Ok(record),
             None => StoredValue::join(header.hash, header.version_vector, 0, |_| Ok(())),
         }
@@ -144,16 +181,19 @@ impl Store for SledStore {
             Some(Loaded::Record(record)) => return Ok(Some(record.clone())),
             Some(Loaded::Hash(_)) | None => self.has_read.set(true),
         }
-        let header = self.database.get(&store_key(slot, key))?;
-        header.map(|header| self.record(Header::decode(&header)).map_err(value_log_failed)).transpose()
+        self.headers.get(slot, key)?.map(|entry| self.record(entry.header())).transpose()
+    }
+
+    fn may_contain(&self, slot: Slot, key: &[u8]) -> bool {
+        self.headers.may_contain(slot, key)
     }
 
     /// Ignores errors, which the read itself will report.
     fn prefetch(&self, slot: Slot, key: &[u8]) {
         if !self.loaded.contains_key(key)
-            && let Ok(Some(header)) = self.database.get(&store_key(slot, key))
+            && let Ok(Some(entry)) = self.headers.get(slot, key)
         {
-            self.values.prefetch(Header::decode(&header).body);
+            self.values.prefetch(entry.header().body);
         }
     }
 
@@ -164,7 +204,7 @@ impl Store for SledStore {
             Some(Loaded::Record(record)) => return Ok(Some(record.hash())),
             None => self.has_read.set(true),
         }
-        Ok(self.database.get(&store_key(slot, key))?.map(|header| Header::decode(&header).hash))
+        Ok(self.headers.get(slot, key)?.map(|entry| entry.header().hash))
     }
 
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError> {
@@ -172,8 +212,8 @@ impl Store for SledStore {
         self.database.set_position(APPLIED_LSN_KEY, through)
     }
 
-    fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError> {
-        self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))
+    fn index(&mut self, states: &[(Bytes, IndexState)]) -> Result<(), StoreError> {
+        states.iter().try_for_each(|(key, state)| self.index.write(key, Some(*state)))
     }
 
     fn through(&self) -> Result<Lsn, StoreError> {
@@ -186,9 +226,8 @@ impl Store for SledStore {
         last: Slot,
         visit: &mut dyn FnMut(Slot, &[u8], &StoredValue),
     ) -> Result<(), StoreError> {
-        self.headers(Bound::Included(&store_key(first, &[])), last, |slot, key, header| {
-            visit(slot, key, &self.record(header)?);
-            Ok(true)
+        self.scan_headers(first, last, |slot, key, header| {
+            self.record(header).map(|record| visit(slot, key, &record))
         })
     }
 
@@ -198,27 +237,53 @@ impl Store for SledStore {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RecordHash) -> bool,
     ) -> Result<(), StoreError> {
-        let begin = store_key(slot, after.unwrap_or_default());
-        let from = if after.is_some() { Bound::Excluded(&begin[..]) } else { Bound::Included(&begin[..]) };
-        self.headers(from, slot, |_, key, header| Ok(visit(key, header.hash)))
+        self.headers.scan(slot, after, |entry| Ok(visit(&entry.key, entry.header().hash)))
     }
 
-    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyState) -> bool) -> Result<(), StoreError> {
-        self.database.scan(Bound::Included(&key_index::index_key(from)), |index_key, state| {
-            Ok(key_index::decode(index_key, &state).is_some_and(|(key, state)| visit(key, state)))
+    fn sum_without(&self, slot: Slot, keys: &[&[u8]]) -> Result<SlotSum, StoreError> {
+        self.headers.sum_without(slot, keys)
+    }
+
+    fn due(
+        &self,
+        query: &DueQuery,
+        visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
+    ) -> Result<Option<WallTime>, StoreError> {
+        self.headers.due(query, |entry| {
+            let Header { hash, summary, .. } = entry.header();
+            visit(&entry.key, hash, summary);
         })
     }
 
+    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], IndexState) -> bool) -> Result<(), StoreError> {
+        self.index.scan(from, visit)
+    }
+
     fn checkpoint(&mut self) -> Result<(), StoreError> {
+        let generation = self.index.sync()?.map(u64::to_be_bytes);
+        self.database.set_metadata(INDEX_GENERATION_KEY, generation.as_ref().map(|bytes| &bytes[..]))?;
         self.database.sync()
     }
 }
 
+/// Opens or creates a store's value log, and durably marks the store as having this layout.
+pub(crate) fn open_value_log(folder: &Path, options: &DiskOptions) -> io::Result<ValueLog> {
+    fs::create_dir_all(folder)?;
+    File::create(folder.join(LAYOUT_MARKER))?;
+    ValueLog::open(folder, options.value_segment_bytes())
+}
+
+/// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A key in sled that belongs to a slot.
 pub(crate) fn store_key(slot: Slot, key: &[u8]) -> Vec<u8> {
     [&slot.get().to_be_bytes(), key].concat()
 }
 
-/// The inverse of [`store_key`]; `None` if the key is not a record's.
+/// The inverse of [`store_key`]; `None` if the key belongs to no slot.
 pub(crate) fn slot_and_key(store_key: &[u8]) -> Option<(Slot, &[u8])> {
     let (slot, key) = store_key.split_first_chunk()?;
     Some((Slot::new(u16::from_be_bytes(*slot)).ok()?, key))

@@ -1,4 +1,5 @@
-//! A sled 0.34 database that holds an ordered map in [blocks]. This is the only module that uses sled.
+//! A sled 0.34 database that holds compressed [blocks](crate::records::block), and some metadata.
+//! This is the only module that uses sled.
 //!
 //! It works around these defects, all of which we have observed:
 //! * sled's writes are not durable on Linux, and it ignores some failed syncs. See [`durability`].
@@ -12,12 +13,10 @@
 //! * A truncated file opens without an error but is missing keys. Only verifying the contents detects that;
 //!   see the [scrub](crate::store_thread::scrub).
 
-pub(crate) mod blocks;
 mod cleaning;
 mod compression;
 pub(crate) mod durability;
 pub(crate) mod files;
-mod tree;
 
 use std::fs::{self, File};
 use std::ops::Bound;
@@ -33,17 +32,20 @@ use sled::{Config, Db};
 use starling_core::id::Lsn;
 use starling_protocol::storage::store::StoreError;
 
-use self::blocks::{BlockMap, Change};
+use self::compression::{compress, decompress};
 use self::durability::DatabaseSync;
-use self::tree::BlockTree;
 use super::OpenError;
 use super::directory::files::{disk_usage, files_in, if_exists, sync_folder};
 
-/// A block is split when it exceeds this size before compression. Larger blocks save memory, but every update
-/// rewrites its whole block, and every cache miss reads a page of up to 16 blocks.
-/// sled may have to read that page in up to ten fragments. A page typically holds about 80 headers, and a flipped
-/// bit in it costs all of their slots, whereas one in the value log costs a single record.
-const BLOCK_BYTES: u16 = 768;
+/// The usual limit of a block's size before compression. A page holds up to 16 blocks, and a flipped bit in it costs all
+/// of their slots, whereas one in the value log costs a single record.
+pub(crate) const BLOCK_BYTES: usize = 2_560;
+
+/// sled evicts pages from each of its 256 cache shards only on every 64th access to that shard, so thousands
+/// of pages of any size can stay cached beyond the cache limit. To make sled evict large pages sooner, we
+/// follow each use of a large block with dummy lookups of its key, one for every this many bytes.
+const BYTES_PER_ACCESS: usize = 512;
+const ACCESSES_MAX: usize = 64;
 
 /// Blocks sort before this key. The keys after it hold the store's metadata.
 const BLOCKS_END: &[u8] = b"\xff\xff";
@@ -57,6 +59,19 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts to get sled's lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Decides whether a key and a decompressed value are a valid block.
+pub(crate) type IsBlock = fn(&[u8], Bytes) -> bool;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a block of headers is corrupt or missing")]
+pub(crate) struct CorruptBlock;
+
+impl From<CorruptBlock> for sled::Error {
+    fn from(error: CorruptBlock) -> sled::Error {
+        sled::Error::Unsupported(error.to_string())
+    }
+}
+
 /// An open database. Any thread may read it, but only one may write.
 #[derive(Debug)]
 pub(super) struct Database {
@@ -64,8 +79,6 @@ pub(super) struct Database {
     db: Option<Db>,
     folder: PathBuf,
     database_sync: Arc<DatabaseSync>,
-    /// See [`BlockTree::sequence`].
-    sequence: AtomicU64,
     version: AtomicU64,
     /// The first failure, after which sled must not be called, and whether corrupt data caused it.
     failure: OnceLock<(StoreError, bool)>,
@@ -95,7 +108,6 @@ impl Database {
                         db: Some(db),
                         folder: folder.to_owned(),
                         database_sync,
-                        sequence: AtomicU64::new(0),
                         version: AtomicU64::new(0),
                         failure: OnceLock::new(),
                     };
@@ -118,33 +130,47 @@ impl Database {
         }
     }
 
-    /// See [`blocks::get`].
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.call(|db| blocks::get(&self.tree(db), key))
+    pub(super) fn block(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.call(|db| {
+            let Some(stored) = db.get(key)? else { return Ok(None) };
+            hasten_eviction(db, key, &stored)?;
+            Ok(Some(decompress(&stored)?))
+        })
     }
 
-    /// See [`blocks::scan`].
+    /// Calls `visit` for each block starting at the key `from`, in order, until it returns false.
     pub(super) fn scan(
         &self,
-        from: Bound<&[u8]>,
-        mut visit: impl FnMut(&[u8], Bytes) -> io::Result<bool>,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], Bytes) -> Result<bool, CorruptBlock>,
     ) -> Result<(), StoreError> {
-        self.call(|db| blocks::scan(&self.tree(db), from, |key, value| Ok(visit(key, value)?)))
+        self.call(|db| {
+            for (index, found) in db.range(from..BLOCKS_END).enumerate() {
+                let (key, stored) = found?;
+                // Once for each page is enough, and a page that has split has at least eight blocks.
+                if index % 8 == 0 {
+                    hasten_eviction(db, &key, &stored)?;
+                }
+                if !visit(&key, decompress(&stored)?)? {
+                    break;
+                }
+            }
+            Ok(())
+        })
     }
 
-    /// See [`blocks::apply`].
-    pub(super) fn apply<'a>(
-        &self,
-        changes: impl Iterator<Item = Change<'a>>,
-        report: impl FnMut(Change<'_>, Option<&[u8]>),
-    ) -> Result<(), StoreError> {
-        let changes = Vec::from_iter(changes);
-        self.call(|db| blocks::apply(&self.tree(db), &changes, BLOCK_BYTES, report))?;
-        self.version.fetch_add(changes.len() as u64, Ordering::SeqCst);
-        Ok(())
+    /// Writes or removes a block. A crash may lose the most recent writes, but if one survives, so do all earlier ones.
+    pub(super) fn set_block(&self, key: &[u8], block: Option<&[u8]>) -> Result<(), StoreError> {
+        self.version.fetch_add(1, Ordering::SeqCst);
+        self.call(|db| {
+            cleaning::advance(db)?;
+            let Some(stored) = block.map(compress) else { return db.remove(key).map(drop) };
+            db.insert(key, &*stored)?;
+            hasten_eviction(db, key, &stored)
+        })
     }
 
-    /// The number of changes that completed calls of [`apply`](Database::apply) have made.
+    /// The number of blocks that have been written or removed.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::SeqCst)
     }
@@ -154,14 +180,9 @@ impl Database {
         database_bytes(&self.folder).unwrap_or_default()
     }
 
-    /// The key of the last entry.
+    /// The key of the last block.
     pub(super) fn last_key(&self) -> Result<Option<Bytes>, StoreError> {
         self.call(|db| Ok(db.get_lt(BLOCKS_END)?.map(|(key, _)| Bytes::from_owner(key))))
-    }
-
-    /// The first block whose last key is greater than `after`, still encoded, with that key.
-    pub(super) fn block_after(&self, after: &[u8]) -> Result<Option<(Bytes, Bytes)>, StoreError> {
-        self.call(|db| self.tree(db).first(Bound::Excluded(after)))
     }
 
     /// Copies about `bytes` of the blocks after the key `after` to another database. Returns the key of the
@@ -174,22 +195,20 @@ impl Database {
     ) -> Result<Option<Bytes>, StoreError> {
         let range = (Bound::Excluded(after), Bound::Excluded(BLOCKS_END));
         let (mut blocks, mut copied) = (self.call(|db| Ok(db.range::<&[u8], _>(range)))?, 0);
-        while let Some((last_key, block)) = self.call(|_| blocks.next().transpose())? {
-            copied += last_key.len() + block.len();
-            to.call(|db| db.insert(&last_key, block))?;
+        while let Some((key, block)) = self.call(|_| blocks.next().transpose())? {
+            copied += key.len() + block.len();
+            to.call(|db| db.insert(&key, block))?;
             if copied >= bytes {
-                return Ok(Some(Bytes::from_owner(last_key)));
+                return Ok(Some(Bytes::from_owner(key)));
             }
         }
         Ok(None)
     }
 
     /// Stores a value from the files of another database, unless it is not a valid block.
-    pub(super) fn adopt_block(&self, last_key: &[u8], stored: &[u8]) -> Result<(), StoreError> {
-        let is_block =
-            compression::decompress(stored).is_ok_and(|block| blocks::decode(last_key, &block).is_ok());
-        if is_block && last_key < BLOCKS_END {
-            self.call(|db| db.insert(last_key, stored))?;
+    pub(super) fn adopt_block(&self, key: &[u8], stored: &[u8], is_block: IsBlock) -> Result<(), StoreError> {
+        if key < BLOCKS_END && decompress(stored).is_ok_and(|block| is_block(key, block)) {
+            self.call(|db| db.insert(key, stored))?;
         }
         Ok(())
     }
@@ -233,8 +252,9 @@ impl Database {
         self.failure.get().is_some_and(|(_, is_corrupt_data)| *is_corrupt_data)
     }
 
-    fn tree<'a>(&'a self, db: &'a Db) -> BlockTree<'a> {
-        BlockTree { db, sequence: &self.sequence }
+    /// Reports that a block is missing or malformed, so that the next start salvages the database.
+    pub(super) fn fail_as_corrupt(&self) -> StoreError {
+        self.record_failure(failed(CorruptBlock), true)
     }
 
     /// Records the error unless there already is one. Returns the first error.
@@ -282,6 +302,12 @@ impl Drop for Database {
     }
 }
 
+/// See [`BYTES_PER_ACCESS`].
+fn hasten_eviction(db: &Db, key: &[u8], block: &[u8]) -> sled::Result<()> {
+    let accesses = ((key.len() + block.len()) / BYTES_PER_ACCESS).min(ACCESSES_MAX);
+    (0..accesses).try_for_each(|_| db.contains_key(key).map(drop))
+}
+
 /// The size of sled's main file and its blobs.
 pub(crate) fn database_bytes(folder: &Path) -> Result<u64, OpenError> {
     let failed = |source| OpenError::io("get the size of", folder, source);
@@ -301,7 +327,8 @@ fn failed(error: impl std::fmt::Display) -> StoreError {
 /// Extracts the message from a panic payload.
 pub(super) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "sled panicked".to_owned())
+    text.or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 #[cfg(test)]
@@ -314,7 +341,7 @@ mod tests {
         let database = Database::open(folder.path(), 1 << 20, 1 << 20).unwrap();
         let error = database.call::<()>(|_| panic!("a planted panic")).unwrap_err();
         assert_eq!(error, StoreError("a planted panic".to_owned()));
-        assert_eq!(database.get(b"k"), Err(error));
+        assert_eq!(database.block(b"k"), Err(error));
         assert!(database.sync().is_err());
     }
 
@@ -330,7 +357,7 @@ mod tests {
             let keys = if rng.below(10) == 0 { KEYS } else { KEYS / 20 };
             let key = if write < KEYS { write } else { rng.below(keys) }.to_be_bytes();
             let value = Vec::from_iter((0..450).map(|_| rng.below(128) as u8));
-            database.apply([(&key[..], Some(&value[..]))].into_iter(), |_, _| {}).unwrap();
+            database.set_block(&key, Some(&value)).unwrap();
             if write % 500 == 0 {
                 database.sync().unwrap();
             }
@@ -342,9 +369,10 @@ mod tests {
     fn unreadable_block_is_not_adopted_and_counts_as_corruption() {
         let folder = tempfile::tempdir().unwrap();
         let database = Database::open(folder.path(), 1 << 20, 1 << 20).unwrap();
-        database.adopt_block(b"z", b"\xfe\x09").unwrap();
-        assert_eq!(database.get(b"k"), Ok(None));
-        database.call(|db| db.insert(b"z", b"\xfe\x09")).unwrap();
-        assert!(database.get(b"k").is_err() && database.is_corrupt());
+        database.adopt_block(b"z", b"\xfc\x09", |_, _| true).unwrap();
+        database.adopt_block(b"z", b"malformed", |_, _| false).unwrap();
+        assert_eq!(database.block(b"z"), Ok(None));
+        database.call(|db| db.insert(b"z", b"\xfc\x09")).unwrap();
+        assert!(database.block(b"z").is_err() && database.is_corrupt());
     }
 }

@@ -96,10 +96,13 @@ impl Disk {
         let writer = worker::writer(log, reporter.clone()).map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
-        // If the log is empty, the store has never had a record, so there is nothing to verify or count.
+        // If the log is empty, the store has never had a record, so there is nothing to verify, count or index.
         let scrub = Scrub::new(!must_replay, options.scrub_bytes_per_second, now);
         let mut usage = Usage::default();
         usage.counted_through = Slot::all().next_back().filter(|_| !must_replay);
+        if !must_replay {
+            opened.store.index.mark_complete();
+        }
         let idle = options.checkpoint_interval.min(QUIET_SPAN);
         let compactor = DatabaseCompactor::new(stores, opened.number, options.clone());
         let loader = Loader::new(reporter.clone());

@@ -8,13 +8,12 @@ pub(crate) mod scrub;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Bound;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use starling_core::causality::RecordHash;
 use starling_core::id::Lsn;
-use starling_core::ring::slot::Slot;
+use starling_core::ring::slot::{SLOTS, Slot};
 use starling_protocol::storage::engine::{Depth, FlushBatch};
 use starling_protocol::storage::store::{Store, StoreError};
 use starling_protocol::storage::sums::Sums;
@@ -22,8 +21,8 @@ use starling_protocol::storage::sums::Sums;
 use self::compaction::database::DatabaseCompactor;
 use self::compaction::values::ValueCompaction;
 use self::compaction::{Progress, Target};
+use super::records::SledStore;
 use super::records::usage::Usage;
-use super::records::{SledStore, store_key};
 use super::worker::{Event, Reporter, Worker};
 
 /// A job for the store thread.
@@ -148,12 +147,15 @@ impl StoreThread {
         let is_first_visit = Some(last) > self.usage.counted_through;
         if is_first_visit {
             self.usage.counted_through = Some(last);
-            self.store.index_slots(first, last)?;
         }
+        let rebuilds_index = is_first_visit && !self.store.index.is_complete();
         let (mut found, mut corrupt, mut bytes) = (Sums::default(), BTreeMap::new(), 0);
-        self.store.headers(Bound::Included(&store_key(first, &[])), last, |slot, key, header| {
+        self.store.scan_headers(first, last, |slot, key, header| {
             if is_first_visit {
                 self.usage.replace(slot, key, None, Some(header));
+            }
+            if rebuilds_index {
+                self.store.index.write(key, Some(header.summary.state))?;
             }
             let is_intact = match depth {
                 Depth::Hashes => header.hash != RecordHash::ABSENT,
@@ -167,8 +169,12 @@ impl StoreThread {
             } else {
                 *corrupt.entry(slot).or_default() += 1;
             }
-            Ok(true)
+            Ok(())
         })?;
+        if rebuilds_index && last.get() + 1 == SLOTS {
+            self.store.index.mark_complete();
+            self.store.checkpoint()?;
+        }
         let differing = expected.differing(&found);
         if depth == Depth::Hashes && !differing.is_empty() {
             // A record that was dropped for its corrupt value keeps its header until the next flush.

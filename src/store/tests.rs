@@ -51,13 +51,15 @@ fn open_verified(path: &Path) -> Disk {
 
 fn store_folders(path: &Path) -> Vec<String> {
     let names = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let names = names.filter(|name| name != records::key_index::FOLDER);
     Vec::from_iter(BTreeSet::from_iter(names.filter(|name| name.contains("store") || name.contains("large"))))
 }
 
 /// The number of keys in the key index.
 fn listed(disk: &mut Disk) -> u64 {
     let (range, mut replies) = (KeyRange { from: Bytes::new(), to: None }, Vec::new());
-    disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000 }, &mut replies).unwrap();
+    disk.submit(Ticket(3), DiskRequest::ListKeys { range, keys_max: 10_000, now: None }, &mut replies)
+        .unwrap();
     let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else { panic!("no page") };
     page.keys.len() as u64
 }
@@ -296,8 +298,8 @@ fn lost_records_are_detected_per_slot() {
 #[test]
 #[ignore = "runs in .ci/full"]
 fn store_corruption_affects_only_the_corrupt_slots() {
-    // A page has at most 16 blocks, each with up to 13 of these headers.
-    check_store_corruption("store/db", 30, [208, 400]);
+    // A page has about 16 blocks at most, each of one slot.
+    check_store_corruption("store/db", 30, [32, 400]);
 }
 
 #[test]
@@ -614,6 +616,35 @@ fn store_files_are_rewritten_at_the_first_start_after_a_disk_failure() {
     disk.close().unwrap();
     assert!(start_rewrites_files());
     assert!(!start_rewrites_files(), "the files are rewritten only once");
+}
+
+#[test]
+fn missing_outdated_or_corrupt_key_index_is_rebuilt() {
+    let (folder, saved) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let index = folder.path().join(records::key_index::FOLDER);
+    let add_keys = |numbers: std::ops::Range<u64>| {
+        let mut disk = open_verified(folder.path());
+        assert_eq!(listed(&mut disk), numbers.start);
+        numbers.for_each(|number| _ = overwrite(&mut disk, key(number), 1, b"v"));
+        disk.close().unwrap();
+    };
+    add_keys(0..10);
+    fs::rename(&index, saved.path()).unwrap();
+    add_keys(10..20);
+    fs::remove_dir_all(&index).and_then(|()| fs::rename(saved.path(), &index)).unwrap();
+    add_keys(20..1_000);
+
+    // The start reads only the first block of a table.
+    let tables = directory::files::files_in(&index.join("tables")).unwrap();
+    tables.iter().for_each(|table| flip_bit_in(table, b"key 8"));
+    let mut disk = open_verified(folder.path());
+    let list = DiskRequest::ListKeys { range: KeyRange::default(), keys_max: 10_000, now: None };
+    let error = disk.submit(Ticket(1), list, &mut Vec::new()).unwrap_err();
+    assert!(error.0.contains("the next start will rebuild"), "{error}");
+    // A failed database is never closed, so continue with a copy.
+    let restarted = tempfile::tempdir().unwrap();
+    copy(folder.path(), restarted.path());
+    assert_eq!(listed(&mut open_verified(restarted.path())), 1_000);
 }
 
 /// This happens after corruption that inspection cannot detect, such as a page that sled itself has lost.

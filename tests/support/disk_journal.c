@@ -33,7 +33,20 @@ static uint64_t syncs;
 static const char *root;
 static int journal = -1;
 
-static void lock(void) { pthread_mutex_lock(&mutex); }
+/* The key index renames a temporary file to `current` with a raw system call, which no library can intercept. This is the
+   file's path while it exists. Its rename is recorded before the next call that follows it. */
+static char temporary[2 * PATH_MAX];
+
+static void record(uint32_t kind, uint64_t inode, uint64_t argument, const void *payload, size_t length);
+
+static void lock(void) {
+    pthread_mutex_lock(&mutex);
+    if (temporary[0] && access(temporary, F_OK)) {
+        char both[4 * PATH_MAX];
+        record(RENAME, 0, 0, both, sprintf(both, "%s\n/store-index/current", temporary + strlen(root)));
+        temporary[0] = 0;
+    }
+}
 
 static void unlock(void) {
     int error = errno;
@@ -45,7 +58,10 @@ static void unlock(void) {
 static void *kill_on_signal(void *signals) {
     int number;
     sigwait(signals, &number);
-    lock();
+    for (lock(); temporary[0]; lock()) {
+        unlock();
+        usleep(100);
+    }
     kill(getpid(), SIGKILL);
     return NULL;
 }
@@ -100,6 +116,7 @@ static int open_recording(int directory, const char *path, int flags, mode_t mod
     if (fd >= 0) {
         fstat(fd, &found);
         inodes[fd] = found.st_ino;
+        if (!existed && strstr(name, "/store-index/.tmp")) sprintf(temporary, "%s%s", root, name);
         if (!existed) record(CREATE, found.st_ino, 0, name, strlen(name));
         else if (flags & O_TRUNC) record(TRUNCATE, found.st_ino, 0, NULL, 0);
     }

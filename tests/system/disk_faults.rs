@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use crate::power_cuts::old_directory;
 use crate::program::{Node, Place, Ran, eventually, free_address, is_available, is_installed, signal};
 
 /// A single node running under `tests/support/faulty_disk.c`. It flushes each record to its store
@@ -187,7 +188,7 @@ fn corrupt_value_does_not_stop_the_node_and_the_loss_can_be_accepted_later() {
 fn migration_starts_only_if_there_is_enough_space() {
     let mut target = FaultyNode::unstarted("blocks_from_records = 0\nfree_space_floor_bytes = 0");
     let format = target.place.path("data/format");
-    crate::power_cuts::old_directory::unpack(&target.place.path("data"));
+    old_directory::unpack(old_directory::FORMAT_8, &target.place.path("data"));
     target.place.write("free", b"3000000");
     target.spawn(&["--recover"]);
     target.await_failure("needs 6 MiB of free disk space, but only 2 MiB");
@@ -196,7 +197,7 @@ fn migration_starts_only_if_there_is_enough_space() {
     target.place.write("free", b"7000000");
     target.start(&[]);
     target.await_log("disk.blocks_from_records is ignored");
-    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 12 "));
+    assert!(fs::read_to_string(&format).unwrap().starts_with("starling-data 13 "));
     assert_eq!(target.run(&["list", "--count", "--deadline", "30s"]).ok().out.trim(), "800");
 }
 
@@ -207,7 +208,7 @@ fn migration_loses_nothing_to_a_failed_sync() {
         [("/store-2/values/0000000001", "The data is intact"), ("/store-2/db", "The data was not changed")]
     {
         let mut target = FaultyNode { bad_file, ..FaultyNode::unstarted("") };
-        crate::power_cuts::old_directory::unpack(&target.place.path("data"));
+        old_directory::unpack(old_directory::FORMAT_8, &target.place.path("data"));
         target.place.write("fail", b"");
         target.spawn(&[]);
         target.await_failure(message);

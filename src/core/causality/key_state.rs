@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A one-byte summary of a record's siblings, stored in the key index.
+/// A one-byte summary of a record's siblings, which replicas report in listings.
 ///
 /// The summaries of a key's replicas often show whether the key exists, because a merge only keeps or drops
 /// siblings and never creates new ones. The key exists if every replica has only values, and does not exist
@@ -14,8 +14,10 @@ pub enum KeyState {
     Values,
     /// All siblings are deletions.
     Deleted,
-    /// There are both values and deletions, or a value that expires. The key must be read to find out.
+    /// There are both values and deletions, or a value that may have expired. The key must be read to find out.
     Mixed,
+    /// All siblings are values. Some have a TTL, which has not ended according to the replica's node time.
+    Unexpired,
 }
 
 impl KeyState {
@@ -32,6 +34,7 @@ impl From<KeyState> for u8 {
             KeyState::Mixed => 0,
             KeyState::Values => 1,
             KeyState::Deleted => 2,
+            KeyState::Unexpired => 3,
         }
     }
 }
@@ -42,6 +45,7 @@ impl From<u8> for KeyState {
         match byte {
             1 => KeyState::Values,
             2 => KeyState::Deleted,
+            3 => KeyState::Unexpired,
             _ => KeyState::Mixed,
         }
     }

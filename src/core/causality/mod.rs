@@ -49,9 +49,9 @@ pub use operation::{
     OPERATION_LIFETIME, OPERATIONS_MAX, OperationId, OperationMark, Operations, START_ERROR_MAX,
 };
 pub use record::{
-    Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard, Item,
-    LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Pin, Put, PutKind, Record, RecordHash,
-    Refusal, Revision, Sibling, number_in,
+    Applied, Change, Compact, Condition, ConditionalWrite, Decision, Expected, FieldTag, Guard, IndexState,
+    Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite, PINS_MAX, Pin, Put, PutKind, Record,
+    RecordHash, RecordSummary, Refusal, Revision, Sibling, number_in,
 };
 pub use session::{Session, is_same_session};
 pub use version_vector::VersionVector;

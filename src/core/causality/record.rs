@@ -28,6 +28,7 @@ mod retained;
 mod revision;
 mod shown;
 mod size;
+mod summary;
 
 pub use compaction::Compact;
 pub use counter::number_in;
@@ -44,6 +45,7 @@ use retained::RetainedMarks;
 pub use retained::{PINS_MAX, Pin};
 pub use revision::{Expected, Revision};
 use size::Size;
+pub use summary::{IndexState, RecordSummary};
 
 /// One of a key's concurrent values: a Versioned Value (*Patterns of Distributed Systems*). A deletion is a
 /// sibling without a value.
@@ -212,7 +214,7 @@ impl Record {
         !self.is_empty() && self.parts.siblings.iter().all(|sibling| sibling.value.is_none())
     }
 
-    /// Summarises the siblings for the key index.
+    /// Summarises the siblings, regardless of the time.
     #[must_use]
     pub fn key_state(&self) -> KeyState {
         let deletions = self.parts.siblings.iter().filter(|sibling| sibling.value.is_none()).count();

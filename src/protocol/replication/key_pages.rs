@@ -35,7 +35,7 @@ pub fn read(
     if env.node.is_disk_behind() {
         return Err(PeerRefusal::Overloaded);
     }
-    let request_of_disk = DiskRequest::ListKeys { range, keys_max: keys_max as usize };
+    let request_of_disk = DiskRequest::ListKeys { now: None, range, keys_max: keys_max as usize };
     env.node.ask_disk(DiskPurpose::ListKeys { from, request }, request_of_disk);
     Ok(())
 }

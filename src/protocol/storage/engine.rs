@@ -10,25 +10,22 @@ mod planted;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Change, KeyState, Record, RecordHash, Refusal};
+use starling_core::causality::{Applied, Change, IndexState, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
 use starling_core::stored_value::{StoredValue, claimed_hash, encode_into};
 use starling_core::wire::frame::LARGE_BYTES;
 
-pub use self::comparison::Depth;
-use self::lookup::{Current, Expectation};
+pub use self::comparison::{Depth, WARMED_SLOT_RECORDS_MAX};
+use self::lookup::Current;
 use super::cache::RecordCache;
-use super::due_index::DueIndex;
 use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
-use super::key_filter::KeyFilter;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{Memtable, Version};
 use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
-use super::slot_map::SlotMap;
 use super::store::{Store, StoreError};
 use super::sums::Sums;
 
@@ -74,10 +71,6 @@ pub struct Engine<S> {
     cache: RecordCache,
     /// The memory budget shared by the memtable and the cache. The cache gets whatever the memtable leaves.
     memory_bytes: u64,
-    key_filter: KeyFilter,
-    due_indexes: SlotMap<DueIndex>,
-    /// The latest entry that removed a key.
-    last_removal: Lsn,
     history: ChangeHistory,
     /// Scratch buffer for encoding small records, reused so that it stays in the CPU cache.
     encoded: Vec<u8>,
@@ -111,9 +104,6 @@ impl<S: Store> Engine<S> {
             memtable: Memtable::default(),
             cache: RecordCache::default(),
             memory_bytes: 0,
-            key_filter: KeyFilter::default(),
-            due_indexes: SlotMap::default(),
-            last_removal: Lsn(0),
             history: std::mem::take(&mut scan.history),
             encoded: Vec::new(),
             groups: VecDeque::new(),
@@ -146,9 +136,6 @@ impl<S: Store> Engine<S> {
         for (lsn, entry) in scan.entries {
             engine.replay(lsn, entry, checkpointed_at);
         }
-        for (slot, _) in engine.sums.iter() {
-            engine.due_indexes.get_or_insert_default(slot).reset();
-        }
         engine.count_others_as_flushed();
         Ok(engine)
     }
@@ -175,7 +162,7 @@ impl<S: Store> Engine<S> {
         };
         // Always rewrite the index entry, since a crash may have rolled the index back further than the
         // record.
-        let state = value.as_ref().map(StoredValue::key_state);
+        let state = value.as_ref().map(|value| value.summary().state);
         planted!(IndexNotReplayed => let state = None);
         if lsn > checkpointed_at {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
@@ -226,8 +213,8 @@ impl<S: Store> Engine<S> {
             DiskRequest::ListDue(query) => {
                 DiskReply::DueListed { ticket, page: Some(self.due_page(&query)?) }
             }
-            DiskRequest::ListKeys { range, keys_max } => {
-                let (lsn, page) = self.key_page(&range, keys_max.max(1))?;
+            DiskRequest::ListKeys { range, keys_max, now } => {
+                let (lsn, page) = self.key_page(&range, keys_max.max(1), now)?;
                 DiskReply::KeysListed { ticket, lsn, page: Some(page) }
             }
             DiskRequest::History(query) => DiskReply::History { ticket, reply: self.query_history(query)? },
@@ -288,8 +275,8 @@ impl<S: Store> Engine<S> {
             (Applied::Changed { record, .. } | Applied::Adopted { record, changed: true, .. }, _) => record,
             _ => return Ok((current.lsn, applied)),
         };
-        let new_state = record.key_state();
-        let state = (stored.map(Record::key_state) != Some(new_state)).then_some(new_state);
+        let new_state = record.index_state();
+        let state = (stored.map(Record::index_state) != Some(new_state)).then_some(new_state);
         let mut buffer = std::mem::take(&mut self.encoded);
         let large;
         let value = if record.encoded_len() > LARGE_BYTES as u64 {
@@ -301,7 +288,6 @@ impl<S: Store> Engine<S> {
         };
         let lsn = self.append(|group| group.push_put(slot, &key, current.hash, value));
         self.history.push(lsn, slot, &key, stored, Some(value));
-        self.due_indexes.get_or_insert_default(slot).on_change(&key, stored, Some(record));
         self.count_and_keep(slot, &key, Some(value), state, Version { lsn, old: current.hash });
         self.encoded = buffer;
         Ok((lsn, applied))
@@ -323,7 +309,6 @@ impl<S: Store> Engine<S> {
         }
         let lsn = self.log(&Entry::Removed { slot, key: key.clone(), old: current.hash });
         self.history.push(lsn, slot, &key, Some(&record), None);
-        self.due_indexes.get_or_insert_default(slot).on_change(&key, Some(&record), None);
         self.count_and_keep(slot, &key, None, None, Version { lsn, old: current.hash });
         Ok(Some(lsn))
     }
@@ -340,7 +325,6 @@ impl<S: Store> Engine<S> {
             let slot = Slot::of_key(key);
             let Current { stored, .. } = self.current(slot, key)?;
             if let Stored::Present(record) = &stored {
-                self.due_indexes.get_or_insert_default(slot).on_read(key, Some(record));
                 bytes += record.encoded_len();
             }
             found.push((key.clone(), stored));
@@ -369,7 +353,7 @@ impl<S: Store> Engine<S> {
                 let Current { lsn, hash, stored } = self.read(slot, &key)?;
                 (lsn, (stored != Stored::Lost).then_some(hash))
             } else {
-                self.read_hash(slot, &key, Expectation::of(asked))?
+                self.read_hash(slot, &key)?
             };
             is_equal.push(hash == Some(asked));
             if is_equal.last() == Some(&true) {
@@ -399,20 +383,12 @@ impl<S: Store> Engine<S> {
         slot: Slot,
         key: &[u8],
         value: Option<Encoded<'_>>,
-        state: Option<KeyState>,
+        state: Option<IndexState>,
         version: Version,
     ) {
         let hash = value.map_or(RecordHash::ABSENT, |value| claimed_hash(value.bytes()));
         self.sums.change(slot, version.old, hash);
-        if value.is_none() {
-            self.last_removal = version.lsn;
-        }
         let had_record = version.old.0 != 0;
-        match (had_record, value.is_some()) {
-            (false, true) => self.key_filter.add(slot, key),
-            (true, false) => self.key_filter.remove(slot, key),
-            _ => {}
-        }
         planted!(CacheKeepsRemoved => let had_record = false);
         let take_cached = || had_record.then(|| self.cache.remove(slot, key))?;
         self.memtable.insert(slot, key, value, state, version, take_cached);

@@ -1,20 +1,21 @@
 //! One batch of a memtable flush.
 
 use bytes::Bytes;
-use starling_core::causality::KeyState;
+use starling_core::causality::IndexState;
 use starling_core::id::Lsn;
 
 use super::store::{Replacement, Store, StoreError};
 
 /// One batch of a memtable flush, built from synced log entries only. A flush first writes the
-/// records, ordered by slot and key. It then writes the key index entries in key order, so that neighbours
-/// share pages.
+/// records, ordered by slot and key. It then writes the key index entries in key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlushBatch {
     /// The records to replace in the store.
     pub records: Vec<Replacement>,
     /// The entries to write to the key index.
-    pub states: Vec<(Bytes, KeyState)>,
+    pub states: Vec<(Bytes, IndexState)>,
+    /// How many of the memtable's pending index updates this batch completes: `states`, and the removals among them.
+    pub(super) index_updates: usize,
     /// Once this batch is written, the store has everything up to this LSN.
     pub through: Lsn,
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
-use starling_core::causality::{KeyState, RecordHash};
+use starling_core::causality::{IndexState, RecordHash};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::claimed_hash;
@@ -23,8 +23,9 @@ use super::sums::Sums;
 /// A flush batch takes no more records once it reaches this size, so that a flush frees memory as it goes.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// The maximum number of key index entries in one batch. Each may touch a different page of the store.
-pub(super) const BATCH_STATES_MAX: usize = 4_096;
+/// A batch may have this many key index entries for each record that it may have, and at least the minimum.
+const STATES_PER_RECORD: usize = 4;
+pub(super) const BATCH_STATES_MIN: usize = 4_096;
 
 /// The approximate memory of a key index entry, excluding the key. Keys inserted in order leave the tree half
 /// empty.
@@ -34,7 +35,7 @@ const INDEX_ENTRY_OVERHEAD: u64 = 90;
 type Key = SmallVec<[u8; 24]>;
 
 /// The LSN of a key's latest change and its new state; `None` if the key was removed.
-type IndexEntry = (Lsn, Option<KeyState>);
+type IndexEntry = (Lsn, Option<IndexState>);
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -106,11 +107,6 @@ impl Memtable {
         self.frozen.records.prefetch(keys);
     }
 
-    /// Prefetches for keys that are about to be inserted.
-    pub(super) fn prefetch_new(&self, keys: &[Location]) {
-        self.active.records.prefetch(keys);
-    }
-
     /// The first keys of a slot after `after`, in order, each with its latest hash or `None` if it was
     /// removed.
     pub(super) fn page(
@@ -119,13 +115,22 @@ impl Memtable {
         after: Option<&Bytes>,
         keys_max: usize,
     ) -> impl Iterator<Item = (&[u8], Option<RecordHash>)> {
-        let (active, frozen) = (&self.active.records, &self.frozen.records);
-        let unchanged = frozen.unordered(slot).filter(|(record, _)| active.get(slot, record.key()).is_none());
-        let newest = active.unordered(slot).chain(unchanged);
-        let behind = newest.filter(|(record, _)| after.is_none_or(|after| record.key() > &after[..]));
+        let behind =
+            self.newest(slot).filter(|(record, _)| after.is_none_or(|after| record.key() > &after[..]));
         first_by_key(behind, keys_max)
             .into_iter()
             .map(|(record, _)| (record.key(), value_of(record).map(|value| claimed_hash(value.bytes()))))
+    }
+
+    /// The keys of a slot in no particular order, each with its latest value unless it was removed.
+    pub(super) fn values(&self, slot: Slot) -> impl Iterator<Item = (&[u8], Option<Encoded<'_>>)> {
+        self.newest(slot).map(|(record, _)| (record.key(), value_of(record)))
+    }
+
+    fn newest(&self, slot: Slot) -> impl Iterator<Item = &(KeyValue, Version)> {
+        let (active, frozen) = (&self.active.records, &self.frozen.records);
+        let unchanged = frozen.unordered(slot).filter(move |(record, _)| !active.has_key_of(slot, record));
+        active.unordered(slot).chain(unchanged)
     }
 
     /// The pending key index updates, in key order starting at `from`.
@@ -151,7 +156,7 @@ impl Memtable {
         slot: Slot,
         key: &[u8],
         value: Option<Encoded<'_>>,
-        state: Option<KeyState>,
+        state: Option<IndexState>,
         new: Version,
         take_cached: impl FnOnce() -> Option<KeyValue>,
     ) {
@@ -219,15 +224,17 @@ impl Memtable {
             Replacement { slot, key: copy_into(&mut buffer, record.key()), value }
         }));
         if rest.next().is_some() {
-            return FlushBatch { records: batch, states: Vec::new(), through: flushed };
+            return FlushBatch { records: batch, states: Vec::new(), index_updates: 0, through: flushed };
         }
         // Skip removed keys: their `Replacement` has already deleted them from the index.
-        let first = unindexed.iter().take(BATCH_STATES_MAX);
+        let index_updates =
+            entries_max.saturating_mul(STATES_PER_RECORD).max(BATCH_STATES_MIN).min(unindexed.len());
+        let first = unindexed.iter().take(index_updates);
         buffer.reserve(first.clone().map(|(key, _)| key.len()).sum());
         let states =
             first.filter_map(|(key, (_, state))| state.map(|state| (copy_into(&mut buffer, key), state)));
-        let through = self.flush_end.filter(|_| unindexed.len() <= BATCH_STATES_MAX).unwrap_or(flushed);
-        FlushBatch { records: batch, states: states.collect(), through }
+        let through = self.flush_end.filter(|_| unindexed.len() == index_updates).unwrap_or(flushed);
+        FlushBatch { records: batch, states: states.collect(), index_updates, through }
     }
 
     /// Drops a batch that has been written to the store. Calls `keep` for each slot with the records that
@@ -253,7 +260,7 @@ impl Memtable {
             flushed.clear();
         }
         if records.is_empty() {
-            for (key, _) in std::iter::from_fn(|| unindexed.pop_first()).take(BATCH_STATES_MAX) {
+            for (key, _) in std::iter::from_fn(|| unindexed.pop_first()).take(flush_batch.index_updates) {
                 *unindexed_bytes -= key.len() as u64 + INDEX_ENTRY_OVERHEAD;
             }
             self.flush_end.take_if(|_| unindexed.is_empty());

@@ -9,12 +9,10 @@
 //! ```
 
 mod cache;
-mod due_index;
 mod encoded;
 pub mod engine;
 mod flush_batch;
 pub mod history;
-mod key_filter;
 pub mod log;
 mod memtable;
 pub mod op;

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use starling_core::causality::{Applied, Change, Record, RecordHash};
+use starling_core::causality::{Applied, Change, Record, RecordHash, RecordSummary};
 use starling_core::id::{Lsn, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::version::RingVersion;
@@ -94,6 +94,8 @@ pub enum DiskRequest {
     ListDue(DueQuery),
     /// Lists a page of keys from all slots, in key order.
     ListKeys {
+        /// The node time by which to judge TTLs, if it is known.
+        now: Option<WallTime>,
         range: KeyRange,
         /// The approximate page size; at least one.
         keys_max: usize,
@@ -227,13 +229,19 @@ pub struct DueQuery {
     pub marks_after: WallTime,
 }
 
-/// The result of a [`DiskRequest::ListDue`]. The caller must read the listed keys with
-/// [`DiskRequest::ReadMany`], because the disk may not know their due times yet.
+impl DueQuery {
+    /// Whether the query asks for a record with this summary.
+    #[must_use]
+    pub fn matches(&self, summary: RecordSummary) -> bool {
+        summary.due_time.is_some_and(|time| time <= self.due_by) || summary.newest_mark > self.marks_after
+    }
+}
+
+/// The result of a [`DiskRequest::ListDue`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DuePage {
-    /// May be empty even if another page follows.
     pub keys: Page,
-    /// The earliest known due time in the slot after `due_by`.
+    /// No other record of the slot is due before this time.
     pub next_due: Option<WallTime>,
     /// How many keys of the store were examined.
     pub scanned: usize,

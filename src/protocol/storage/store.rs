@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use starling_core::causality::{KeyState, RecordHash};
+use starling_core::causality::{IndexState, RecordHash, RecordSummary};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
+use starling_core::time::WallTime;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::sums::Sums;
+use super::op::DueQuery;
+use super::sums::{SlotSum, Sums};
 
 /// A write to the store, which replaces or removes a key's whole value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub struct StoreError(pub String);
 /// * All reads see every completed `replace` and `index`, through any handle.
 /// * An intact value is returned as it was written, and a corrupt one stays corrupt. The store need not detect
 ///   corruption; [`StoredValue::check`] does.
-/// * `hash`, `page` and `keys` read no values, so they may report a record whose value is corrupt.
+/// * Only `get` and `scan` read values, so the other methods may report a record whose value is corrupt.
 /// * After a crash, each key holds its value as of the last `checkpoint` or any later one, and a key replaced
 ///   since then may also be corrupt. Index entries and records may roll back independently. `through` is at
 ///   least its value at that checkpoint, and at most the highest passed to `replace`. This weak guarantee is
@@ -49,6 +51,9 @@ pub struct StoreError(pub String);
 pub trait Store {
     /// Returns a key's value, or `None` if the key is absent.
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError>;
+
+    /// Whether the key may be present. Like a Bloom filter, this never waits for the disk.
+    fn may_contain(&self, slot: Slot, key: &[u8]) -> bool;
 
     /// Hints that a key is about to be read, so that the disk can fetch several values in parallel.
     fn prefetch(&self, _slot: Slot, _key: &[u8]) {}
@@ -65,7 +70,7 @@ pub trait Store {
     fn replace(&mut self, batch: &[Replacement], through: Lsn) -> Result<(), StoreError>;
 
     /// Writes key index entries, which must be sorted by key. Not durable until the next checkpoint.
-    fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError>;
+    fn index(&mut self, states: &[(Bytes, IndexState)]) -> Result<(), StoreError>;
 
     /// The highest recorded `through` that has survived; zero for a new store.
     fn through(&self) -> Result<Lsn, StoreError>;
@@ -87,8 +92,19 @@ pub trait Store {
         visit: &mut dyn FnMut(&[u8], RecordHash) -> bool,
     ) -> Result<(), StoreError>;
 
+    /// The checksum of a slot's records, except those with these distinct keys, which may be replaced meanwhile.
+    fn sum_without(&self, slot: Slot, keys: &[&[u8]]) -> Result<SlotSum, StoreError>;
+
+    /// Calls `visit` for at least the records that [match](DueQuery::matches) the query, in any order. Returns the
+    /// earliest due time among the slot's other records.
+    fn due(
+        &self,
+        query: &DueQuery,
+        visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
+    ) -> Result<Option<WallTime>, StoreError>;
+
     /// Calls `visit` for each key in the index starting at `from`, in order, until it returns false.
-    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyState) -> bool) -> Result<(), StoreError>;
+    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], IndexState) -> bool) -> Result<(), StoreError>;
 
     /// Makes all previous writes durable.
     fn checkpoint(&mut self) -> Result<(), StoreError>;
@@ -110,13 +126,13 @@ pub fn sums_of(store: &impl Store, first: Slot, last: Slot) -> Result<Sums, Stor
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     live: BTreeMap<(Slot, Bytes), StoredValue>,
-    index: BTreeMap<Bytes, KeyState>,
+    index: BTreeMap<Bytes, IndexState>,
     through: Lsn,
     /// The previous value and previous `through` for each replacement since the last checkpoint, oldest
     /// first.
     undo: Vec<(Replacement, Lsn)>,
     /// The undo log of the index.
-    index_undo: Vec<(Bytes, Option<KeyState>)>,
+    index_undo: Vec<(Bytes, Option<IndexState>)>,
 }
 
 impl MemoryStore {
@@ -163,6 +179,11 @@ impl MemoryStore {
         true
     }
 
+    fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (&[u8], &StoredValue)> {
+        let records = self.live.range((slot, Bytes::new())..);
+        records.map_while(move |((of, key), value)| (*of == slot).then_some((&key[..], value)))
+    }
+
     fn put(&mut self, new: Replacement) -> Option<StoredValue> {
         match new.value {
             Some(value) => self.live.insert((new.slot, new.key), value),
@@ -170,7 +191,7 @@ impl MemoryStore {
         }
     }
 
-    fn put_state(&mut self, key: Bytes, state: Option<KeyState>) -> Option<KeyState> {
+    fn put_state(&mut self, key: Bytes, state: Option<IndexState>) -> Option<IndexState> {
         match state {
             Some(state) => self.index.insert(key, state),
             None => self.index.remove(&key),
@@ -179,6 +200,26 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
+    fn may_contain(&self, slot: Slot, key: &[u8]) -> bool {
+        self.live.contains_key(&(slot, Bytes::copy_from_slice(key)))
+    }
+
+    fn sum_without(&self, slot: Slot, keys: &[&[u8]]) -> Result<SlotSum, StoreError> {
+        let others = self.of_slot(slot).filter(|(key, _)| !keys.contains(key));
+        Ok(others.map(|(_, value)| value.hash()).fold(SlotSum::default(), SlotSum::with))
+    }
+
+    fn due(
+        &self,
+        query: &DueQuery,
+        visit: &mut dyn FnMut(&[u8], RecordHash, RecordSummary),
+    ) -> Result<Option<WallTime>, StoreError> {
+        let records = self.of_slot(query.slot).map(|(key, value)| (key, value.hash(), value.summary()));
+        let (due, others): (Vec<_>, Vec<_>) = records.partition(|(_, _, summary)| query.matches(*summary));
+        due.into_iter().for_each(|(key, hash, summary)| visit(key, hash, summary));
+        Ok(others.iter().filter_map(|(_, _, summary)| summary.due_time).min())
+    }
+
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
         Ok(self.live.get(&(slot, Bytes::copy_from_slice(key))).cloned())
     }
@@ -201,7 +242,7 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn index(&mut self, states: &[(Bytes, KeyState)]) -> Result<(), StoreError> {
+    fn index(&mut self, states: &[(Bytes, IndexState)]) -> Result<(), StoreError> {
         for (key, state) in states {
             let displaced = self.put_state(key.clone(), Some(*state));
             self.index_undo.push((key.clone(), displaced));
@@ -243,7 +284,7 @@ impl Store for MemoryStore {
         Ok(())
     }
 
-    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyState) -> bool) -> Result<(), StoreError> {
+    fn keys(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], IndexState) -> bool) -> Result<(), StoreError> {
         let mut entries = self.index.range(Bytes::copy_from_slice(from)..);
         entries.all(|(key, state)| visit(key, *state));
         Ok(())

@@ -25,6 +25,12 @@ impl SlotSum {
     pub fn with(self, hash: RecordHash) -> SlotSum {
         SlotSum { count: self.count.wrapping_add(1), sum: self.sum.wrapping_add(hash.0) }
     }
+
+    /// The inverse of [`with`](SlotSum::with).
+    #[must_use]
+    pub fn without(self, hash: RecordHash) -> SlotSum {
+        SlotSum { count: self.count.wrapping_sub(1), sum: self.sum.wrapping_sub(hash.0) }
+    }
 }
 
 /// The checksums of all slots.

@@ -27,6 +27,7 @@ mod imp {
 
     use nix::errno::Errno;
     use nix::fcntl::{FcntlArg, OFlag, PosixFadviseAdvice, fcntl, posix_fadvise};
+    use nix::sys::resource::{UsageWho, getrusage};
     use nix::sys::statvfs::statvfs;
     use rustix::io::{ReadWriteFlags, preadv2};
 
@@ -51,6 +52,11 @@ mod imp {
     pub(crate) fn read_if_cached(file: &File, buffer: &mut [u8], offset: u32) -> bool {
         let length = buffer.len();
         preadv2(file, &mut [IoSliceMut::new(buffer)], offset.into(), ReadWriteFlags::NOWAIT) == Ok(length)
+    }
+
+    /// How often the calling thread has had to wait, for example for the disk.
+    pub(crate) fn thread_waits() -> Option<std::ffi::c_long> {
+        getrusage(UsageWho::RUSAGE_THREAD).ok().map(|usage| usage.voluntary_context_switches())
     }
 
     /// Turns direct I/O on or off. Fails if the file system does not support it.
@@ -86,6 +92,11 @@ mod imp {
     /// Always fails, because macOS has no `RWF_NOWAIT`.
     pub(crate) fn read_if_cached(_: &File, _buffer: &mut [u8], _offset: u32) -> bool {
         false
+    }
+
+    /// Unknown, because macOS has no `RUSAGE_THREAD`.
+    pub(crate) fn thread_waits() -> Option<std::ffi::c_long> {
+        None
     }
 
     /// macOS has no `O_DIRECT`, so the log goes through the page cache.

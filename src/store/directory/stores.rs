@@ -4,6 +4,7 @@
 //! ```text
 //! DIR/store           the first store
 //! DIR/store-2         its replacement, and so on
+//! DIR/store-index     not a store, but the key index of the current one
 //! DIR/current         the name of the current store; if this file is missing, it is the first one
 //! DIR/corrupt-store   a corrupt store that could not be fully salvaged; only the operator deletes it
 //! ```

@@ -1,7 +1,7 @@
 //! Holds back the reads of a background scan until their records are loaded.
 //!
-//! Tombstone GC reads every record once after a start. On a slow disk, reading a slot in order with the other
-//! requests would stall the node for as long as all of those reads take.
+//! On a slow disk, reading a slot's due records in order with the other requests would stall the node for as long as
+//! all of those reads take.
 
 use bytes::Bytes;
 use starling_core::ring::slot::Slot;

@@ -1,27 +1,33 @@
 //! The *header* of a record: the part that is stored in sled.
 //!
 //! ```text
-//! version (1 byte) · record hash (16) · segment (4) · offset (4) · length (4) · version vector
+//! version (1 byte) · record hash (16) · segment (4) · offset (4) · length (4) · summary · version vector
+//! summary: index state (8) · due time plus one, or zero (8) · newest mark (8)
 //! version vector: actor (8) · timestamp (8), for each actor in order; all numbers are little-endian
 //! ```
 
 use std::io;
 
-use starling_core::causality::RecordHash;
+use bytes::Buf;
+use starling_core::causality::{IndexState, RecordHash, RecordSummary};
 use starling_core::codec::DECODED_BYTES_MAX;
 use starling_core::stored_value::StoredValue;
+use starling_core::time::WallTime;
 
 use crate::records::value_log::Location;
 
-/// Differs from the first byte of every value that earlier formats stored in sled.
-const VERSION: u8 = 9;
+const VERSION: u8 = 13;
 
-/// A record's version vector and hash, and the location of its body. The default header represents a record
+/// The headers of formats 9 to 12, which only a migration reads.
+const VERSION_WITHOUT_SUMMARY: u8 = 9;
+
+/// A record's version vector, hash and summary, and the location of its body. The default header represents a record
 /// that is known to be corrupt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header<'a> {
     pub(crate) hash: RecordHash,
     pub(crate) body: Location,
+    pub(crate) summary: RecordSummary,
     /// The store has no other copy of this.
     pub(crate) version_vector: &'a [u8],
 }
@@ -34,7 +40,7 @@ impl<'a> Header<'a> {
         bodies.extend(parts);
         // A record fits in a log entry, so its length fits in 32 bits.
         let body = Location { length: (parts[0].len() + parts[1].len()) as u32, ..Location::default() };
-        Header { hash: record.hash(), body, version_vector }
+        Header { hash: record.hash(), body, summary: record.summary(), version_vector }
     }
 
     /// The inverse of [`split_from`](Header::split_from). `read` fills in the body, or returns `false` if it cannot.
@@ -54,16 +60,34 @@ impl<'a> Header<'a> {
     }
 
     fn try_decode(bytes: &'a [u8]) -> Option<Header<'a>> {
-        let (hash, mut rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
-        let mut number = || Some(u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?));
+        let (version, mut rest) = bytes.split_first()?;
+        let hash = RecordHash(rest.try_get_u128_le().ok()?);
+        let mut number = || rest.try_get_u32_le().ok();
         let body = Location { segment: number()?, offset: number()?, length: number()? };
-        let header = Header { hash: RecordHash(u128::from_le_bytes(*hash)), body, version_vector: rest };
-        (u64::from(body.length) <= DECODED_BYTES_MAX).then_some(header)
+        let mut number = || rest.try_get_u64_le().ok();
+        let summary = match *version {
+            VERSION => RecordSummary {
+                state: IndexState(number()?),
+                due_time: number()?.checked_sub(1).map(WallTime),
+                newest_mark: WallTime(number()?),
+            },
+            VERSION_WITHOUT_SUMMARY => RecordSummary::default(),
+            _ => return None,
+        };
+        (u64::from(body.length) <= DECODED_BYTES_MAX).then_some(Header {
+            hash,
+            body,
+            summary,
+            version_vector: rest,
+        })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
+        let RecordSummary { state, due_time, newest_mark } = self.summary;
+        let summary = [state.0, due_time.map_or(0, |time| time.0.saturating_add(1)), newest_mark.0];
         let body = [self.body.segment, self.body.offset, self.body.length].map(u32::to_le_bytes);
-        [&[VERSION][..], &self.hash.0.to_le_bytes(), body.as_flattened(), self.version_vector].concat()
+        let (hash, summary) = (self.hash.0.to_le_bytes(), summary.map(u64::to_le_bytes));
+        [&[VERSION][..], &hash, body.as_flattened(), summary.as_flattened(), self.version_vector].concat()
     }
 
     /// The size of the whole record.
@@ -81,17 +105,20 @@ mod tests {
     #[test]
     fn mutated_header_is_rejected_or_round_trips() {
         let body = Location { segment: 1, offset: 2, length: 3 };
-        let good = Header { hash: RecordHash(0x0504), body, version_vector: b"actor...time...." }.encode();
-        assert_eq!(
-            good,
-            [&b"\x09\x04\x05"[..], &[0; 14], b"\x01\0\0\0\x02\0\0\0\x03\0\0\0actor...time...."].concat()
-        );
+        let summary =
+            RecordSummary { state: IndexState(6), due_time: Some(WallTime(7)), newest_mark: WallTime(9) };
+        let good =
+            Header { hash: RecordHash(0x0504), body, summary, version_vector: b"actor...time...." }.encode();
+        let (body, summary) = (b"\x01\0\0\0\x02\0\0\0\x03\0\0\0", [6, 8, 9].map(u64::to_le_bytes).concat());
+        assert_eq!(good, [&b"\x0d\x04\x05"[..], &[0; 14], body, &summary, b"actor...time...."].concat());
         let mut rng = Rng::from_number(3);
         for _ in 0..10_000 {
             let mut bytes = good.clone();
             bytes[rng.index(good.len())] = rng.bits() as u8;
             bytes.truncate(rng.index(2 * good.len()));
-            assert!(Header::try_decode(&bytes).is_none_or(|header| header.encode() == bytes));
+            assert!(
+                Header::try_decode(&bytes).is_none_or(|header| bytes[0] == 9 || header.encode() == bytes)
+            );
         }
     }
 }

@@ -1,85 +1,151 @@
-//! Writes a store's key index, and rebuilds it if it is missing or incomplete.
+//! The key index: all keys in order, each with its [state](IndexState), for listings. It is a log-structured merge tree,
+//! because a flush adds keys all over the key space.
+//!
+//! ```text
+//! 0                                    the generation (8 bytes)
+//! 1 · key                              state (8 bytes without trailing zeros)
+//! 1 · start of a long key · its hash   state (8) · the rest of the key; all numbers are little-endian
+//! ```
+//!
+//! The index is derived from the headers. Each sync of a complete index raises its *generation*, which is then recorded
+//! in sled. At startup, an index that is unreadable or behind that generation is deleted, and the verification rebuilds it.
+
+mod tree;
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Mutex;
 
-use bytes::Bytes;
-use starling_core::causality::KeyState;
-use starling_core::ring::slot::{SLOTS, Slot};
-use starling_protocol::storage::store::{Store, StoreError};
+use starling_core::causality::IndexState;
+use starling_protocol::storage::store::StoreError;
+use xxhash_rust::xxh3::xxh3_128;
 
-use super::SledStore;
+use self::tree::Tree;
+use super::lock;
+use crate::OpenError;
+use crate::directory::files::if_exists;
 
-/// The prefix of key index entries, which makes them sort after all records.
-const INDEX_PREFIX: [u8; 2] = [0xff, 0xfe];
+/// The index is next to the stores, and outlives a compaction of sled's file. A recovery moves everything with the prefix
+/// `store-` aside, even in earlier releases.
+pub(crate) const FOLDER: &str = "store-index";
 
-/// This metadata key exists while the key index needs to be rebuilt.
-const INCOMPLETE_KEY: &[u8] = b"\xff\xffunindexed";
+const GENERATION_KEY: &[u8] = &[0];
+const KEY_PREFIX: &[u8] = &[1];
 
-/// How many entries are removed per batch when the key index is rebuilt.
-const INDEX_REMOVALS_MAX: usize = 1 << 14;
+/// The tree's keys must be shorter than 64 KiB, so a longer key is split here.
+const START_BYTES_MAX: usize = 65_000;
 
-impl SledStore {
-    /// Writes or removes key index entries.
-    pub(super) fn write_index<'a>(
+/// See the [module](self). Any thread may read, but only one may write.
+#[derive(Debug)]
+pub(crate) struct KeyIndex {
+    tree: Tree,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Debug)]
+struct Progress {
+    generation: u64,
+    is_complete: bool,
+    /// Whether the index has changed since its generation was raised.
+    is_dirty: bool,
+}
+
+impl KeyIndex {
+    /// Opens the index if it has reached this generation, and otherwise replaces it with an empty, incomplete one.
+    pub(super) fn open(folder: &Path, expected: Option<u64>) -> Result<KeyIndex, OpenError> {
+        let new = |tree, generation, is_complete| KeyIndex {
+            tree,
+            progress: Mutex::new(Progress { generation, is_complete, is_dirty: !is_complete }),
+        };
+        if let Some(expected) = expected {
+            match Tree::open(folder).and_then(|tree| Ok((tree.get(GENERATION_KEY)?, tree))) {
+                Ok((Some(found), tree)) if number(&found) >= expected => {
+                    return Ok(new(tree, number(&found), true));
+                }
+                Ok(_) => tracing::warn!("the key index is missing or outdated; rebuilding it"),
+                Err(error) => tracing::warn!(%error, "cannot open the key index; rebuilding it"),
+            }
+        }
+        KeyIndex::delete(folder)?;
+        let tree = Tree::open(folder).map_err(|source| OpenError::io("create", folder, source))?;
+        Ok(new(tree, expected.unwrap_or_default(), false))
+    }
+
+    pub(crate) fn delete(folder: &Path) -> Result<(), OpenError> {
+        if_exists(fs::remove_dir_all(folder))
+            .map(drop)
+            .map_err(|source| OpenError::io("delete", folder, source))
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        lock(&self.progress).is_complete
+    }
+
+    /// Call once every key of the store has been written to the index.
+    pub(crate) fn mark_complete(&self) {
+        lock(&self.progress).is_complete = true;
+    }
+
+    /// Writes or removes a key's entry.
+    pub(crate) fn write(&self, key: &[u8], state: Option<IndexState>) -> Result<(), StoreError> {
+        lock(&self.progress).is_dirty = true;
+        let (start, rest) = key.split_at(key.len().min(START_BYTES_MAX));
+        let (number, hash) = (state.map_or(0, |state| state.0), xxh3_128(rest).to_le_bytes());
+        let (hash, omitted) =
+            if rest.is_empty() { (&[][..], number.leading_zeros() / 8) } else { (&hash[..], 0) };
+        let value = state.map(|_| [&number.to_le_bytes()[..8 - omitted as usize], rest].concat());
+        self.tree.write(&[KEY_PREFIX, start, hash].concat(), value.as_deref()).map_err(failed)
+    }
+
+    /// Calls `visit` for each key starting at `from`, in order, until it returns false.
+    pub(super) fn scan(
         &self,
-        states: impl Iterator<Item = (&'a [u8], Option<KeyState>)>,
+        from: &[u8],
+        visit: &mut dyn FnMut(&[u8], IndexState) -> bool,
     ) -> Result<(), StoreError> {
-        let entries = BTreeMap::from_iter(states.map(|(key, state)| (index_key(key), state.map(u8::from))));
-        self.database.apply(
-            entries.iter().map(|(key, state)| (&key[..], state.as_ref().map(std::slice::from_ref))),
-            |_, _| {},
-        )
-    }
-
-    /// Makes the next verification rebuild the key index.
-    pub(crate) fn invalidate_index(&self) -> Result<(), StoreError> {
-        self.database.set_metadata(INCOMPLETE_KEY, Some(&[]))
-    }
-
-    /// Rebuilds the key index for these slots, if it has been invalidated. Call this for all slots in order;
-    /// the last call completes the index.
-    pub(crate) fn index_slots(&self, first: Slot, last: Slot) -> Result<(), StoreError> {
-        if self.database.metadata(INCOMPLETE_KEY)?.is_none() {
-            return Ok(());
-        }
-        if first.get() == 0 {
-            // The old index may list keys that no longer exist.
-            self.clear_index()?;
-        }
-        let mut states = Vec::new();
-        self.scan(first, last, &mut |_, key, value| {
-            states.push((Bytes::copy_from_slice(key), value.key_state()))
-        })?;
-        self.write_index(states.iter().map(|(key, state)| (&key[..], Some(*state))))?;
-        if last.get() + 1 == SLOTS {
-            self.database.set_metadata(INCOMPLETE_KEY, None)?;
+        let mut entries =
+            self.tree.range([KEY_PREFIX, &from[..from.len().min(START_BYTES_MAX)]].concat()).peekable();
+        let mut visit = |key: &[u8], state| key < from || visit(key, state);
+        // Long keys with the same start are stored in the order of their hashes.
+        let mut long_keys = BTreeMap::new();
+        while let Some((stored, value)) = entries.next().transpose().map_err(failed)? {
+            let (key, state) = (&stored[KEY_PREFIX.len()..], IndexState(number(&value)));
+            let goes_on = if key.len() <= START_BYTES_MAX {
+                visit(key, state)
+            } else {
+                let start = &key[..START_BYTES_MAX];
+                long_keys.insert([start, value.get(8..).unwrap_or_default()].concat(), state);
+                matches!(entries.peek(), Some(Ok((next, _))) if next[KEY_PREFIX.len()..].starts_with(start))
+                    || std::mem::take(&mut long_keys).iter().all(|(key, state)| visit(key, *state))
+            };
+            if !goes_on {
+                break;
+            }
         }
         Ok(())
     }
 
-    fn clear_index(&self) -> Result<(), StoreError> {
-        let mut from = Vec::new();
-        loop {
-            let mut keys = Vec::new();
-            self.keys(&from, &mut |key, _| {
-                keys.push(key.to_vec());
-                keys.len() < INDEX_REMOVALS_MAX
-            })?;
-            self.write_index(keys.iter().map(|key| (&key[..], None)))?;
-            let Some(last) = keys.pop() else { return Ok(()) };
-            from = last;
+    /// Makes a complete index durable, and returns its generation.
+    pub(super) fn sync(&self) -> Result<Option<u64>, StoreError> {
+        let mut progress = lock(&self.progress);
+        if progress.is_complete && std::mem::take(&mut progress.is_dirty) {
+            progress.generation += 1;
+            self.tree.write(GENERATION_KEY, Some(&progress.generation.to_le_bytes())).map_err(failed)?;
+            self.tree.flush().map_err(failed)?;
         }
+        Ok(progress.is_complete.then_some(progress.generation))
     }
 }
 
-pub(super) fn index_key(key: &[u8]) -> Vec<u8> {
-    [&INDEX_PREFIX[..], key].concat()
+/// Decodes up to eight bytes.
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().take(8).rfold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Decodes an entry of the database; `None` if it is not part of the key index.
-pub(crate) fn decode<'a>(index_key: &'a [u8], state: &[u8]) -> Option<(&'a [u8], KeyState)> {
-    Some((
-        index_key.strip_prefix(&INDEX_PREFIX)?,
-        state.first().map_or(KeyState::Mixed, |byte| (*byte).into()),
-    ))
+fn failed(error: std::io::Error) -> StoreError {
+    StoreError(format!("cannot use the key index, which the next start will rebuild: {error}"))
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,12 +1,9 @@
-use std::fs::{self, File};
-
-use starling_core::ring::slot::SLOTS;
 use starling_protocol::storage::store::contract::{self, record, slot};
 
 use super::*;
 
 fn open(folder: &Path) -> SledStore {
-    SledStore::open(folder, &DiskOptions::default()).unwrap()
+    SledStore::open(&folder.join("store"), &DiskOptions::default()).unwrap()
 }
 
 fn replacement(key: &[u8]) -> Replacement {
@@ -34,12 +31,13 @@ fn version_vector_is_read_from_sled_and_the_value_from_the_value_log() {
     let folder = tempfile::tempdir().unwrap();
     let mut store = open(folder.path());
     store.replace(&[replacement(b"k")], Lsn(1)).unwrap();
-    let (store_key, dot) = (store_key(slot(1), b"k"), |at: u64| [1, at].map(u64::to_le_bytes).concat());
-    let stored = store.database.get(&store_key).unwrap().unwrap();
-    assert_eq!(Header::decode(&stored).version_vector, dot(77));
+    let dot = |at: u64| [1, at].map(u64::to_le_bytes).concat();
+    let block_key = store_key(slot(1), &[0; 8]);
+    let mut entries = block::decode(store.database.block(&block_key).unwrap().unwrap()).unwrap();
+    assert_eq!(entries[0].header().version_vector, dot(77));
 
-    let changed = Header { version_vector: &dot(78), ..Header::decode(&stored) }.encode();
-    store.database.apply([(&store_key[..], Some(&changed[..]))].into_iter(), |_, _| {}).unwrap();
+    entries[0].header = Header { version_vector: &dot(78), ..entries[0].header() }.encode().into();
+    store.database.set_block(&block_key, Some(&block::encode(&entries))).unwrap();
     let value = store.get(slot(1), b"k").unwrap().unwrap();
     let found = StoredValue::open_trusted(value.as_bytes()).1.unwrap();
     assert_eq!((found.context(), found.values()), (record(78, b"").context(), vec!["the value".into()]));
@@ -51,9 +49,9 @@ fn hashes_and_listings_do_not_read_the_value_log() {
     let folder = tempfile::tempdir().unwrap();
     let mut store = open(folder.path());
     store.replace(&[replacement(b"k")], Lsn(1)).unwrap();
-    store.index(&[("k".into(), KeyState::Values)]).unwrap();
+    store.index(&[("k".into(), IndexState(1))]).unwrap();
     // Reading a directory is an I/O error.
-    let segment = folder.path().join("values/0000000001");
+    let segment = folder.path().join("store/values/0000000001");
     fs::remove_file(&segment).and_then(|()| fs::create_dir(&segment)).unwrap();
 
     let (hash, mut paged) = (replacement(b"k").value.map(|value| value.hash()), None);
@@ -64,27 +62,39 @@ fn hashes_and_listings_do_not_read_the_value_log() {
 }
 
 #[test]
-fn scan_returns_every_record_while_blocks_split() {
+fn readers_see_every_record_while_slots_are_rewritten() {
     let folder = tempfile::tempdir().unwrap();
     let mut writer = open(folder.path());
-    let reader = writer.clone();
-    writer.replace(&Vec::from_iter((0..=255).map(|number| replacement(&[number]))), Lsn(1)).unwrap();
-    let mut seen = Vec::new();
-    let mut split_ahead = |_, key: &[u8], _: &StoredValue| {
-        if let [number] = *key {
-            seen.push(number);
-            writer.replace(&[replacement(&[number.saturating_add(30); 400])], Lsn(2)).unwrap();
-        }
-    };
-    reader.scan(slot(1), slot(1), &mut split_ahead).unwrap();
-    assert_eq!(seen, Vec::from_iter(0..=255));
+    let of_slot = |number| (0..200).map(move |key| Replacement { slot: slot(number), ..replacement(&[key]) });
+    let (reader, records) = (writer.clone(), Vec::from_iter((0..3).flat_map(of_slot)));
+    writer.replace(&records, Lsn(1)).unwrap();
+    let writing = std::thread::spawn(move || (0..40).for_each(|_| writer.replace(&records, Lsn(1)).unwrap()));
+    for number in (0..3).cycle().take_while(|_| !writing.is_finished()) {
+        let mut seen = Vec::new();
+        reader.scan(slot(number), slot(number), &mut |_, key, _| seen.push(key[0])).unwrap();
+        assert!(seen.into_iter().eq(0..200) && reader.may_contain(slot(number), &[7]));
+        assert_eq!(reader.get(slot(number), &[7]), Ok(replacement(&[7]).value));
+    }
+    writing.join().unwrap();
+}
+
+#[test]
+fn paused_scan_sees_later_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = open(folder.path());
+    for keys in [[b"a", b"d"], [b"a", b"c"], [b"a", b"b"]] {
+        store.replace(&keys.map(|key| replacement(key)), Lsn(1)).unwrap();
+        let mut next = None;
+        store.page(slot(1), Some(b"a"), &mut |key, _| next.replace(key.to_vec()).is_some()).unwrap();
+        assert_eq!(next.unwrap(), keys[1]);
+    }
 }
 
 #[test]
 fn contents_and_position_survive_reopening_with_an_unfinished_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     open(folder.path()).replace(&[replacement(b"k")], Lsn(3)).unwrap();
-    let leftover = folder.path().join("snap.0000000000000ABC.generating");
+    let leftover = folder.path().join("store/snap.0000000000000ABC.generating");
     File::create(&leftover).unwrap();
     let store = open(folder.path());
     assert!(!leftover.exists());
@@ -92,15 +102,17 @@ fn contents_and_position_survive_reopening_with_an_unfinished_snapshot() {
 }
 
 #[test]
-fn invalid_key_index_is_rebuilt_even_if_the_first_attempt_is_interrupted() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut store = open(folder.path());
-    store.replace(&[replacement(b"b"), replacement(b"a")], Lsn(1)).unwrap();
-    store.index(&[("stale".into(), KeyState::Values)]).unwrap();
-    store.invalidate_index().unwrap();
-    store.index_slots(slot(0), slot(0)).unwrap();
-    drop(store);
-    let store = open(folder.path());
-    store.index_slots(slot(0), slot(SLOTS - 1)).unwrap();
-    assert_eq!(listed(&store), [b"a", b"b"]);
+fn block_that_sled_has_lost_is_corruption_and_not_absence() {
+    for is_scan in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut store = open(folder.path());
+        store.replace(&[replacement(b"k")], Lsn(1)).unwrap();
+        store.database.set_block(&store_key(slot(1), &[0; 8]), None).unwrap();
+        let result = if is_scan {
+            store.page(slot(1), None, &mut |_, _| true)
+        } else {
+            store.get(slot(1), b"k").map(drop)
+        };
+        assert!(result.is_err() && store.database.is_corrupt());
+    }
 }

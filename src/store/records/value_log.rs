@@ -15,10 +15,12 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use nix::sys::resource::{Resource, getrlimit};
 use starling_core::wire::frame::LARGE_BYTES;
 
+use super::lock;
 use crate::directory::files::{files_in, if_exists, sync_folder};
 use crate::directory::os;
 
@@ -28,8 +30,9 @@ pub(crate) const FOLDER: &str = "values";
 /// Keeps offsets within 32 bits.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// How many segments are kept open for reading.
-const OPEN_FILES_MAX: u32 = 64;
+/// The segments that are kept open for reading may use a sixteenth of the process's file descriptors, within these bounds.
+const OPEN_FILES_MIN: u64 = 64;
+const OPEN_FILES_MAX: u64 = if cfg!(test) { 64 } else { 4_096 };
 
 /// Limits the wasted I/O if a prefetched body is not read after all.
 const PREFETCH_BYTES_MAX: u32 = 64 << 10;
@@ -88,10 +91,11 @@ impl ValueLog {
             }
         }
         let newest = lengths.keys().next_back().copied().unwrap_or_default();
+        let open_files = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 16).clamp(OPEN_FILES_MIN, OPEN_FILES_MAX);
         Ok(ValueLog {
             folder,
             segment_bytes: segment_bytes.min(SEGMENT_BYTES_MAX),
-            open_files: (0..OPEN_FILES_MAX).map(|_| Mutex::default()).collect(),
+            open_files: (0..open_files).map(|_| Mutex::default()).collect(),
             writer: Mutex::new(Writer { lengths, newest, file: None }),
         })
     }
@@ -187,7 +191,7 @@ impl ValueLog {
     }
 
     fn cache_entry(&self, segment: Segment) -> MutexGuard<'_, Option<OpenSegment>> {
-        lock(&self.open_files[(segment % OPEN_FILES_MAX) as usize])
+        lock(&self.open_files[segment as usize % self.open_files.len()])
     }
 
     fn path(&self, segment: Segment) -> PathBuf {
@@ -230,11 +234,6 @@ fn share_with(from: &Path, to: &Path, share: impl Fn(&Path, &Path) -> io::Result
     }
     // Syncing afterwards lets the file system commit all links at once.
     files_in(&folder)?.iter().try_for_each(|segment| File::open(segment)?.sync_all())
-}
-
-/// Ignores lock poisoning: after a panic the store counts as failed and is not used again.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

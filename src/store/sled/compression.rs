@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::sled::blocks::CorruptBlock;
+use super::CorruptBlock;
 
 const TAG: u8 = 0xfc;
 

@@ -1,4 +1,5 @@
-//! Migrates a store of formats 1 to 8 by copying it into a new store. The write-ahead log needs no migration.
+//! Migrates a store of formats 1 to 12 by copying it into a new store. A value log is hard-linked instead, and the
+//! write-ahead log needs no migration.
 //!
 //! 1. Measure the old store, and check that the copy fits on the disk.
 //! 2. Raise the directory's format, so that earlier releases no longer open it.
@@ -7,6 +8,7 @@
 //! 4. [Verify the copy and switch to it](Opening::switch_to). Until then, the old store remains the current
 //!    one.
 
+mod old_block;
 mod old_store;
 
 use std::path::Path;
@@ -17,20 +19,19 @@ use starling_core::ring::slot::{SLOTS, Slot};
 use starling_protocol::storage::log::Untrusted;
 use starling_protocol::storage::store::{Replacement, Store, StoreError};
 
+pub(crate) use self::old_store::OldLayout;
 use self::old_store::{Entry, OldStore};
-use super::opening::{OpenedStore, Opening, exists, rewrite_database};
+use super::opening::{OpenedStore, Opening, rewrite_database};
 use crate::OpenError;
 use crate::directory::FORMAT;
 use crate::directory::os;
 use crate::directory::stores::StoreNumber;
+use crate::records::header::Header;
 use crate::records::usage::Usage;
 use crate::records::value_log;
-use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, key_index, slot_and_key};
+use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore, slot_and_key, store_key};
 use crate::sled;
 use crate::sled::Database;
-
-/// Later formats have the current store layout. They only add fields to ring versions, and map entries.
-const LAST_MIGRATED_FORMAT: u32 = 8;
 
 /// Entries are copied in batches of about this size.
 const BATCH_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };
@@ -38,40 +39,35 @@ const BATCH_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };
 /// The old store is only scanned, so it needs no real cache.
 const OLD_CACHE_BYTES: u64 = 1 << 20;
 
-/// An entry takes up to this many times the size of its key and a typical header in sled's file.
+/// An entry takes up to this many times the size of its key and a typical header in sled's file and the key index.
 const SLED_SPACE_FACTOR: u64 = 4;
 const TYPICAL_HEADER_BYTES: u64 = 64;
 
-/// Whether the store in `folder` needs to be migrated. The format number cannot be used for this, because it
-/// is raised when the migration starts.
-pub(crate) fn has_earlier_format(folder: &Path) -> Result<bool, OpenError> {
-    Ok(!exists(&folder.join(value_log::FOLDER))?)
-}
-
 impl Opening<'_> {
     /// Builds the replacement of an old store. If that store is corrupt, it is salvaged first.
-    pub(crate) fn migrate(&mut self, old: StoreNumber) -> Result<OpenedStore, OpenError> {
+    pub(crate) fn migrate(&mut self, old: StoreNumber, layout: OldLayout) -> Result<OpenedStore, OpenError> {
         let folder = self.stores.folder(old);
         tracing::info!(
             ?folder,
             "migrating the store to format {FORMAT}; the node will serve when this is done"
         );
-        let open = |folder: &Path| Database::open(folder, old_store::SEGMENT_BYTES, OLD_CACHE_BYTES);
-        if self.is_intact(&folder, old_store::SEGMENT_BYTES)? {
-            match open(&folder).and_then(|database| self.migrate_from(&database, &folder, old.next())) {
+        let open = |folder: &Path| Database::open(folder, layout.segment_bytes(), OLD_CACHE_BYTES);
+        if self.is_intact(&folder, layout.segment_bytes())? {
+            match open(&folder).and_then(|database| self.migrate_from(&database, &folder, layout, old.next()))
+            {
                 Err(OpenError::Store(StoreError(reason))) => tracing::error!(reason, "cannot read the store"),
                 opened => return opened,
             }
         }
         let (salvaged, database) = self.salvage_with(old, |from, to| {
             let database = open(to)?;
-            self.copy_readable_blocks(from, old_store::SEGMENT_BYTES, &database)?;
+            let is_block = |last_key: &[u8], block: Bytes| old_block::decode(last_key, &block).is_ok();
+            self.copy_readable_blocks(from, layout.segment_bytes(), is_block, &database)?;
             Ok(database)
         })?;
         // Do not resume a copy of an earlier salvage, which may have found other records.
         self.discard(salvaged.next())?;
-        let opened = self.migrate_from(&database, &folder, salvaged.next())?;
-        opened.store.invalidate_index().map_err(|error| OpenError::MigrationFailed(error.0))?;
+        let opened = self.migrate_from(&database, &folder, layout, salvaged.next())?;
         Ok(OpenedStore { is_salvaged: true, ..opened })
     }
 
@@ -80,9 +76,10 @@ impl Opening<'_> {
         &mut self,
         database: &Database,
         folder: &Path,
+        layout: OldLayout,
         number: StoreNumber,
     ) -> Result<OpenedStore, OpenError> {
-        match self.copy_store(database, folder, number) {
+        match self.copy_store(&OldStore::new(database, folder, layout)?, number) {
             Err(OpenError::Store(StoreError(reason))) if !database.is_corrupt() => {
                 Err(OpenError::MigrationFailed(reason))
             }
@@ -90,67 +87,65 @@ impl Opening<'_> {
         }
     }
 
-    fn copy_store(
-        &mut self,
-        database: &Database,
-        folder: &Path,
-        number: StoreNumber,
-    ) -> Result<SledStore, OpenError> {
-        let flushed = database.position(APPLIED_LSN_KEY)?;
+    fn copy_store(&mut self, old: &OldStore<'_>, number: StoreNumber) -> Result<SledStore, OpenError> {
+        let flushed = old.database.position(APPLIED_LSN_KEY)?;
         if flushed > self.end {
             return Err(Untrusted::LogBehindStore { end: self.end, flushed }.into());
         }
         if flushed < self.low_water {
             return Err(Untrusted::StoreBehindCheckpoint { flushed, low_water: self.low_water }.into());
         }
-        let mut old = OldStore::new(database, folder)?;
         let (partial, cursor) = match self.partial_copy(number) {
             Ok(partial @ Some(_)) => partial.unzip(),
             Err(OpenError::Interrupted) => return Err(OpenError::Interrupted),
             Ok(None) | Err(_) => self.discard(number).map(|()| (None, None))?,
         };
         let mut cursor = cursor.unwrap_or_default();
-        let total = self.check_space_for_copy(&mut old, cursor.clone())?;
+        let total = self.check_space_for_copy(old, cursor.clone())?;
 
         self.directory.raise_format()?;
-        let mut store =
-            partial.map_or_else(|| SledStore::open(&self.stores.folder(number), self.options), Ok)?;
-        if !old.is_index_valid {
-            store.invalidate_index()?;
-        }
+        let mut store = partial.map_or_else(|| self.create_copy(old, number), Ok)?;
         let (mut batch, mut read, mut written) = (Vec::new(), 0, 0);
         while let Some(entries) = old.next_block(&mut cursor)? {
             for entry in entries {
                 read += space_for(&entry);
                 batch.push(entry);
                 if read - written >= BATCH_BYTES {
-                    copy_entries(std::mem::take(&mut batch), &old, &mut store)?;
+                    copy_entries(std::mem::take(&mut batch), old, &store)?;
                     written = read;
                     self.report_progress("migrating the store", written, total)?;
                 }
             }
         }
-        copy_entries(batch, &old, &mut store)?;
+        copy_entries(batch, old, &store)?;
         store.replace(&[], flushed)?;
         Ok(store)
     }
 
+    fn create_copy(&self, old: &OldStore<'_>, number: StoreNumber) -> Result<SledStore, OpenError> {
+        let folder = self.stores.folder(number);
+        if old.layout == OldLayout::Headers {
+            value_log::link_or_copy(old.folder, &folder)
+                .map_err(|source| OpenError::io("write to", &folder, source))?;
+        }
+        SledStore::open(&folder, self.options)
+    }
+
     /// Opens the copy that an interrupted migration has left, if it is intact, and returns it with its last
     /// key.
-    fn partial_copy(&mut self, number: StoreNumber) -> Result<Option<(SledStore, Bytes)>, OpenError> {
+    fn partial_copy(&mut self, number: StoreNumber) -> Result<Option<(SledStore, Vec<u8>)>, OpenError> {
         let folder = self.stores.folder(number);
-        if self.directory.format > LAST_MIGRATED_FORMAT
-            && !has_earlier_format(&folder)?
+        if OldLayout::of(&folder)?.is_none()
             && !sled::files::inspect(&folder, SLED_SEGMENT_BYTES, true, None)?.is_corrupt
         {
             // The last attempt may have ended with a failed write.
             rewrite_database(&folder)?;
             if let Ok(store) = SledStore::open(&folder, self.options)
-                && let Ok(Some(last_key)) = store.database.last_key()
+                && let Ok(Some((slot, last_key))) = store.headers.last_key()
                 && self.are_values_intact(&store)?
             {
                 tracing::info!("resuming an interrupted migration");
-                return Ok(Some((store, last_key)));
+                return Ok(Some((store, store_key(slot, &last_key))));
             }
         }
         Ok(None)
@@ -174,7 +169,7 @@ impl Opening<'_> {
     }
 
     /// Returns the space that the entries after `cursor` need in the new store, or fails if they do not fit.
-    fn check_space_for_copy(&mut self, old: &mut OldStore<'_>, mut cursor: Bytes) -> Result<u64, OpenError> {
+    fn check_space_for_copy(&mut self, old: &OldStore<'_>, mut cursor: Vec<u8>) -> Result<u64, OpenError> {
         let mut total = 0;
         while let Some(entries) = old.next_block(&mut cursor)? {
             total += entries.iter().map(space_for).sum::<u64>();
@@ -189,24 +184,33 @@ impl Opening<'_> {
 }
 
 /// Estimates the disk space of an entry in the new store, generously.
-fn space_for((key, value): &Entry) -> u64 {
+fn space_for((_, key, value): &Entry) -> u64 {
     let bytes = old_store::value_bytes(value);
     bytes + SLED_SPACE_FACTOR * (key.len() as u64 + bytes.min(TYPICAL_HEADER_BYTES))
 }
 
-/// Writes records before key index entries, which preserves the key order.
-fn copy_entries(entries: Vec<Entry>, old: &OldStore<'_>, store: &mut SledStore) -> Result<(), OpenError> {
-    let (mut records, mut states) = (Vec::new(), Vec::new());
-    for (full_key, value) in entries {
-        if let Some((slot, key)) = slot_and_key(&full_key) {
-            let record = old.record(slot, value)?;
-            // An empty record is stored as corrupt, with a hash of zero.
-            let record = if record.check(key).is_ok() { record } else { Bytes::new().into() };
-            records.push(Replacement::new(slot, full_key.slice_ref(key), Some(record)));
-        } else if let Some((key, state)) = key_index::decode(&full_key, &value) {
-            states.push((full_key.slice_ref(key), state));
-        }
+/// A corrupt record is stored with the default header, whose hash is zero.
+fn copy_entries(entries: Vec<Entry>, old: &OldStore<'_>, store: &SledStore) -> Result<(), OpenError> {
+    if old.layout == OldLayout::Headers {
+        return Ok(copy_headers(&entries, store)?);
     }
-    store.write(&records, &mut Usage::default())?;
-    Ok(store.index(&states)?)
+    let mut records = Vec::new();
+    for (slot, key, value) in entries {
+        let record = old.record(slot, value)?;
+        let record = if record.check(&key).is_ok() { record } else { Bytes::new().into() };
+        records.push(Replacement::new(slot, key, Some(record)));
+    }
+    Ok(store.write(&records, &mut Usage::default())?)
+}
+
+/// Reads each body, because old headers have no summary.
+fn copy_headers(entries: &[Entry], store: &SledStore) -> Result<(), StoreError> {
+    let mut changes = Vec::new();
+    for (slot, key, header) in entries {
+        let header = Header::decode(header);
+        let record = store.record(header)?;
+        let header = record.check(key).map(|_| Header { summary: record.summary(), ..header });
+        changes.push((*slot, key, Some(header.unwrap_or_default())));
+    }
+    store.write_headers(&changes, &mut Usage::default())
 }

@@ -15,11 +15,12 @@ use crate::DiskOptions;
 use crate::directory::files::{files_in, if_exists, rewrite_file};
 use crate::directory::stores::{StoreNumber, Stores};
 use crate::directory::{Directory, Failure, OpenError};
+use crate::records::key_index::{self, KeyIndex};
 use crate::records::value_log;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
 use crate::sled::files::{Inspection, Unreadable};
 use crate::sled::{self, database_bytes, parse_position};
-use crate::startup::migration;
+use crate::startup::migration::OldLayout;
 
 /// A sled database up to this size is inspected in full before it is opened. For larger ones, only the part
 /// that sled reads on opening is inspected. Corruption elsewhere is found later by a read or the scrub; the
@@ -61,10 +62,14 @@ impl Opening<'_> {
             // Opening would create an empty store, which the next start would mistake for the real one.
             return Err(Untrusted::StoreBehindCheckpoint { flushed: Lsn(0), low_water }.into());
         }
-        if !is_new && migration::has_earlier_format(&folder)? {
-            return self.migrate(number);
+        if !is_new && let Some(layout) = OldLayout::of(&folder)? {
+            return self.migrate(number, layout);
         }
         self.directory.raise_format()?;
+        if self.directory.last_failure().is_some() {
+            // The index may have caused the failure, or have writes that never reached the disk.
+            KeyIndex::delete(&folder.with_file_name(key_index::FOLDER))?;
+        }
         if is_new || self.is_intact(&folder, SLED_SEGMENT_BYTES)? {
             match SledStore::open(&folder, self.options) {
                 // The inspection missed something.

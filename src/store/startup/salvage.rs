@@ -10,11 +10,11 @@ use super::opening::{OpenedStore, Opening};
 use crate::OpenError;
 use crate::directory::os;
 use crate::directory::stores::StoreNumber;
-use crate::records::value_log;
 use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
+use crate::records::{headers, value_log};
 use crate::sled;
 use crate::sled::database_bytes;
-use crate::sled::{Database, parse_position};
+use crate::sled::{Database, IsBlock, parse_position};
 
 impl Opening<'_> {
     /// Builds a new store from a corrupt store's readable headers and its value log.
@@ -22,8 +22,7 @@ impl Opening<'_> {
         let (number, store) = self.salvage_with(corrupt, |from, to| {
             value_log::link_or_copy(from, to).map_err(|source| OpenError::io("write to", to, source))?;
             let store = SledStore::open(to, self.options)?;
-            store.invalidate_index()?;
-            self.copy_readable_blocks(from, SLED_SEGMENT_BYTES, &store.database)?;
+            self.copy_readable_blocks(from, SLED_SEGMENT_BYTES, headers::is_block, &store.database)?;
             Ok(store)
         })?;
         Ok(OpenedStore { number, store, is_salvaged: true, is_migrated: false })
@@ -59,6 +58,7 @@ impl Opening<'_> {
         &self,
         from: &Path,
         segment_bytes: u64,
+        is_block: IsBlock,
         to: &Database,
     ) -> Result<(), OpenError> {
         let (end, mut applied) = (self.inspect(from, segment_bytes, true)?.end, None);
@@ -66,7 +66,7 @@ impl Opening<'_> {
             if key == APPLIED_LSN_KEY {
                 applied = applied.max(parse_position(&value));
             } else {
-                to.adopt_block(&key, &value)?;
+                to.adopt_block(&key, &value, is_block)?;
             }
             Ok(())
         })?;

@@ -1,12 +1,15 @@
-//! The warm-up: verifies slots before the node serves, which also fills the record cache and the key filter.
+//! The warm-up: verifies slots before the node serves, which also fills the record cache.
 //!
 //! Without a warm-up, the first request for each slot would wait for that slot's verification, as would every
 //! request queued behind it. It is better to start late: clients and quorums wait for a slow node, whereas
 //! they skip a node that has not started yet.
+//!
+//! A large store would take too long, and gain little from the cache. Its slots are read by the load threads instead.
 
 use std::time::{Duration, Instant};
 
-use starling_core::ring::slot::Slot;
+use starling_core::ring::slot::{SLOTS, Slot};
+use starling_protocol::storage::engine::WARMED_SLOT_RECORDS_MAX;
 use starling_protocol::storage::store::StoreError;
 
 use crate::Disk;
@@ -18,6 +21,9 @@ impl Disk {
     /// Runs for at most [`warm_up_max`](crate::DiskOptions::warm_up_max). A failure is returned by the next
     /// call to the disk.
     pub(crate) fn warm_up(&mut self, is_interrupted: impl Fn() -> bool) {
+        if self.engine.sums().records() > WARMED_SLOT_RECORDS_MAX * u64::from(SLOTS) {
+            return;
+        }
         let (started, limit) = (Instant::now(), self.options.warm_up_max);
         let slots: Vec<Slot> = self.engine.sums().iter().map(|(slot, _)| slot).collect();
         if !slots.is_empty() {

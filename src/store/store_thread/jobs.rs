@@ -15,6 +15,10 @@ use crate::Disk;
 const FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 128 };
 const URGENT_FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 1_024 };
 
+/// The node hands out only one flush batch per batch of requests, which in an import has thousands of records. Once the
+/// memtable is a quarter over its limit, flush batches grow to match.
+const OVERDUE_FLUSH_BATCH_RECORDS: usize = if cfg!(test) { 100 } else { 8_192 };
+
 /// The store thread rests for this many times as long as its last job took, up to [`REST_MAX`].
 const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(50);
@@ -42,7 +46,13 @@ impl Disk {
         {
             return Some(job);
         }
-        let records_max = if is_urgent { URGENT_FLUSH_BATCH_RECORDS } else { FLUSH_BATCH_RECORDS };
+        let records_max = match is_urgent {
+            true if self.engine.unflushed_bytes() > self.memtable_bytes_max() / 4 * 5 => {
+                OVERDUE_FLUSH_BATCH_RECORDS
+            }
+            true => URGENT_FLUSH_BATCH_RECORDS,
+            false => FLUSH_BATCH_RECORDS,
+        };
         if self.is_flush_due() {
             if !self.engine.is_flushing() {
                 self.invalidate_loads();

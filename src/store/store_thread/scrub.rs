@@ -13,7 +13,7 @@ const CHUNK_SLOTS_MAX: u64 = 256;
 const CHUNK_RECORDS: u64 = 1_024;
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// The verification reads values if it rebuilds the key index or finds a difference.
+/// The verification reads values if it finds a difference.
 const VERIFICATION_CHUNK_BYTES: u64 = 16 << 20;
 
 /// The minimum interval between the chunks of a routine pass, however small they are.

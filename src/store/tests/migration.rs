@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | 1 | a node of a lab, written by Starling 0.1.0 |
 //! | 6 | `key 1`, with 40,000 bytes in a file of their own |
-//! | 7, 8, 9 | `key 0` to `key 499`, each with the value `v` |
+//! | 7, 8, 9, 13 | `key 0` to `key 499`, each with the value `v` |
 
 use std::cell::Cell;
 
@@ -45,7 +45,7 @@ fn interrupt(path: &Path, steps: u32) {
 
 #[test]
 fn samples_open_in_full_and_accept_writes() {
-    for format in [1, 6, 7, 8, 9] {
+    for format in [1, 6, 7, 8, 9, 13] {
         let folder = sample(format);
         let mut disk = open_verified(folder.path());
         let records = disk.sums().records();
@@ -58,8 +58,8 @@ fn samples_open_in_full_and_accept_writes() {
         disk.close().unwrap();
         let mut disk = open_verified(folder.path());
         assert!(disk.untrusted_slots().is_empty(), "format {format}");
-        assert_eq!((listed(&mut disk), disk.directory.format), (records + 1, 12));
-        assert_eq!(store_folders(folder.path()), [if format == 9 { "store" } else { "store-2" }]);
+        assert_eq!((listed(&mut disk), disk.directory.format), (records + 1, 13));
+        assert_eq!(store_folders(folder.path()), ["store-2"]);
     }
 }
 
@@ -72,13 +72,38 @@ fn interrupted_migration_resumes_and_copies_each_value_once() {
     for run in 1..=4 {
         let opened = Disk::open_with_interrupt(folder.path(), small_options(), || {}, || segments() == run);
         assert!(matches!(opened, Err(OpenError::Interrupted)), "{opened:?}");
-        assert_eq!(Directory::open(folder.path()).unwrap().format, 12);
+        assert_eq!(Directory::open(folder.path()).unwrap().format, 13);
     }
     // This one ends while the copy is being verified.
     interrupt(folder.path(), 20_000);
     let mut disk = open_verified(folder.path());
     assert_eq!((intact_keys(&mut disk), segments()), (500, 5));
     assert_eq!(disk.store_size.value_log, disk.store_size.live_bodies);
+}
+
+#[test]
+fn migration_of_headers_resumes_and_copies_no_values() {
+    use std::os::unix::fs::MetadataExt;
+
+    let folder = sample(9);
+    let inode = |store: &str| folder.path().join(store).join("values/0000000001").metadata().unwrap().ino();
+    let (original, has_started) = (inode("store"), || folder.path().join("store-2").exists());
+    let opened = Disk::open_with_interrupt(folder.path(), small_options(), || {}, has_started);
+    assert!(matches!(opened, Err(OpenError::Interrupted)), "{opened:?}");
+    fs::write(folder.path().join("store-2/kept"), "").unwrap();
+    assert_eq!(intact_keys(&mut open_verified(folder.path())), 500);
+    assert!(inode("store-2") == original && folder.path().join("store-2/kept").exists());
+}
+
+#[test]
+fn corrupt_body_costs_a_migration_one_record() {
+    let folder = sample(9);
+    let segment =
+        fs::File::options().write(true).open(folder.path().join("store/values/0000000001")).unwrap();
+    segment.write_all_at(b"x", 0).unwrap();
+    let mut disk = open_verified(folder.path());
+    disk.untrusted_slots().clone().into_iter().for_each(|slot| _ = drop_corrupt(&mut disk, slot));
+    assert_eq!(intact_keys(&mut disk), 499);
 }
 
 #[test]
@@ -118,7 +143,7 @@ fn corrupt_key_index_of_an_old_store_is_rebuilt() {
 
 #[test]
 fn corrupt_old_database_is_salvaged_first() {
-    for format in [7, 8] {
+    for format in [7, 8, 9] {
         let folder = sample(format);
         let database = folder.path().join("store/db");
         flip_bit_in(&database, &fs::read(&database).unwrap()[..20]);

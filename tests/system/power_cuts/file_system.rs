@@ -61,6 +61,9 @@ pub(super) struct FileSystem {
 /// A path without the numbers and hashes that distinguish files of the same kind, such as `/store/db` or `/log/*.seg`.
 fn kind_of(path: &str) -> String {
     let general = |word: &str| match word {
+        "store-index" => word.to_owned(),
+        _ if word.starts_with("tmp") => "tmp*".to_owned(),
+        _ if word.strip_prefix('v').is_some_and(|number| number.parse::<u64>().is_ok()) => "v*".to_owned(),
         _ if word.starts_with("store") => "store".to_owned(),
         "db" | "" => word.to_owned(),
         _ if word.chars().all(|c| c.is_ascii_hexdigit() || c == '-') => "*".to_owned(),

@@ -8,10 +8,10 @@
 //! unsynced changes. The model assumes that a 512-byte sector is written atomically, and that changes to one
 //! directory persist in order.
 //!
-//! By default, the test runs 24 cuts with the `mixed` profile, and 12 each with `migration` and `shrink`. It also
-//! verifies that the test fails when syncs are disabled for the log, sled, the value log or their directories.
+//! By default, the test runs 24 cuts with the `mixed` profile, and 12 each with the migrations and `shrink`. It
+//! also verifies that the test fails when syncs are disabled for the log, sled, the value log or their directories.
 //!
-//! `STARLING_POWER_CUTS=100` runs 100 cuts for each of the six workloads in `profiles`. Set `STARLING_PROFILE` to
+//! `STARLING_POWER_CUTS=100` runs 100 cuts for each of the seven workloads in `profiles`. Set `STARLING_PROFILE` to
 //! run just one profile, `STARLING_SEED` to select different workloads and cuts, and `STARLING_OLD=PATH` to test
 //! another binary. `TMPDIR=/dev/shm` speeds the test up.
 
@@ -72,8 +72,8 @@ impl Recording {
     fn once(profile: &Profile, seed: u64) -> Recording {
         let place = Place::new();
         let mut calls = Vec::new();
-        if profile.migrates {
-            old_directory::unpack(&place.path("live"));
+        if let Some(name) = profile.migrates {
+            old_directory::unpack(name, &place.path("live"));
             old_directory::journal(&place.text("live"), "", &mut calls);
         }
         // No cut comes before the data directory exists.
@@ -142,6 +142,9 @@ impl Recording {
         let (mut failures, mut salvaged) = (Vec::new(), 0);
         for checked in self.check(cuts, None) {
             match checked {
+                Ok(log) if log.contains("key index") => {
+                    failures.push(format!("{}: the index was lost: {log}", profile.name))
+                }
                 Ok(log) => salvaged += usize::from(log.contains("salvaging its readable records")),
                 Err(problem) => failures.push(format!("{}, seed {seed}, {problem}", profile.name)),
             }
@@ -191,7 +194,7 @@ fn power_cut_loses_no_acknowledged_write() {
         );
         recording.assert_missing_syncs_are_noticed();
         failures = recording.run(&profiles::MIXED, SHORT_RUN, seed);
-        for profile in [&profiles::MIGRATION, &profiles::SHRINK] {
+        for profile in [&profiles::MIGRATION, &profiles::LINKING_MIGRATION, &profiles::SHRINK] {
             failures.extend(Recording::new(profile, seed).run(profile, SHORT_RUN / 2, seed));
         }
     } else {

@@ -1,5 +1,4 @@
-//! The data directory of a single 0.2.0 node that was killed. It has a block file, large-record files, and
-//! writes that are only in its log.
+//! Data directories of single nodes of earlier releases, which have the same contents.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,14 +7,20 @@ use std::process::Command;
 
 use super::journal::{Call, Change};
 
-/// Unpacks the directory into `path`, which must not exist.
-pub(crate) fn unpack(path: &Path) {
+/// A 0.2.0 node that was killed. It has a block file, large-record files, and writes that are only in its log.
+pub(crate) const FORMAT_8: &str = "node-format-8";
+
+/// The same node after 0.4.0 has run on it.
+pub(super) const FORMAT_11: &str = "node-format-8-to-11";
+
+/// Unpacks a directory into `path`, which must not exist.
+pub(crate) fn unpack(name: &str, path: &Path) {
     fs::create_dir(path).unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/node-format-8.tar.gz");
-    assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(path).status().unwrap().success());
+    let archive = format!("{}/tests/golden/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(path).status().unwrap().success());
 }
 
-/// Its keys and values.
+/// Their keys and values.
 pub(super) fn contents() -> impl Iterator<Item = (String, Vec<u8>)> {
     (0..800).map(|number| {
         let (key, repeats) =

@@ -12,8 +12,8 @@ pub(super) struct Profile {
     pub(super) settings: &'static str,
     /// Kinds of call that get extra power cuts.
     pub(super) focus: &'static [&'static str],
-    /// Whether the node starts on the [data directory of an earlier release](super::old_directory).
-    pub(super) migrates: bool,
+    /// The [data directory of an earlier release](super::old_directory) that the node starts on, if any.
+    pub(super) migrates: Option<&'static str>,
 }
 
 /// Values of many sizes, with many checkpoints and compactions.
@@ -26,8 +26,14 @@ pub(super) const MIXED: Profile = Profile {
     settings: "segment_bytes = 262144\ncheckpoint_bytes = 524288\nmemtable_bytes = 200000\ncache_bytes = 8388608\n\
                compact_percent = 120\ncompact_floor_bytes = 0\n\
                compact_bytes_per_second = 67108864\nhistory_bytes = 65536",
-    focus: &["sync /store/db", "sync /store/values/*", "unlink /store/values/*", "sync /log/*.seg"],
-    migrates: false,
+    focus: &[
+        "sync /store/db",
+        "sync /store/values/*",
+        "unlink /store/values/*",
+        "sync /log/*.seg",
+        "sync /store-index",
+    ],
+    migrates: None,
 };
 
 /// A migration, and a few writes after it.
@@ -37,8 +43,16 @@ pub(super) const MIGRATION: Profile = Profile {
     writes: 180,
     settings: "segment_bytes = 262144",
     focus: &["sync /store/db", "sync /store/values/*", "rename /current.new"],
-    migrates: true,
+    migrates: Some(super::old_directory::FORMAT_8),
     ..MIXED
+};
+
+/// A migration that keeps the value log.
+pub(super) const LINKING_MIGRATION: Profile = Profile {
+    name: "linking-migration",
+    focus: &["sync /store/db", "link /store/values/*", "rename /current.new", "sync /store-index/tables/*"],
+    migrates: Some(super::old_directory::FORMAT_11),
+    ..MIGRATION
 };
 
 /// So few keys that sled's file keeps outgrowing them, and is compacted.
@@ -61,7 +75,7 @@ const DEFAULT: Profile = Profile {
     sizes: &[(99, 16_000, 24_000), (1, 150_000, 350_000)],
     settings: "",
     focus: &["sync /store/db", "sync /store/values/*"],
-    migrates: false,
+    migrates: None,
 };
 
 /// Many flushes between checkpoints, replacing so many headers that sled reuses its segments.
@@ -83,7 +97,7 @@ const BLOBS: Profile = Profile {
     sizes: &[(1, 40, 200)],
     settings: "segment_bytes = 1048576\ncheckpoint_bytes = 4194304\nmemtable_bytes = 1000000",
     focus: &["sync /store/db", "sync /store/blobs/*"],
-    migrates: false,
+    migrates: None,
 };
 
-pub(super) const ALL: [Profile; 6] = [MIXED, MIGRATION, SHRINK, DEFAULT, REUSE, BLOBS];
+pub(super) const ALL: [Profile; 7] = [MIXED, MIGRATION, LINKING_MIGRATION, SHRINK, DEFAULT, REUSE, BLOBS];

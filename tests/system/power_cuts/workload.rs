@@ -62,7 +62,7 @@ pub(super) fn record(place: &Place, profile: &Profile, seed: u64) -> History {
         signal(node.child.id().into(), if run + 1 < RUNS { "-USR2" } else { "-TERM" });
         node.child.wait().unwrap();
     }
-    let old = super::old_directory::contents().filter(|_| profile.migrates);
+    let old = super::old_directory::contents().filter(|_| profile.migrates.is_some());
     let old =
         old.map(|(key, value)| (key, vec![Write { value: Some(value), sent_at: 0, acknowledged_at: 0 }]));
     writers.into_iter().flat_map(|writer| writer.history).chain(old).collect()

@@ -103,11 +103,11 @@ impl Harness {
                 let page = Page { entries: self.list_slot(slot).collect(), next: None };
                 DiskReply::Listed { ticket, page: self.can_list_slots.then_some(page) }
             }
-            DiskRequest::ListKeys { range, keys_max } => {
+            DiskRequest::ListKeys { range, keys_max, now } => {
                 let within = |key: &Bytes| range.to.as_ref().is_none_or(|to| key < to);
                 let mut held = self.records.range(range.from.clone()..).take_while(|(key, _)| within(key));
                 let keys: Vec<_> =
-                    held.by_ref().take(keys_max).map(|(k, r)| (k.clone(), r.key_state())).collect();
+                    held.by_ref().take(keys_max).map(|(k, r)| (k.clone(), r.index_state().at(now))).collect();
                 let through = held.next().and(keys.last()).map(|(key, _)| key.clone());
                 let page = self.can_list_slots.then_some(KeyPage { keys, through });
                 DiskReply::KeysListed { ticket, lsn: self.log_end, page }

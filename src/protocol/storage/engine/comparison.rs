@@ -6,15 +6,19 @@ use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
+use starling_core::stored_value::claimed_hash;
 
 use super::super::encoded::Encoded;
-use super::super::key_filter::fingerprint;
 use super::super::log::Entry;
 use super::super::op::CorruptionKind;
 use super::super::record_map::KeyValue;
 use super::super::store::{Store, StoreError};
 use super::super::sums::{SlotSum, Sums};
 use super::{Engine, Version};
+
+/// The verification of a larger slot reads no values. They would delay a request, and the cache could hold only a small
+/// part of such a store anyway.
+pub const WARMED_SLOT_RECORDS_MAX: u64 = 64;
 
 /// How much of each record a check reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,18 +34,11 @@ pub enum Depth {
 struct Contents {
     /// The checksum of the intact records.
     sum: SlotSum,
-    /// Key filter fingerprints of the intact records.
-    fingerprints: Vec<u16>,
     /// The keys of the corrupt records.
     corrupt: Vec<Bytes>,
 }
 
 impl Contents {
-    fn add(&mut self, key: &[u8], hash: RecordHash) {
-        self.sum = self.sum.with(hash);
-        self.fingerprints.push(fingerprint(key));
-    }
-
     fn corruption(&self, expected: SlotSum) -> Option<CorruptionKind> {
         if self.corrupt.is_empty() {
             (self.sum != expected).then_some(CorruptionKind::Mismatch)
@@ -52,8 +49,8 @@ impl Contents {
 }
 
 impl<S: Store> Engine<S> {
-    /// Checks a slot's records against its checksum, once per slot after each start, and builds its key
-    /// filter if it is intact. Returns the corruption found, if any. Reads values only to warm up the cache.
+    /// Checks a slot's records against its checksum, once per slot after each start. Returns the corruption
+    /// found, if any. Reads values only to warm up the cache.
     ///
     /// Call this before the first reply about the slot. The store may have silently lost keys when it was
     /// opened, and those keys would otherwise look *absent*.
@@ -67,11 +64,11 @@ impl<S: Store> Engine<S> {
         planted!(LostAsAbsent => return Ok(None));
         // Eviction leaves a little room even in a full cache.
         let is_cache_warm = self.cache.bytes() >= self.cache_bytes_max() / 10 * 9;
-        let contents = self.contents(slot, if is_cache_warm { Depth::Hashes } else { Depth::Values })?;
-        let corruption = contents.corruption(self.sums.get(slot));
-        match corruption {
-            None => self.key_filter.set_slot(slot, contents.fingerprints),
-            Some(_) => self.cache.remove_slot(slot),
+        let warms_cache = !is_cache_warm && self.sums.get(slot).count <= WARMED_SLOT_RECORDS_MAX;
+        let corruption =
+            self.find_corruption(slot, if warms_cache { Depth::Values } else { Depth::Hashes })?;
+        if corruption.is_some() {
+            self.cache.remove_slot(slot);
         }
         Ok(corruption)
     }
@@ -90,12 +87,10 @@ impl<S: Store> Engine<S> {
     fn contents(&mut self, slot: Slot, depth: Depth) -> Result<Contents, StoreError> {
         let (mut contents, cache_bytes_max) = (Contents::default(), self.cache_bytes_max());
         match depth {
-            Depth::Hashes => self.store.page(slot, None, &mut |key, hash| {
-                if self.memtable.get(slot, key).is_none() {
-                    contents.add(key, hash);
-                }
-                true
-            })?,
+            Depth::Hashes => {
+                let unflushed = Vec::from_iter(self.memtable.values(slot).map(|(key, _)| key));
+                contents.sum = self.store.sum_without(slot, &unflushed)?;
+            }
             Depth::Values => self.store.scan(slot, slot, &mut |_, key, value| {
                 if self.memtable.get(slot, key).is_some() {
                     return;
@@ -103,7 +98,7 @@ impl<S: Store> Engine<S> {
                 let Ok(hash) = value.check(key) else {
                     return contents.corrupt.push(Bytes::copy_from_slice(key));
                 };
-                contents.add(key, hash);
+                contents.sum = contents.sum.with(hash);
                 if self.cache.bytes() < cache_bytes_max {
                     self.cache.insert(slot, KeyValue::new(key, Encoded::of(value)));
                 }
@@ -111,11 +106,9 @@ impl<S: Store> Engine<S> {
         }
         // Memtable values need no check: they came from requests or from the log, which has its own
         // checksums.
-        for (key, hash) in self.memtable.page(slot, None, usize::MAX) {
-            if let Some(hash) = hash {
-                contents.add(key, hash);
-            }
-        }
+        let unflushed =
+            self.memtable.values(slot).filter_map(|(_, value)| Some(claimed_hash(value?.bytes())));
+        contents.sum = unflushed.fold(contents.sum, SlotSum::with);
         Ok(contents)
     }
 
@@ -129,14 +122,12 @@ impl<S: Store> Engine<S> {
         // The new checksum must reflect the store, so clear the cache, which may hold records that the store
         // has lost.
         self.clear_cache();
-        self.key_filter.forget_slot(slot);
-        self.due_indexes.get_or_insert_default(slot).reset();
         let mut stored = BTreeMap::new();
         self.store.scan(slot, slot, &mut |_, key, value| {
             stored.insert(Bytes::copy_from_slice(key), value.check(key).ok());
         })?;
         self.memtable.correct_old(slot, &stored);
-        let Contents { sum, corrupt, .. } = self.contents(slot, Depth::Values)?;
+        let Contents { sum, corrupt } = self.contents(slot, Depth::Values)?;
         let dropped = corrupt.len() as u64;
         for key in corrupt {
             // A corrupt value was not counted above, whatever hash it claims.

@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use starling_core::causality::{KeyState, RecordHash};
+use starling_core::causality::{KeyState, RecordHash, RecordSummary};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
+use starling_core::time::WallTime;
 use starling_core::wire::keys::{KeyPage, KeyRange};
 
+use super::super::encoded::Encoded;
 use super::super::op::{DuePage, DueQuery, Page};
 use super::super::store::{Store, StoreError};
 use super::Engine;
 
 /// A page stops after this many bytes of keys.
 const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
-
-/// A page of due keys stops after examining this many keys.
-const SCANNED_KEYS_MAX: usize = 4_096;
 
 /// A page read from the store, and its last key if more may follow.
 type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
@@ -46,37 +45,44 @@ impl<S: Store> Engine<S> {
         Ok(Page { entries, next })
     }
 
-    /// Returns the next page of a slot's due keys. Does not read the store if none is due.
-    pub(super) fn due_page(&mut self, query: &DueQuery) -> Result<DuePage, StoreError> {
-        let DueQuery { slot, due_by, .. } = *query;
-        let (after, keys_max) = (query.after.as_ref(), query.keys_max.max(1));
-        let index = self.due_indexes.get_or_insert_default(slot);
-        // This is rare, so the index does not say which records have those marks.
-        if after.is_none() && index.has_marks_after(query.marks_after) {
-            index.reset();
+    /// Returns the next page of a slot's due keys.
+    pub(super) fn due_page(&self, query: &DueQuery) -> Result<DuePage, StoreError> {
+        let (mut due, mut next_due, mut scanned) = (Vec::new(), None, 0);
+        let mut consider = |key: &[u8], hash, summary: RecordSummary| {
+            next_due = earliest(next_due, summary.due_time.filter(|time| *time > query.due_by));
+            if query.matches(summary) && query.after.as_deref() < Some(key) {
+                due.push((Bytes::copy_from_slice(key), hash));
+            }
+        };
+        let next_unvisited = self.store.due(query, &mut |key, hash, summary| {
+            scanned += 1;
+            if self.memtable.get(query.slot, key).is_none() {
+                consider(key, hash, summary);
+            }
+        })?;
+        for (key, value) in self.memtable.values(query.slot) {
+            if let Some((hash, Ok(record))) = value.map(Encoded::open_trusted) {
+                consider(key, hash, record.summary());
+            }
         }
-        let mut page = DuePage { next_due: index.next_after(due_by), ..DuePage::default() };
-        if let Some(is_due) = index.filter(due_by) {
-            let (mut found, mut until): StoredPage<RecordHash> = (BTreeMap::new(), None);
-            self.store.page(slot, after.map(|key| &key[..]), &mut |key, hash| {
-                page.scanned += 1;
-                if is_due(key) {
-                    found.insert(Bytes::copy_from_slice(key), hash);
-                }
-                if found.len() == keys_max || page.scanned == SCANNED_KEYS_MAX {
-                    until = Some(Bytes::copy_from_slice(key));
-                }
-                until.is_none()
-            })?;
-            let waiting = self.memtable.page(slot, after, usize::MAX).filter(|(key, _)| is_due(key));
-            (page.keys.entries, page.keys.next) = lay_over((found, until), waiting, keys_max);
-        }
-        index.on_listed(after, &page.keys);
-        Ok(page)
+        due.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        let keys_max = query.keys_max.max(1);
+        let next = (due.len() > keys_max).then(|| due[keys_max - 1].0.clone());
+        due.truncate(keys_max);
+        Ok(DuePage {
+            keys: Page { entries: due, next },
+            next_due: earliest(next_due, next_unvisited),
+            scanned,
+        })
     }
 
     /// Returns the first keys of a range across all slots, and the latest LSN that the page depends on.
-    pub(super) fn key_page(&self, range: &KeyRange, keys_max: usize) -> Result<(Lsn, KeyPage), StoreError> {
+    pub(super) fn key_page(
+        &self,
+        range: &KeyRange,
+        keys_max: usize,
+        now: Option<WallTime>,
+    ) -> Result<(Lsn, KeyPage), StoreError> {
         let is_within = |key: &[u8]| range.to.as_ref().is_none_or(|to| key < &to[..]);
         let (mut found, mut until): StoredPage<KeyState> = (BTreeMap::new(), None);
         let mut bytes = 0;
@@ -86,7 +92,7 @@ impl<S: Store> Engine<S> {
             }
             bytes += key.len();
             let key = Bytes::copy_from_slice(key);
-            found.insert(key.clone(), state);
+            found.insert(key.clone(), state.at(now));
             let goes_on = found.len() < keys_max && bytes < KEY_PAGE_BYTES_MAX;
             if !goes_on {
                 until = Some(key);
@@ -97,13 +103,17 @@ impl<S: Store> Engine<S> {
         let waiting = self.memtable.unindexed(&range.from).take_while(|(key, _)| is_within(key));
         let waiting = waiting.map(|(key, (lsn, state))| {
             newest = newest.max(*lsn);
-            (key, *state)
+            (key, state.map(|state| state.at(now)))
         });
         let (keys, through) = lay_over((found, until), waiting, keys_max);
         planted!(ExpiredKeysListed => let keys = self.misreport(keys));
         planted!(CountersUnlisted | DeletedRegistersListed => let keys = self.misreport(keys));
         Ok((newest, KeyPage { keys, through }))
     }
+}
+
+fn earliest(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
+    one.into_iter().chain(other).min()
 }
 
 /// Overlays unflushed changes on a page from the store. Returns the merged keys and, if more may follow, the

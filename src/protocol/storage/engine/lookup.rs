@@ -1,7 +1,4 @@
-//! Looks up a key's latest record in the memtable, then the cache, then the store. The key filter can rule
-//! out a store read.
-
-use std::hint::black_box;
+//! Looks up a key's latest record in the memtable, then the cache, then the store.
 
 use bytes::Bytes;
 use starling_core::causality::{Record, RecordHash};
@@ -36,23 +33,6 @@ impl Current {
 
     fn from_store(key: &[u8], value: Option<&StoredValue>) -> Current {
         Current::new(Lsn(0), value.map(|value| (value.hash(), value.open(key))))
-    }
-}
-
-/// The predicted result of a lookup. This sets the lookup order, because every structure consulted costs CPU
-/// cache misses.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Expectation {
-    /// Check the memtable and the cache before the key filter.
-    Present,
-    /// Check the key filter first.
-    MayBeNew,
-}
-
-impl Expectation {
-    /// The expectation when comparing a key's record with `hash`.
-    pub(super) fn of(hash: RecordHash) -> Expectation {
-        if hash == RecordHash::ABSENT { Expectation::MayBeNew } else { Expectation::Present }
     }
 }
 
@@ -93,48 +73,24 @@ impl<S: Store> Engine<S> {
         if requests.peek().is_none() {
             return;
         }
-        let mut present = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
-        // Keys that may be new, each with a flag for whether the request writes it.
-        let mut maybe_new = Vec::new();
+        let mut locations = Vec::with_capacity(requests.size_hint().1.unwrap_or_default());
         for request in requests {
             match request {
                 DiskRequest::Read { slot, key } | DiskRequest::ReadHash { slot, key, with_record: true } => {
-                    present.push(Location::of(*slot, key))
+                    locations.push(Location::of(*slot, key))
                 }
                 DiskRequest::ReadHash { slot, key, .. } => {
-                    present.push(Location::of_head(*slot, key, PREFIX))
+                    locations.push(Location::of_head(*slot, key, PREFIX))
                 }
-                DiskRequest::Compare { records, .. } => {
-                    for (key, hash) in records {
-                        match Expectation::of(*hash) {
-                            Expectation::Present => {
-                                present.push(Location::of_head(Slot::of_key(key), key, PREFIX))
-                            }
-                            Expectation::MayBeNew => maybe_new.push((Slot::of_key(key), key, false)),
-                        }
-                    }
-                }
-                _ => maybe_new.extend(request.slot_and_key().map(|(slot, key)| (slot, key, true))),
+                DiskRequest::Compare { records, .. } => locations
+                    .extend(records.iter().map(|(key, _)| Location::of_head(Slot::of_key(key), key, PREFIX))),
+                _ => locations.extend(request.slot_and_key().map(|(slot, key)| Location::of(slot, key))),
             }
         }
-        if present.len() + maybe_new.len() < 2 {
-            return;
+        if locations.len() > 1 {
+            self.memtable.prefetch(&locations);
+            self.cache.prefetch(&locations);
         }
-        for (slot, _, is_write) in &maybe_new {
-            black_box((self.key_filter.prefetch(*slot), is_write.then(|| self.sums.get(*slot))));
-        }
-        let mut new = Vec::new();
-        for (slot, key, is_write) in maybe_new {
-            match (self.key_filter.excludes(slot, key), is_write) {
-                (false, true) => present.push(Location::of(slot, key)),
-                (false, false) => present.push(Location::of_head(slot, key, PREFIX)),
-                (true, true) => new.push(Location::of(slot, key)),
-                (true, false) => {}
-            }
-        }
-        self.memtable.prefetch(&present);
-        self.cache.prefetch(&present);
-        self.memtable.prefetch_new(&new);
     }
 
     /// Asks the store to [prefetch](Store::prefetch) the records that these requests will not find in memory.
@@ -153,7 +109,7 @@ impl<S: Store> Engine<S> {
     /// Whether a request for this key would have to read the store.
     #[must_use]
     pub fn needs_store(&self, slot: Slot, key: &[u8]) -> bool {
-        self.value_in_memory(slot, key, Expectation::Present).is_none()
+        self.value_in_memory(slot, key).is_none()
     }
 
     /// Returns a key's latest record, durable or not, for inspection. Bypasses the cache and does not react
@@ -168,7 +124,7 @@ impl<S: Store> Engine<S> {
     /// Looks up a record without caching it. Use this for a record that is about to change or that a repair
     /// only scans.
     pub(super) fn current(&self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
-        match self.in_memory(slot, key, Expectation::MayBeNew) {
+        match self.in_memory(slot, key) {
             Some(current) => Ok(current),
             None => Ok(Current::from_store(key, self.store.get(slot, key)?.as_ref())),
         }
@@ -176,7 +132,7 @@ impl<S: Store> Engine<S> {
 
     /// Like [`current`](Engine::current), but caches a record read from the store.
     pub(super) fn read(&mut self, slot: Slot, key: &Bytes) -> Result<Current, StoreError> {
-        if let Some(current) = self.in_memory(slot, key, Expectation::Present) {
+        if let Some(current) = self.in_memory(slot, key) {
             return Ok(current);
         }
         let value = self.store.get(slot, key)?;
@@ -190,13 +146,8 @@ impl<S: Store> Engine<S> {
 
     /// Returns the hash of a key's record without reading its values, or `None` if the store knows that the
     /// record is corrupt.
-    pub(super) fn read_hash(
-        &self,
-        slot: Slot,
-        key: &Bytes,
-        expected: Expectation,
-    ) -> Result<(Lsn, Option<RecordHash>), StoreError> {
-        if let Some((lsn, value)) = self.value_in_memory(slot, key, expected) {
+    pub(super) fn read_hash(&self, slot: Slot, key: &Bytes) -> Result<(Lsn, Option<RecordHash>), StoreError> {
+        if let Some((lsn, value)) = self.value_in_memory(slot, key) {
             return Ok((lsn, Some(value.map_or(RecordHash::ABSENT, |value| claimed_hash(value.bytes())))));
         }
         let hash = match self.store.hash(slot, key)? {
@@ -214,7 +165,7 @@ impl<S: Store> Engine<S> {
         with_record: bool,
     ) -> Result<(Lsn, Option<HashedRecord>), StoreError> {
         if !with_record {
-            let (lsn, hash) = self.read_hash(slot, key, Expectation::Present)?;
+            let (lsn, hash) = self.read_hash(slot, key)?;
             return Ok((lsn, hash.map(|hash| HashedRecord { hash, record: None })));
         }
         let Current { lsn, hash, stored } = self.read(slot, key)?;
@@ -226,28 +177,16 @@ impl<S: Store> Engine<S> {
         Ok((lsn, Some(HashedRecord { hash, record })))
     }
 
-    fn in_memory(&self, slot: Slot, key: &Bytes, expected: Expectation) -> Option<Current> {
-        let (lsn, value) = self.value_in_memory(slot, key, expected)?;
+    fn in_memory(&self, slot: Slot, key: &Bytes) -> Option<Current> {
+        let (lsn, value) = self.value_in_memory(slot, key)?;
         Some(Current::new(lsn, value.map(Encoded::open_trusted)))
     }
 
     /// Returns the LSN that the key's state depends on, and its encoded value unless it is absent. Returns
     /// `None` if the store has to be read.
-    fn value_in_memory(
-        &self,
-        slot: Slot,
-        key: &[u8],
-        expected: Expectation,
-    ) -> Option<(Lsn, Option<Encoded<'_>>)> {
-        let in_tables =
-            || self.memtable.get(slot, key).or_else(|| Some((Lsn(0), Some(self.cache.get(slot, key)?))));
-        let excluded = || self.key_filter.excludes(slot, key).then_some((Lsn(0), None));
-        // While a removal is unsynced, check the memtable before the key filter. A crash could still undo the
-        // removal, so the reply must wait for its LSN, which only the memtable has.
-        if expected == Expectation::Present || self.last_removal > self.synced {
-            in_tables().or_else(excluded)
-        } else {
-            excluded().or_else(in_tables)
-        }
+    fn value_in_memory(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<Encoded<'_>>)> {
+        let cached = || Some((Lsn(0), Some(self.cache.get(slot, key)?)));
+        let absent = || (!self.store.may_contain(slot, key)).then_some((Lsn(0), None));
+        self.memtable.get(slot, key).or_else(cached).or_else(absent)
     }
 }

@@ -116,38 +116,34 @@ fn compare_matches_only_the_current_intact_record_in_memtable_cache_or_store() {
 }
 
 #[test]
-fn read_of_a_removed_key_returns_the_removal_lsn_despite_the_key_filter() {
+fn read_of_a_removed_key_returns_the_removal_lsn() {
     let (mut engine, key) = (fresh(), Bytes::from_static(b"k"));
     engine.verify(slot(1)).unwrap();
     update(&mut engine, b"k", merge(record(1, b"v")));
-    let hashes = |engine: &mut Engine<MemoryStore>| {
-        [Expectation::Present, Expectation::MayBeNew]
-            .map(|expected| engine.read_hash(slot(1), &key, expected).unwrap())
-    };
-    assert_eq!(hashes(&mut engine), [(Lsn(1), Some(record(1, b"v").hash(&key))); 2]);
+    assert_eq!(engine.read_hash(slot(1), &key), Ok((Lsn(1), Some(record(1, b"v").hash(&key)))));
     let removal = engine.remove(slot(1), key.clone(), record(1, b"v").hash(&key)).unwrap().unwrap();
     assert_eq!(read(&mut engine, b"k"), (removal, Stored::Absent));
-    assert_eq!(hashes(&mut engine), [(removal, Some(RecordHash::ABSENT)); 2]);
+    assert_eq!(engine.read_hash(slot(1), &key), Ok((removal, Some(RecordHash::ABSENT))));
     assert_eq!(read(&mut engine, b"another"), (Lsn(0), Stored::Absent));
 }
 
 #[test]
 fn listings_stay_complete_while_a_flush_writes_the_key_index() {
-    let (mut engine, count) = (fresh(), 2 * super::super::memtable::BATCH_STATES_MAX + 1);
+    let (mut engine, count) = (fresh(), 2 * super::super::memtable::BATCH_STATES_MIN + 1);
     for number in 0..count {
         let key = Bytes::from(number.to_string());
         engine.update(Slot::of_key(&key), key, &merge(record(1, b"v"))).unwrap();
     }
     sync(&mut engine);
     let mut flush_batches = 0;
-    while let Some(flush_batch) = engine.take_flush_batch(count) {
+    while let Some(flush_batch) = engine.take_flush_batch(1_024) {
         assert_eq!(engine.flushed_through(), Lsn(0));
         flush_batch.write_to(engine.store_mut()).unwrap();
         engine.flushed(flush_batch);
         flush_batches += 1;
-        assert_eq!(engine.key_page(&Default::default(), usize::MAX).unwrap().1.keys.len(), count);
+        assert_eq!(engine.key_page(&Default::default(), usize::MAX, None).unwrap().1.keys.len(), count);
     }
-    assert_eq!((flush_batches, engine.flushed_through(), engine.unflushed_bytes()), (3, engine.last(), 0));
+    assert_eq!((flush_batches, engine.flushed_through(), engine.unflushed_bytes()), (8 + 3, engine.last(), 0));
 }
 
 #[test]
@@ -377,16 +373,4 @@ fn cache_serves_reads_until_corrupt_records_are_dropped() {
     assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
     engine.drop_corrupt(slot(1)).unwrap();
     assert_eq!(read(&mut engine, b"k").1, Stored::Absent, "a rebuild must find the record missing");
-}
-
-#[test]
-fn absent_key_in_a_verified_slot_needs_no_store_lookup() {
-    let mut engine = fresh();
-    assert_eq!(engine.verify(slot(1)).unwrap(), None);
-    let value = StoredValue::encode(b"k", &record(1, b"v"));
-    let unlogged = Replacement::new(slot(1), Bytes::from_static(b"k"), Some(value));
-    engine.store_mut().replace(&[unlogged], Lsn(0)).unwrap();
-    assert_eq!(read(&mut engine, b"k").1, Stored::Absent);
-    engine.drop_corrupt(slot(1)).unwrap();
-    assert!(matches!(read(&mut engine, b"k").1, Stored::Present(_)));
 }

@@ -23,7 +23,11 @@ pub fn put(number: u64, value: Option<&[u8]>) -> Change {
 
 /// A record with one value.
 pub fn record(number: u64, value: &[u8]) -> Record {
-    match Record::apply(&put(number, Some(value)), None) {
+    written(&put(number, Some(value)))
+}
+
+fn written(change: &Change) -> Record {
+    match Record::apply(change, None) {
         starling_core::causality::Applied::Changed { record, .. } => record,
         other => panic!("{other:?}"),
     }
@@ -63,10 +67,36 @@ pub fn check<S: Store>(open: impl Fn() -> S) {
     corruption_is_told_from_absence(open());
     sums_are_those_of_the_contents(open());
     keys_are_indexed_over_all_slots(open());
+    due_records_are_found(open());
+}
+
+fn due_records_are_found(mut store: impl Store) {
+    let expiring = |time: u8| {
+        let Change::Put(put) = put(1, None) else { unreachable!() };
+        let kind = PutKind::Value { value: "v".into(), expires: Some(WallTime(2_000 + u64::from(time))) };
+        let value = StoredValue::encode(&[time], &written(&Change::Put(Put { kind, ..put })));
+        Replacement::new(slot(1), vec![time].into(), Some(value))
+    };
+    store.replace(&Vec::from_iter((0..100).map(expiring)), Lsn(1)).unwrap();
+    store.replace(&[holds(1, b"\x01", 2), lacks(1, b"\x02")], Lsn(2)).unwrap();
+    let due = |due_by, marks_after| {
+        let (due_by, marks_after) = (WallTime(due_by), WallTime(marks_after));
+        let query = DueQuery { slot: slot(1), after: None, keys_max: 1, due_by, marks_after };
+        let (mut keys, mut later) = (BTreeSet::new(), Vec::new());
+        let mut visit = |key: &[u8], _, summary| match query.matches(summary) {
+            true => assert!(keys.insert(key[0])),
+            false => later.extend(summary.due_time),
+        };
+        let unvisited = store.due(&query, &mut visit).unwrap();
+        (keys, later.into_iter().chain(unvisited).min())
+    };
+    assert_eq!(due(1_999, 1_000), ([].into(), Some(WallTime(2_000))));
+    assert_eq!(due(2_004, 1_000), ([0, 3, 4].into(), Some(WallTime(2_005))));
+    assert_eq!(due(0, 999).0.len(), 99, "all marks are ahead");
 }
 
 fn keys_are_indexed_over_all_slots(mut store: impl Store) {
-    fn listed(store: &impl Store, from: &[u8]) -> Vec<(Vec<u8>, KeyState)> {
+    fn listed(store: &impl Store, from: &[u8]) -> Vec<(Vec<u8>, IndexState)> {
         let mut keys = Vec::new();
         let mut first_three = |key: &[u8], state| {
             keys.push((key.to_vec(), state));
@@ -75,7 +105,7 @@ fn keys_are_indexed_over_all_slots(mut store: impl Store) {
         store.keys(from, &mut first_three).unwrap();
         keys
     }
-    let (values, gone) = (KeyState::Values, KeyState::Deleted);
+    let (values, gone) = (IndexState(1 << 40), IndexState(2));
     let entry = |key: &'static [u8], state| (Bytes::from_static(key), state);
     store
         .index(&[entry(b"a", values), entry(b"b", gone), entry(b"c", values), entry(b"\xff", values)])
@@ -194,6 +224,9 @@ fn sums_are_those_of_the_contents(mut store: impl Store) {
     }
     assert_eq!(sums_of(&store, slot(0), slot(16_383)).unwrap(), expected);
     assert_eq!(sums_of(&store, slot(2), slot(9)).unwrap(), expected.between(slot(2), slot(9)));
+    let of_a = store.hash(slot(1), b"a").unwrap().unwrap();
+    assert_eq!(store.sum_without(slot(1), &[b"x", b"a"]), Ok(expected.get(slot(1)).without(of_a)));
+    assert!(store.may_contain(slot(1), b"a") && !store.may_contain(slot(2), b"a"));
 }
 
 #[test]

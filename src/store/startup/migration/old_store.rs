@@ -1,73 +1,100 @@
-//! Reads a store of formats 1 to 8. Its sled database has the same keys as today's, but whole records as
-//! values.
+//! Reads a store of formats 1 to 12. Its sled database maps `slot (2 bytes, big-endian) · key` to a record. The key index
+//! follows the last slot, and is not migrated.
 //!
 //! ```text
 //! since format 6   a record may be a stub: 0xff · hash (16 bytes) · length (8). The record is then in the file
 //!                  DIR/large/SS/SLOT-HASH, where SS is the slot divided by 64 and all numbers are hexadecimal
 //! since format 7   entries may be packed into blocks
 //! since format 8   a block may be an address in the file STORE/blocks: 0xfd · offset (8) · length (4) · XXH3 (8)
+//! since format 9   a record is replaced by its header, and there are no stubs or addresses
 //! ```
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::{Buf, Bytes};
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::old_block;
 use crate::OpenError;
 use crate::directory::files::{if_exists, read_range};
 use crate::directory::stores::LARGE_FOLDER;
-use crate::records::APPLIED_LSN_KEY;
+use crate::records::{LAYOUT_MARKER, SLED_SEGMENT_BYTES, slot_and_key, value_log};
 use crate::sled::Database;
-use crate::sled::blocks;
-
-/// sled's segment size in these formats.
-pub(super) const SEGMENT_BYTES: u64 = 8 << 20;
-
-/// The key index is complete if this LSN has reached the applied LSN. Starling 0.1.0 wrote no index.
-const INDEXED_LSN_KEY: &[u8] = b"\xff\xffindexed";
+use crate::startup::opening::exists;
 
 const STUB_TAG: u8 = 0xff;
 const ADDRESS_TAG: u8 = 0xfd;
 
-/// A key in the database and its value.
-pub(super) type Entry = (Bytes, Bytes);
-
-pub(super) struct OldStore<'a> {
-    database: &'a Database,
-    folder: PathBuf,
-    block_file: Option<File>,
-    /// Whether the key index is complete, and no block has been found corrupt so far.
-    pub(super) is_index_valid: bool,
+/// The layout of an old store, named after the values in its sled database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OldLayout {
+    /// Formats 1 to 8.
+    Records,
+    /// Formats 9 to 12, which have today's value log.
+    Headers,
 }
 
-impl OldStore<'_> {
+impl OldLayout {
+    /// `None` if the store needs no migration. The format number cannot be used for this, because it is raised when the
+    /// migration starts.
+    pub(crate) fn of(folder: &Path) -> Result<Option<OldLayout>, OpenError> {
+        let old =
+            if exists(&folder.join(value_log::FOLDER))? { OldLayout::Headers } else { OldLayout::Records };
+        Ok((!exists(&folder.join(LAYOUT_MARKER))?).then_some(old))
+    }
+
+    /// sled's segment size.
+    pub(super) fn segment_bytes(self) -> u64 {
+        if self == OldLayout::Records { 8 << 20 } else { SLED_SEGMENT_BYTES }
+    }
+}
+
+/// A slot, a key, and its record, stub or header.
+pub(super) type Entry = (Slot, Bytes, Bytes);
+
+pub(super) struct OldStore<'a> {
+    pub(super) database: &'a Database,
+    pub(super) folder: &'a Path,
+    pub(super) layout: OldLayout,
+    block_file: Option<File>,
+}
+
+impl<'a> OldStore<'a> {
     /// `database` is the store's own, or a salvaged copy of it.
-    pub(super) fn new<'a>(database: &'a Database, folder: &Path) -> Result<OldStore<'a>, OpenError> {
+    pub(super) fn new(
+        database: &'a Database,
+        folder: &'a Path,
+        layout: OldLayout,
+    ) -> Result<OldStore<'a>, OpenError> {
         let path = folder.join("blocks");
         let block_file =
             if_exists(File::open(&path)).map_err(|source| OpenError::io("read", &path, source))?;
-        let is_index_valid = database.position(INDEXED_LSN_KEY)? >= database.position(APPLIED_LSN_KEY)?;
-        Ok(OldStore { database, folder: folder.to_owned(), block_file, is_index_valid })
+        Ok(OldStore { database, folder, layout, block_file })
     }
 
     /// Returns the next block's entries after `cursor`, and advances the cursor. A corrupt block has no
-    /// entries. Returns `None` at the end of the store.
-    pub(super) fn next_block(&mut self, cursor: &mut Bytes) -> Result<Option<Vec<Entry>>, OpenError> {
-        let Some((last_key, value)) = self.database.block_after(cursor)? else { return Ok(None) };
+    /// entries. Returns `None` after the last slot.
+    pub(super) fn next_block(&self, cursor: &mut Vec<u8>) -> Result<Option<Vec<Entry>>, OpenError> {
+        let mut next = None;
+        if cursor.is_empty() || slot_and_key(cursor).is_some() {
+            self.database.scan(&[&cursor[..], &[0]].concat(), |last_key, value| {
+                next = Some((last_key.to_vec(), value));
+                Ok(false)
+            })?;
+        }
+        let Some((last_key, value)) = next else { return Ok(None) };
         let after = std::mem::replace(cursor, last_key);
-        let entries = self.block(value)?.and_then(|block| {
-            // This also skips shadowed entries.
-            let unseen =
-                blocks::decode(cursor, &block).ok()?.into_iter().filter(|(key, _)| *key > &after[..]);
-            Some(Vec::from_iter(
-                unseen.map(|(key, value)| (Bytes::copy_from_slice(key), block.slice_ref(value))),
-            ))
-        });
-        self.is_index_valid &= entries.is_some();
-        Ok(Some(entries.unwrap_or_default()))
+        let Some(block) = self.block(value)? else { return Ok(Some(Vec::new())) };
+        let entries =
+            old_block::decode(cursor, &block).unwrap_or_default().into_iter().filter_map(|(key, value)| {
+                // This also skips shadowed entries.
+                let (slot, key) = slot_and_key(key).filter(|_| key > &after[..])?;
+                Some((slot, Bytes::copy_from_slice(key), block.slice_ref(value)))
+            });
+        Ok(Some(entries.collect()))
     }
 
     /// The block that a sled value holds or refers to; `None` if it is missing or corrupt.
@@ -79,7 +106,7 @@ impl OldStore<'_> {
             return Ok(None);
         };
         let block = read_range(file, offset, length as usize)
-            .map_err(|source| OpenError::io("read the store in", &self.folder, source))?;
+            .map_err(|source| OpenError::io("read the store in", self.folder, source))?;
         Ok(block.filter(|block| xxh3_64(block) == checksum).map(Bytes::from))
     }
 

@@ -20,7 +20,7 @@ use super::{Progress, STEP_BYTES};
 use crate::DiskOptions;
 use crate::directory::stores::{StoreNumber, Stores};
 use crate::records::value_log::{self, ValueLog};
-use crate::records::{APPLIED_LSN_KEY, SLED_SEGMENT_BYTES, SledStore};
+use crate::records::{APPLIED_LSN_KEY, INDEX_GENERATION_KEY, SLED_SEGMENT_BYTES, SledStore, open_value_log};
 use crate::sled::Database;
 
 /// A generous bound on the size of a copy, relative to its headers.
@@ -110,7 +110,8 @@ impl DatabaseCompactor {
                 // After an error here, either store may be the current one, so the node must stop.
                 let failed = |error| StoreError(format!("cannot switch to the compacted store: {error}"));
                 self.stores.set_current(copy.number).map_err(failed)?;
-                let old_store = std::mem::replace(store, SledStore::new(copy.database, values));
+                let old_store =
+                    std::mem::replace(store, SledStore::new(copy.database, values, store.index.clone()));
                 self.state =
                     Some(State::Switched(std::mem::replace(&mut self.current, copy.number), old_store));
                 Ok(Progress::Continues(0))
@@ -135,7 +136,9 @@ impl DatabaseCompactor {
         }
         let folder = self.stores.folder(copy.number);
         value_log::link(&self.stores.folder(self.current), &folder)?;
-        let values = ValueLog::open(&folder, self.options.value_segment_bytes())?;
+        let values = open_value_log(&folder, &self.options)?;
+        let generation = source.database.metadata(INDEX_GENERATION_KEY)?;
+        copy.database.set_metadata(INDEX_GENERATION_KEY, generation.as_deref())?;
         copy.database.set_position(APPLIED_LSN_KEY, source.through()?)?;
         copy.database.sync()?;
         Ok(Some(values))

@@ -11,20 +11,20 @@
 //! It keeps no state on disk: the segments that it has partly emptied are the first choice of the next one.
 //!
 //! WiscKey scans the value log instead, and looks up each key. Scanning the headers reads no garbage, needs no
-//! keys in the log, and updates each block once for all victims. Reusing the gaps in place would avoid moving
+//! keys in the log, and updates each slot once for all victims. Reusing the gaps in place would avoid moving
 //! values, but would rewrite a whole page of the file for each small value.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
+use bytes::Bytes;
+use starling_core::ring::slot::{SLOTS, Slot};
 use starling_protocol::storage::store::StoreError;
 
 use super::schedule::GARBAGE_PERCENT_MIN;
 use super::{Progress, STEP_BYTES};
-use crate::records::header::Header;
 use crate::records::usage::{StoreSize, Usage};
 use crate::records::value_log::Segment;
-use crate::records::{SledStore, slot_and_key, value_log_failed};
+use crate::records::{SledStore, value_log_failed};
 
 /// A step also ends when it has scanned this many headers.
 const STEP_HEADERS: usize = 2_048;
@@ -33,8 +33,8 @@ const STEP_HEADERS: usize = 2_048;
 #[derive(Debug)]
 pub(crate) struct ValueCompaction {
     victims: BTreeSet<Segment>,
-    /// The store key after which the scan continues; `None` once it is complete.
-    cursor: Option<Vec<u8>>,
+    /// The slot in which the scan continues, and the last key scanned in it; `None` once the scan is complete.
+    cursor: Option<(Slot, Option<Bytes>)>,
 }
 
 impl ValueCompaction {
@@ -43,7 +43,7 @@ impl ValueCompaction {
         // The other half is for sled, and for flushes in the meantime.
         let victims = choose_victims(&store.values.lengths(), usage, room / 2);
         victims.iter().for_each(|victim| store.values.close_segment(*victim));
-        ValueCompaction { victims, cursor: Some(Vec::new()) }
+        ValueCompaction { victims, cursor: Some((Slot::default(), None)) }
     }
 
     pub(crate) fn step(
@@ -52,13 +52,13 @@ impl ValueCompaction {
         usage: &mut Usage,
         room: u64,
     ) -> Result<Progress, StoreError> {
-        if let Some(after) = self.cursor.take() {
+        if let Some(cursor) = self.cursor.take() {
             let needed: u64 = self.victims.iter().map(|victim| usage.live_bytes(*victim)).sum();
             if self.victims.is_empty() || needed > room {
                 self.victims.clear();
                 return Ok(Progress::OutOfSpace);
             }
-            return self.move_bodies(&after, store, usage);
+            return self.move_bodies(cursor, store, usage);
         }
         let Some(victim) = self.victims.pop_first() else { return Ok(Progress::Finished) };
         store.values.remove(victim).map_err(value_log_failed)?;
@@ -68,34 +68,36 @@ impl ValueCompaction {
     /// Bodies are moved unchanged, so a corrupt record stays corrupt until the scrub or a read finds it.
     fn move_bodies(
         &mut self,
-        after: &[u8],
+        (first, mut after): (Slot, Option<Bytes>),
         store: &SledStore,
         usage: &mut Usage,
     ) -> Result<Progress, StoreError> {
         let (mut live, mut bytes, mut scanned) = (Vec::new(), 0, 0);
-        store.database.scan(Bound::Excluded(after), |store_key, header| {
-            if slot_and_key(store_key).is_none() {
-                return Ok(false);
-            }
-            let location = Header::decode(&header).body;
-            if self.victims.contains(&location.segment) {
-                store.values.prefetch(location);
-                bytes += location.length as usize;
-                live.push((store_key.to_vec(), header));
-            }
-            scanned += 1;
-            self.cursor = (bytes >= STEP_BYTES || scanned >= STEP_HEADERS).then(|| store_key.to_vec());
-            Ok(self.cursor.is_none())
-        })?;
-        let (mut headers, mut bodies) = (Vec::new(), Vec::with_capacity(bytes));
-        for (store_key, header) in &live {
-            let header = Header::decode(header);
-            if let Some(body) = store.values.read(header.body).map_err(value_log_failed)? {
+        let mut slots = (first.get()..SLOTS).flat_map(Slot::new);
+        while self.cursor.is_none()
+            && let Some(slot) = slots.next()
+        {
+            store.headers.scan(slot, after.take().as_deref(), |entry| {
+                let location = entry.header().body;
+                if self.victims.contains(&location.segment) {
+                    store.values.prefetch(location);
+                    bytes += location.length as usize;
+                    live.push((slot, entry.clone()));
+                }
+                scanned += 1;
+                self.cursor =
+                    (bytes >= STEP_BYTES || scanned >= STEP_HEADERS).then(|| (slot, Some(entry.key.clone())));
+                Ok(self.cursor.is_none())
+            })?;
+        }
+        let (mut changes, mut bodies) = (Vec::new(), Vec::with_capacity(bytes));
+        for (slot, entry) in &live {
+            if let Some(body) = store.values.read(entry.header().body).map_err(value_log_failed)? {
                 bodies.extend_from_slice(&body);
-                headers.push((&store_key[..], Some(header)));
+                changes.push((*slot, &entry.key, Some(entry.header())));
             }
         }
-        store.write_split(&headers, &[&bodies], usage)?;
+        store.write_split(changes, &[&bodies], usage)?;
         Ok(if self.cursor.is_some() { Progress::Continues(bodies.len() as u64) } else { Progress::Emptied })
     }
 }
@@ -125,9 +127,8 @@ fn choose_victims(lengths: &BTreeMap<Segment, u64>, usage: &Usage, mut room: u64
 
 #[cfg(test)]
 mod tests {
-    use starling_core::ring::slot::Slot;
-
     use super::*;
+    use crate::records::header::Header;
     use crate::records::value_log::Location;
 
     #[test]

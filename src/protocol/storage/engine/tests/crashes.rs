@@ -305,7 +305,7 @@ impl World {
         loop {
             let keys_max = 1 + self.rng.index(4);
             let mut replies = Vec::new();
-            let request = DiskRequest::ListKeys { range: KeyRange { from, to: None }, keys_max };
+            let request = DiskRequest::ListKeys { range: KeyRange { from, to: None }, keys_max, now: None };
             self.engine.submit(TICKET, request, &mut replies).unwrap();
             let Some(DiskReply::KeysListed { page: Some(page), .. }) = replies.pop() else {
                 panic!("no page")

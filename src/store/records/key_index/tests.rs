@@ -1,0 +1,112 @@
+use std::time::{Duration, Instant};
+
+use starling_core::rng::Rng;
+
+use super::*;
+use crate::directory::files::{disk_usage, files_in};
+
+type Contents = BTreeMap<Vec<u8>, IndexState>;
+
+fn create(folder: &Path) -> KeyIndex {
+    let index = KeyIndex::open(folder, None).unwrap();
+    index.mark_complete();
+    index
+}
+
+fn listed(index: &KeyIndex, from: &[u8]) -> Result<Contents, StoreError> {
+    let mut found = Contents::new();
+    index.scan(from, &mut |key, state| {
+        assert!(found.keys().next_back().is_none_or(|last| &last[..] < key), "out of order");
+        found.insert(key.to_vec(), state).is_none()
+    })?;
+    Ok(found)
+}
+
+#[test]
+fn index_agrees_with_a_map_across_compactions_and_restarts() {
+    let (folder, mut rng, mut model) = (tempfile::tempdir().unwrap(), Rng::from_number(1), Contents::new());
+    let random_key = |rng: &mut Rng| {
+        let start = vec![rng.below(2) as u8; if rng.below(8) == 0 { START_BYTES_MAX - 1 } else { 0 }];
+        [start, (0..rng.below(4)).map(|_| rng.below(3) as u8).collect()].concat()
+    };
+    let mut index = create(folder.path());
+    for round in 0..30 {
+        for _ in 0..15 {
+            let (key, state) = (random_key(&mut rng), IndexState(rng.bits() >> rng.below(64)));
+            let is_removed = rng.below(3) == 0;
+            index.write(&key, (!is_removed).then_some(state)).unwrap();
+            _ = if is_removed { model.remove(&key) } else { model.insert(key, state) };
+        }
+        let generation = index.sync().unwrap();
+        if round % 10 == 9 {
+            drop(index);
+            index = KeyIndex::open(folder.path(), generation).unwrap();
+        }
+        let from = (*rng.pick(&Vec::from_iter(model.keys())).unwrap()).clone();
+        assert!(listed(&index, &from) == Ok(model.clone().split_off(&from)), "round {round}");
+    }
+}
+
+#[test]
+fn outdated_or_partly_rebuilt_index_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let index = create(folder.path());
+    index.write(b"old", Some(IndexState(1))).unwrap();
+    assert_eq!([index.sync(), index.sync()], [Ok(Some(1)), Ok(Some(1))]);
+    drop(index);
+    for _ in 0..2 {
+        let index = KeyIndex::open(folder.path(), Some(2)).unwrap();
+        assert_eq!((index.is_complete(), listed(&index, b"")), (false, Ok(Contents::new())));
+        index.write(b"new", Some(IndexState(1))).unwrap();
+        index.tree.flush().unwrap();
+        assert_eq!(index.sync(), Ok(None));
+    }
+}
+
+#[test]
+fn corruption_never_changes_a_listing() {
+    let mut noticed = 0;
+    for seed in 0..24 {
+        let (folder, mut rng) = (tempfile::tempdir().unwrap(), Rng::from_number(seed));
+        let index = create(folder.path());
+        (0..300).for_each(|_| index.write(&rng.bits().to_le_bytes().repeat(4), Some(IndexState(1))).unwrap());
+        let (generation, good) = (index.sync().unwrap(), listed(&index, b"").unwrap());
+        drop(index);
+        let mut files = files_in(&folder.path().join(if seed % 3 == 0 { "" } else { "tables" })).unwrap();
+        files.sort();
+        let path = rng.pick(&files).unwrap();
+        let mut bytes = fs::read(path).unwrap();
+        let at = rng.index(bytes.len());
+        if seed % 4 == 0 {
+            bytes.truncate(at)
+        } else {
+            bytes[at] ^= 1 << rng.below(8)
+        }
+        fs::write(path, bytes).unwrap();
+        let index = KeyIndex::open(folder.path(), generation).unwrap();
+        match listed(&index, b"") {
+            Ok(found) if index.is_complete() => assert!(found == good, "seed {seed}"),
+            _ => noticed += 1,
+        }
+    }
+    assert!(noticed > 12, "{noticed}");
+}
+
+#[test]
+fn mass_deletion_frees_its_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let keys = || (0..2_000_u64).map(|number| number.to_le_bytes().repeat(20));
+    let index = create(folder.path());
+    keys().for_each(|key| index.write(&key, Some(IndexState(1))).unwrap());
+    let generation = index.sync().unwrap();
+    drop(index);
+    let (index, full) =
+        (KeyIndex::open(folder.path(), generation).unwrap(), disk_usage(folder.path()).unwrap());
+    keys().for_each(|key| index.write(&key, None).unwrap());
+    index.sync().unwrap();
+    let started = Instant::now();
+    while disk_usage(folder.path()).unwrap() > full / 4 {
+        assert!(started.elapsed() < Duration::from_secs(30), "timed out");
+        std::thread::yield_now();
+    }
+}
