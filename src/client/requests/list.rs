@@ -136,10 +136,10 @@ impl List {
     /// Returns the first keys of the range that are neither deleted nor expired. If the range has more keys,
     /// also returns the last key that the response covers.
     async fn next_keys(&self, keys_max: u32) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
-        let ask = ListKeys { range: self.range.clone(), keys_max };
+        let ask = ListKeys { range: self.range.clone(), keys_max, judges_expiry: true };
         let ListedKeys { mut keys, undecided, through } = self.request(ask).await?;
-        // The node marks a key as undecided if it cannot tell whether the key exists, because the key has a
-        // TTL or its replicas disagree. A read decides the question by merging the records, and also repairs
+        // The node marks a key as undecided if it cannot tell whether the key exists, because it may have
+        // expired or its replicas disagree. A read decides the question by merging the records, and also repairs
         // the replicas.
         let undecided: Vec<Bytes> =
             undecided.iter().filter_map(|place| keys.get(*place as usize).cloned()).collect();

@@ -121,7 +121,7 @@ impl WatchState {
     #[must_use]
     pub(super) fn listing(&self) -> Option<ListKeys> {
         let scan = self.scan.as_ref().filter(|scan| scan.unread.is_empty() && !self.is_behind)?;
-        Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX })
+        Some(ListKeys { range: scan.rest.clone()?, keys_max: KEYS_MAX, judges_expiry: false })
     }
 
     /// Handles the response to [`listing`](WatchState::listing).

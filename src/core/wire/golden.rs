@@ -185,7 +185,7 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ("clear-faults", Request::Admin(AdminRequest::ClearFaults)),
         ("list-faults", Request::Admin(AdminRequest::ListFaults)),
         ("stop", Request::Admin(AdminRequest::Stop)),
-        ("list-keys", Request::ListKeys(ListKeys { range: range(), keys_max: 9 })),
+        ("list-keys", Request::ListKeys(ListKeys { range: range(), keys_max: 9, judges_expiry: false })),
         ("poll-changes", Request::PollChanges(PollChanges { prefix: key(), cursor: Some(cursor()) })),
         ("insert", Request::Insert(insert)),
     ];

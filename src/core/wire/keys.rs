@@ -25,6 +25,9 @@ pub struct ListKeys {
     pub range: KeyRange,
     /// The maximum number of keys to return, capped at [`KEYS_MAX`].
     pub keys_max: u32,
+    /// Whether keys with an unexpired TTL count as decided. Watches leave this unset, to find the keys that expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub judges_expiry: bool,
 }
 
 /// The first keys of the range. The page may be short, or even empty, although the range has more keys.
@@ -33,7 +36,7 @@ pub struct ListedKeys {
     /// In ascending order.
     pub keys: Vec<Bytes>,
     /// The positions in `keys` of keys that may not exist. Either some replicas have a value and others a
-    /// tombstone, or the value has a TTL. The client must read such a key to find out whether it exists.
+    /// tombstone, or the value may have expired. The client must read such a key to find out whether it exists.
     #[serde(default)]
     pub undecided: Vec<u32>,
     /// The page covers the range up to and including this key; `None` if it covers the whole range.

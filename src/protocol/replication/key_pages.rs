@@ -1,5 +1,6 @@
 //! The replica's side of a key listing: returns one page of the local key index.
 
+use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
@@ -35,7 +36,9 @@ pub fn read(
     if env.node.is_disk_behind() {
         return Err(PeerRefusal::Overloaded);
     }
-    let request_of_disk = DiskRequest::ListKeys { now: None, range, keys_max: keys_max as usize };
+    // Leave the keys that are about to expire to reads, which compare the replicas' node times.
+    let now = env.node.time().if_known().map(|now| now.plus(2 * CLOCK_SKEW_MAX));
+    let request_of_disk = DiskRequest::ListKeys { now, range, keys_max: keys_max as usize };
     env.node.ask_disk(DiskPurpose::ListKeys { from, request }, request_of_disk);
     Ok(())
 }

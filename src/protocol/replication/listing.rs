@@ -89,7 +89,11 @@ impl Listing {
         if !is_reached {
             return Progress::Pending;
         }
-        let listed = merge(std::mem::take(&mut self.pages), self.ask.keys_max as usize);
+        // During a ring change, a count of replies does not show that they are a majority.
+        let view = &env.node.slots.view;
+        let majority =
+            (self.ask.judges_expiry && !view.is_changing()).then(|| view.fewest_replicas() / 2 + 1);
+        let listed = merge(std::mem::take(&mut self.pages), self.ask.keys_max as usize, majority);
         env.answer(self.origin, Answer::Keys(listed));
         Progress::Done
     }
@@ -164,7 +168,10 @@ impl Operation for Listing {
 
 /// Merges pages into one. The result ends where the page that ends first does. Beyond that key, the remaining
 /// pages might come from too few replicas to form a quorum.
-fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
+///
+/// A key with a TTL is undecided unless `majority` replicas report it as unexpired, because the node time of fewer may be
+/// behind (`listing_with_ttls`).
+fn merge(pages: Vec<KeyPage>, keys_max: usize, majority: Option<usize>) -> ListedKeys {
     let mut through: Option<Bytes> = pages.iter().filter_map(|page| page.through.clone()).min();
     planted!(ListingBehindAPage => through = pages.iter().map(|page| page.through.clone()).max().flatten());
     let mut entries: Vec<(Bytes, KeyState)> = pages.into_iter().flat_map(|page| page.keys).collect();
@@ -184,7 +191,8 @@ fn merge(pages: Vec<KeyPage>, keys_max: usize) -> ListedKeys {
             through = listed.keys.last().cloned();
             break;
         }
-        if state == KeyState::Mixed {
+        let has_majority = majority.is_some_and(|majority| same.len() >= majority);
+        if state == KeyState::Mixed || state == KeyState::Unexpired && !has_majority {
             listed.undecided.push(listed.keys.len() as u32);
         }
         listed.keys.push(key.clone());

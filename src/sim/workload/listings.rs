@@ -28,7 +28,7 @@ pub(super) async fn run(mut sim: SimClient) {
 /// Requests one page. Returns where to continue, or `None` after the last page.
 async fn list_page(sim: &mut SimClient, from: Bytes) -> Option<Bytes> {
     let (keys_max, invoked) = ([1, 3, 1_000][sim.rng.index(3)], sim.now());
-    let ask = ListKeys { range: KeyRange { from: from.clone(), to: None }, keys_max };
+    let ask = ListKeys { range: KeyRange { from: from.clone(), to: None }, keys_max, judges_expiry: true };
     let Ok(ListedKeys { keys, undecided, through }) = sim.client.list("").request(ask).await else {
         return Some(from);
     };

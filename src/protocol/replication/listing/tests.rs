@@ -26,25 +26,33 @@ fn listed(keys: &[&'static str], undecided: &[u32], through: Option<&'static str
     }
 }
 
-use KeyState::{Deleted, Mixed, Values};
+use KeyState::{Deleted, Mixed, Unexpired, Values};
 
 #[test]
 fn pages_are_merged_up_to_the_end_of_the_shortest() {
     let one = || page(&[("a", Values), ("c", Values), ("d", Deleted), ("e", Mixed)], Some("e"));
     let other = || page(&[("b", Values), ("c", Deleted), ("d", Deleted), ("f", Values)], None);
-    let merged = |keys_max| merge(vec![one(), other()], keys_max);
+    let merged = |keys_max| merge(vec![one(), other()], keys_max, None);
     assert_eq!(
         merged(9),
         listed(&["a", "b", "c", "e"], &[2, 3], Some("e")),
         "only one replica has listed all keys after e"
     );
     assert_eq!(merged(3), listed(&["a", "b", "c"], &[2], Some("c")));
-    assert_eq!(merge(vec![other()], 9), listed(&["b", "f"], &[], None));
-    assert_eq!(merge(vec![page(&[("a", Deleted)], Some("a"))], 9), listed(&[], &[], Some("a")));
+    assert_eq!(merge(vec![other()], 9, None), listed(&["b", "f"], &[], None));
+    assert_eq!(merge(vec![page(&[("a", Deleted)], Some("a"))], 9, None), listed(&[], &[], Some("a")));
+}
+
+#[test]
+fn key_with_a_ttl_is_decided_only_on_request_and_by_a_majority() {
+    let one = || page(&[("a", Unexpired), ("b", Unexpired), ("c", Unexpired), ("d", Unexpired)], None);
+    let other = || page(&[("a", Unexpired), ("c", Mixed), ("d", Values)], None);
+    assert_eq!(merge(vec![one(), other()], 9, Some(2)).undecided, [1, 2, 3]);
+    assert_eq!(merge(vec![one(), other()], 9, None).undecided, [0, 1, 2, 3]);
 }
 
 fn ask() -> ListKeys {
-    ListKeys { range: KeyRange::default(), keys_max: 9 }
+    ListKeys { range: KeyRange::default(), keys_max: 9, judges_expiry: true }
 }
 
 fn start(harness: &mut Harness) -> Vec<Output> {
