@@ -98,6 +98,11 @@ pub(super) fn advance(
     if may_have_halved && old.logs.iter().any(|log| is_unreadable(&log) || !is_at_end(*log.0)) {
         return None;
     }
+    // An uncommitted write can be left on a former replica. If that node gets the slot back as its only replica, the
+    // write becomes visible although no log has a new entry (`watch_with_one_replica`).
+    if old.ring != view.version() && replicas == 1 && view.ring().members().len() > 1 {
+        return None;
+    }
     let is_caught_up = quorum.is_possible(|member| is_whole(member) && is_at_end(member));
     let most_replicas = above_default(if may_have_halved { replicas } else { peak.max(replicas) });
     let mut new = WatchCursor { ring: view.version(), logs, most_replicas, ..*old };
