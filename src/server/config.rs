@@ -5,6 +5,7 @@
 //! ones, because an ignored typo would go unnoticed until the setting mattered.
 
 mod description;
+mod memory_limit;
 pub mod secrets;
 mod table_macros;
 mod tables;
@@ -348,7 +349,7 @@ impl Settings {
             http: self.http.resolve()?,
             redis: self.redis.resolve()?,
             ignored: self.disk.ignored(),
-            disk: self.disk.resolve()?,
+            disk: self.disk.resolve(*memory_limit::MEMORY_LIMIT)?,
             log: LogConfig {
                 format: self.log.format.unwrap_or(log.format),
                 level: self.log.level.unwrap_or(log.level),

@@ -313,7 +313,8 @@ impl DiskSettings {
         }
     }
 
-    pub(super) fn resolve(self) -> Result<DiskOptions, ConfigError> {
+    /// Lowers the defaults if they would not fit into `memory_limit`.
+    pub(super) fn resolve(mut self, memory_limit: Option<u64>) -> Result<DiskOptions, ConfigError> {
         if self.segment_bytes.is_some_and(|bytes| bytes < 64 << 10) {
             let reason = "must be at least 65536".to_owned();
             return Err(ConfigError::Setting { setting: "disk.segment_bytes", reason });
@@ -322,6 +323,10 @@ impl DiskSettings {
             let reason =
                 "must be at least 1; to compact only when space is short, set compact_percent = 0".to_owned();
             return Err(ConfigError::Setting { setting: "disk.compact_bytes_per_second", reason });
+        }
+        if let Some(fitted) = memory_limit.map(DiskOptions::within_memory) {
+            self.cache_bytes.get_or_insert(fitted.cache_bytes);
+            self.backlog_bytes_max.get_or_insert(fitted.backlog_bytes_max);
         }
         Ok(self.with_defaults())
     }

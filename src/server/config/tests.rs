@@ -192,3 +192,17 @@ fn missing_file_error_names_the_file() {
 fn bootstrap_is_an_alias_of_found() {
     assert_eq!(settings("bootstrap = 3").unwrap().found, Some(3));
 }
+
+#[test]
+fn memory_limit_lowers_the_defaults_but_no_explicit_setting() {
+    let fitted = |table: &str, limit_mib: u64| {
+        let disk =
+            toml::from_str::<tables::DiskSettings>(table).unwrap().resolve(Some(limit_mib << 20)).unwrap();
+        (disk.cache_bytes >> 20, disk.backlog_bytes_max >> 20)
+    };
+    assert_eq!(
+        [1 << 30, 1_024, 512, 100].map(|mib| fitted("", mib)),
+        [(200, 320), (200, 320), (87, 131), (16, 64)]
+    );
+    assert_eq!(fitted("cache_bytes = 314572800", 512), (300, 131));
+}
