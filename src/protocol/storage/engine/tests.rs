@@ -143,7 +143,10 @@ fn listings_stay_complete_while_a_flush_writes_the_key_index() {
         flush_batches += 1;
         assert_eq!(engine.key_page(&Default::default(), usize::MAX, None).unwrap().1.keys.len(), count);
     }
-    assert_eq!((flush_batches, engine.flushed_through(), engine.unflushed_bytes()), (8 + 3, engine.last(), 0));
+    assert_eq!(
+        (flush_batches, engine.flushed_through(), engine.unflushed_bytes()),
+        (8 + 3, engine.last(), 0)
+    );
 }
 
 #[test]
