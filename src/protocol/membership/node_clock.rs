@@ -144,6 +144,10 @@ impl NodeClock {
     }
 
     pub(super) fn set_members(&mut self, members: usize, groups: Option<ClockGroups>, now: Now) {
+        // Until now every node has had a vote, so the nodes of one host may have agreed (`new_node_on_a_wrong_host`).
+        if self.members.is_none() && groups.is_some() {
+            self.agreed = None;
+        }
         self.groups = groups;
         self.observe(now);
         self.started.get_or_insert(now.monotonic);
@@ -313,7 +317,10 @@ mod tests {
         let members = Vec::from_iter((0..9).map(|id| RingMember::new(NodeId(id))));
         let hosts = ClockGroups::of(NodeId(0), &members, |node| Some([10, 0, 0, node.0 as u8 % 3].into()));
         for groups in [zones, hosts] {
-            let mut node = Node::new(9, HOUR);
+            let mut node = Node { clock: NodeClock::default(), ms: 0, error: HOUR };
+            node.wait(1);
+            // This reply arrives before the node knows the ring.
+            node.hear(3, HOUR);
             node.clock.set_members(9, groups, node.now());
             [3, 6].into_iter().for_each(|neighbour| node.hear(neighbour, HOUR));
             assert_eq!((node.error(), node.clock.wanted().len()), (None, 6));
