@@ -88,11 +88,11 @@ const REUSE: Profile = Profile {
     ..DEFAULT
 };
 
-/// Keys so long that sled keeps its pages in separate blob files.
+/// Keys so long that their blocks are not compressed, and sled keeps its pages in separate blob files.
 const BLOBS: Profile = Profile {
     name: "blobs",
     keys: 300,
-    key_bytes: 60_000,
+    key_bytes: 65_536,
     writes: 540,
     sizes: &[(1, 40, 200)],
     settings: "segment_bytes = 1048576\ncheckpoint_bytes = 4194304\nmemtable_bytes = 1000000",
