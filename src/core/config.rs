@@ -179,6 +179,9 @@ pub struct AntiEntropyConfig {
     pub keys_per_second: u64,
     /// The maximum number of bytes sent per second. Default 16 MiB.
     pub bytes_per_second: u64,
+    /// How many times higher both rates are while a node without clients copies slots for a join or a rebuild.
+    /// Default 8, or 1 if either rate is configured.
+    pub idle_speedup: u64,
 }
 
 impl Default for AntiEntropyConfig {
@@ -187,6 +190,7 @@ impl Default for AntiEntropyConfig {
             cycle: Duration::from_secs(30),
             keys_per_second: 10_000,
             bytes_per_second: 16 << 20,
+            idle_speedup: 8,
         }
     }
 }

@@ -11,6 +11,7 @@
 extern crate starling_core;
 
 pub mod antientropy;
+mod client_load;
 pub mod disk_tracker;
 pub mod gc;
 pub mod hints;

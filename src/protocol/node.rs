@@ -166,6 +166,7 @@ impl Node {
             }
             Input::Client { session, id, deadline_ms, request } => {
                 let time_left = self.pause_detector.time_left(now.monotonic, deadline_ms);
+                self.antientropy.budget_mut().on_requests(now.monotonic, 1);
                 self.on_client(now, session, id, time_left, request, out);
             }
             Input::Disk(reply) => self.on_disk(now, reply, out),

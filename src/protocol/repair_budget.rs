@@ -5,12 +5,14 @@ use std::time::Duration;
 use starling_core::config::AntiEntropyConfig;
 use starling_core::time::Moment;
 
+use crate::client_load::ClientLoad;
+
 /// Listing this many keys costs as much as reading and sending one record.
 pub const LISTED_PER_KEY: u64 = 32;
 
 /// The maximum burst, expressed as time at the current rate. It is short because the node does nothing else
 /// during a burst.
-const BURST: Duration = Duration::from_millis(4);
+pub(crate) const BURST: Duration = Duration::from_millis(4);
 
 /// A timer that fires later than this indicates that the node or its machine is busy.
 const LATE: Duration = Duration::from_millis(4);
@@ -27,6 +29,9 @@ const EASE_STEP: u64 = 25;
 /// A lowered rate ends once no timer has measured the load for this long. Only hint replay, anti-entropy and
 /// rebuilds report their timers, so tombstone GC would otherwise be left with whatever rate they ended on.
 const EASE_LASTS: Duration = Duration::from_secs(5);
+
+/// A node counts as copying slots for this long after it has sent or received a page.
+const COPYING_LASTS: Duration = Duration::from_secs(1);
 
 /// The GC credit for a write, in reads of its record. The driver reads a register four times to remove it, and
 /// also scans its slot.
@@ -46,6 +51,9 @@ const GC_CREDIT_MAX: u64 = 1 << 17;
 /// paid. The delay with which that timer fires shows how long a client request would currently have to wait.
 /// A late timer halves the rate, and on-time timers raise it slowly (additive increase, multiplicative
 /// decrease; Chiu and Jain, 1989).
+///
+/// While a node copies slots, the rate also rises with how idle its clients leave it. Timers cannot tell that:
+/// a copy that is limited by the CPU waits on none.
 #[derive(Clone, Debug)]
 pub struct RepairBudget {
     bytes: TokenBucket,
@@ -53,6 +61,9 @@ pub struct RepairBudget {
     at: Moment,
     ease_per_mille: u64,
     last_wakeup: Moment,
+    idle_speedup: u64,
+    clients: ClientLoad,
+    copying_until: Moment,
     read_repairs: ReadRepairs,
     bytes_charged: u64,
     /// See [`credit_gc`](RepairBudget::credit_gc).
@@ -80,8 +91,12 @@ impl TokenBucket {
         TokenBucket { per_second: per_second.max(1), balance: 0 }
     }
 
-    fn earn(&mut self, span: Duration, ease_per_mille: u64) {
-        let rate = self.per_second.saturating_mul(ease_per_mille) / 1_000;
+    fn rate(&self, per_mille: u64) -> u64 {
+        (self.per_second.saturating_mul(per_mille) / 1_000).max(1)
+    }
+
+    fn earn(&mut self, span: Duration, per_mille: u64) {
+        let rate = self.rate(per_mille);
         let earned = rate.saturating_mul(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
         let most = rate.saturating_mul(BURST.as_micros() as u64);
         let balance = self.balance.saturating_add(i64::try_from(earned).unwrap_or(i64::MAX));
@@ -94,10 +109,8 @@ impl TokenBucket {
     }
 
     /// How long until the debt is paid.
-    fn debt(&self, ease_per_mille: u64) -> Duration {
-        let rate = (self.per_second * ease_per_mille / 1_000).max(1);
-        let owed = u64::try_from(-self.balance.min(0)).unwrap_or(0);
-        Duration::from_micros(owed.div_ceil(rate))
+    fn debt(&self, per_mille: u64) -> Duration {
+        Duration::from_micros(self.balance.min(0).unsigned_abs().div_ceil(self.rate(per_mille)))
     }
 }
 
@@ -111,6 +124,9 @@ impl RepairBudget {
             at: Moment::default(),
             ease_per_mille: 1_000,
             last_wakeup: Moment::default(),
+            idle_speedup: config.idle_speedup,
+            clients: ClientLoad::default(),
+            copying_until: Moment::default(),
             read_repairs: ReadRepairs::default(),
             bytes_charged: 0,
             gc_credit: 0,
@@ -122,6 +138,26 @@ impl RepairBudget {
         self.settle(now);
         self.bytes.per_second = config.bytes_per_second.max(1);
         self.keys.per_second = config.keys_per_second.max(1);
+        self.idle_speedup = config.idle_speedup;
+    }
+
+    /// Reports requests from clients, or from the nodes that coordinate them.
+    pub fn on_requests(&mut self, now: Moment, requests: u64) {
+        self.clients.add(now, requests);
+    }
+
+    /// Reports that this node is about to send or has received a page of a join or a rebuild.
+    pub fn on_copying(&mut self, now: Moment) {
+        self.settle(now);
+        self.copying_until = now + COPYING_LASTS;
+    }
+
+    /// The time that copying this much should take, whatever other repair is running.
+    #[must_use]
+    pub fn time_to_copy(&self, keys: u64, bytes: u64) -> Duration {
+        let micros =
+            |count: u64, bucket: &TokenBucket| count * 1_000_000 / bucket.rate(self.speedup_per_mille());
+        Duration::from_micros(micros(keys, &self.keys).max(micros(bytes, &self.bytes)))
     }
 
     /// Charges records and bytes that were sent.
@@ -204,16 +240,15 @@ impl RepairBudget {
     /// The current rates, in records per second and bytes per second.
     #[must_use]
     pub fn rates(&self) -> (u64, u64) {
-        let eased = |budget: &TokenBucket| budget.per_second.saturating_mul(self.ease_per_mille) / 1_000;
-        (eased(&self.keys), eased(&self.bytes))
+        (self.keys.rate(self.rate_per_mille()), self.bytes.rate(self.rate_per_mille()))
     }
 
     /// The earliest time at which the next repair step may start.
     #[must_use]
     pub fn available_at(&mut self, now: Moment) -> Moment {
         self.settle(now);
-        let ease = self.ease_per_mille;
-        now + self.bytes.debt(ease).max(self.keys.debt(ease))
+        let per_mille = self.rate_per_mille();
+        now + self.bytes.debt(per_mille).max(self.keys.debt(per_mille))
     }
 
     /// Adjusts the rate after a timer that was due at `due` has fired.
@@ -228,17 +263,27 @@ impl RepairBudget {
         }
     }
 
-    /// The current rate in thousandths of the configured rate.
+    /// The share of the rate that late timers have left, in thousandths.
     #[must_use]
     pub fn ease_per_mille(&self) -> u64 {
         self.ease_per_mille
     }
 
+    fn speedup_per_mille(&self) -> u64 {
+        let extra = if self.at < self.copying_until { self.idle_speedup.saturating_sub(1) } else { 0 };
+        1_000 + extra * self.clients.idle_per_mille(self.at)
+    }
+
+    /// The current rate in thousandths of the configured rate.
+    fn rate_per_mille(&self) -> u64 {
+        self.ease_per_mille * self.speedup_per_mille() / 1_000
+    }
+
     fn settle(&mut self, now: Moment) {
         let span = now.since(self.at);
         self.at = self.at.max(now);
-        self.bytes.earn(span, self.ease_per_mille);
-        self.keys.earn(span, self.ease_per_mille);
+        self.bytes.earn(span, self.rate_per_mille());
+        self.keys.earn(span, self.rate_per_mille());
         if now.since(self.last_wakeup) > EASE_LASTS {
             self.ease_per_mille = 1_000;
         }
@@ -331,6 +376,31 @@ mod tests {
         assert!(wait(&ledger) > before * 15);
         (0..100).for_each(|_| ledger.on_wakeup(late, late));
         assert_eq!(ledger.ease_per_mille(), 1_000);
+    }
+
+    #[test]
+    fn rate_rises_only_while_an_idle_node_copies() {
+        let (mut budget, now) = (ledger(), Moment(5_000_000));
+        budget.on_copying(now);
+        assert_eq!(budget.rates(), (8_000, 8_000_000));
+        budget.on_requests(now, 1_000);
+        assert_eq!(budget.rates(), (1_000, 1_000_000));
+        for (after, keys_per_second) in [(COPYING_LASTS / 2, 8_000), (COPYING_LASTS, 1_000)] {
+            budget.charge(now + after, 1, 0);
+            assert_eq!(budget.rates().0, keys_per_second);
+        }
+    }
+
+    #[test]
+    fn extreme_rates_do_not_overflow() {
+        for rate in [1, i64::MAX as u64, u64::MAX] {
+            let config =
+                AntiEntropyConfig { keys_per_second: rate, bytes_per_second: rate, ..Default::default() };
+            let (mut budget, now) = (RepairBudget::new(&config), Moment(5_000_000));
+            budget.on_copying(now);
+            budget.charge(now, 64, 1 << 20);
+            assert_eq!(budget.available_at(now) > now, rate == 1);
+        }
     }
 
     #[test]

@@ -66,8 +66,9 @@ fn example_configuration_loads_and_comments_state_the_defaults() {
         }
     }
 
-    // Uncommenting the defaults changes nothing.
-    let (example, full) = (example.resolve().unwrap(), full.resolve().unwrap());
+    // Uncommenting the defaults changes nothing, except that it makes the repair rates a cap.
+    let (mut example, full) = (example.resolve().unwrap(), full.resolve().unwrap());
+    assert_eq!(std::mem::replace(&mut example.node.antientropy.idle_speedup, 1), 8);
     assert_eq!(format!("{example:#?}"), format!("{full:#?}"));
     assert_eq!(example.node.name.as_str(), "n1");
     assert_eq!((example.node.seeds.len(), example.node.found), (2, Some(3)));

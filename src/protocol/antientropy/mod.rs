@@ -197,7 +197,11 @@ impl AntiEntropy {
         };
         let responder = self.responder.as_ref().map_or(Moment::NEVER, Responder::due);
         let rebuild = self.rebuild.due(|node| self.schedule.is_reachable(node));
-        self.next_reachability_check.min(initiator).min(responder).min(rebuild)
+        self.next_reachability_check
+            .min(initiator)
+            .min(responder)
+            .min(rebuild)
+            .min(self.rebuild_senders.due())
     }
 
     /// Runs the timers that are due. Early calls are harmless.
@@ -226,6 +230,7 @@ impl AntiEntropy {
         self.with_rebuild(now, out, |rebuild, schedule, _, env| {
             rebuild.tick(|node| schedule.is_reachable(node), env)
         });
+        self.serve_pulls(now, out);
         self.begin(now, out);
     }
 

@@ -34,7 +34,7 @@ const BYTES_IN_FLIGHT_MAX: u64 = 2 << 20;
 /// The size of a page of records.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PageSize {
-    records: u64,
+    pub(super) records: u64,
     pub(super) bytes: u64,
 }
 
@@ -207,6 +207,7 @@ impl Pulls {
             }
         }
         env.counts.keys_received += size.records;
+        env.budget.on_copying(env.now);
         env.budget.charge(env.now, size.records, size.bytes);
         env.budget.release(reserved.records, reserved.bytes);
         items.retain(|item| Slot::of_key(&item.key) == slot);

@@ -1,26 +1,32 @@
 //! The source's side of a rebuild: serves replicas that are copying slots from this node.
 //!
-//! Each request is answered from the current contents of the local store, and no state is kept between
+//! Each request is answered from the current contents of the local store, independently of earlier
 //! requests. Accepting a request implies that both nodes agree on the requester's amnesia generation. From
 //! then on this node acknowledges no write under an older generation, and everything it acknowledged before
 //! is in its store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::ring::hash_range::HashRange;
 use starling_core::ring::shared_slots::SharedSlots;
 use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
 
 use super::env::{AntiEntropyEnv, RECORDS_PER_MESSAGE, Token};
 use super::listing::items;
-use super::rebuild_pulls::PULLS_MAX;
+use super::rebuild_pulls::{PULLS_MAX, PageSize};
 use super::tree::{SlotSums, full_record_hash};
+use crate::repair_budget::BURST;
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskRequest, Page, Stored};
+
+/// The longest pause between two pages for one peer, which is less than the time after which it resends a request.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The requests that this node has yet to answer.
 #[derive(Debug, Default)]
@@ -30,6 +36,9 @@ pub(super) struct RebuildSenders {
     running: BTreeMap<Token, RebuildSender>,
     /// Each peer's further pulls, oldest first.
     queued: BTreeMap<NodeId, VecDeque<PullRequest>>,
+    /// When each peer may have its next page. The peer paces itself too, but it serves no reads yet, so it may be idle
+    /// while this node is busy.
+    paused_until: BTreeMap<NodeId, Moment>,
 }
 
 /// A request for a page of the records that the requester is missing.
@@ -57,8 +66,8 @@ enum Work {
 }
 
 impl RebuildSender {
-    fn is_pull(&self) -> bool {
-        !matches!(self.work, Work::ComparingSlots { .. })
+    fn is_pull_by(&self, peer: NodeId) -> bool {
+        self.to == peer && !matches!(self.work, Work::ComparingSlots { .. })
     }
 }
 
@@ -76,6 +85,7 @@ impl RebuildSenders {
     /// Drops a peer's queued pulls, because the digest under which they were accepted has changed.
     pub(super) fn drop_queue(&mut self, peer: NodeId) {
         self.queued.remove(&peer);
+        self.paused_until.remove(&peer);
     }
 
     /// Starts comparing slots.
@@ -91,7 +101,7 @@ impl RebuildSenders {
         let numbers = || slots.iter().map(|(slot, _)| *slot);
         let (Some(first), Some(last)) = (numbers().min(), numbers().max()) else { return };
         // A new comparison means that the previous one was abandoned.
-        self.running.retain(|_, other| other.to != to || other.is_pull());
+        self.running.retain(|_, other| other.to != to || other.is_pull_by(to));
         let token = env.ask(DiskRequest::Sums { first, last });
         self.running
             .insert(token, RebuildSender { to, id, work: Work::ComparingSlots { salt, shared, slots } });
@@ -107,21 +117,40 @@ impl RebuildSenders {
         }
     }
 
-    /// Starts the next pull of each peer that has none in progress.
+    /// When to call [`start_pulls`](Self::start_pulls) because a pause ends.
+    pub(super) fn due(&self) -> Moment {
+        let is_waiting = |peer: &&NodeId| !self.running.values().any(|other| other.is_pull_by(**peer));
+        self.queued
+            .keys()
+            .filter(is_waiting)
+            .filter_map(|peer| self.paused_until.get(peer))
+            .min()
+            .copied()
+            .unwrap_or(Moment::NEVER)
+    }
+
+    /// Starts the next pull of each peer that has none in progress, and is not paused.
     pub(super) fn start_pulls(
         &mut self,
         slot_status: impl Fn(Slot) -> SlotStatus,
         env: &mut AntiEntropyEnv<'_>,
     ) {
         self.queued.retain(|&to, queue| {
-            while !self.running.values().any(|other| other.to == to && other.is_pull())
+            while self.paused_until.get(&to).is_none_or(|until| *until <= env.now)
+                && !self.running.values().any(|other| other.is_pull_by(to))
                 && let Some(PullRequest { id, salt, slot, after, held }) = queue.pop_front()
             {
                 if slot_status(slot) == SlotStatus::Closed {
                     RebuildSenders::decline(to, id, env);
                 } else {
+                    env.budget.on_copying(env.now);
+                    let token = if held.is_empty() {
+                        env.ask(DiskRequest::List { slot, after, keys_max: RECORDS_PER_MESSAGE })
+                    } else {
+                        env.list(slot, after)
+                    };
                     let work = Work::Listing { salt, slot, held: held.into_iter().collect() };
-                    self.running.insert(env.list(slot, after), RebuildSender { to, id, work });
+                    self.running.insert(token, RebuildSender { to, id, work });
                 }
             }
             !queue.is_empty()
@@ -216,8 +245,14 @@ impl RebuildSenders {
             next = found.last().map(|(key, _)| key.clone());
         }
         let items: Vec<Item> = items(found);
-        env.counts.keys_sent += items.len() as u64;
-        env.budget.charge(env.now, items.len() as u64, 0);
+        let PageSize { records, bytes } = PageSize::of(&items);
+        env.counts.keys_sent += records;
+        env.budget.charge(env.now, records, 0);
+        // Making up for a short delay keeps imprecise timers from lowering the rate.
+        let until = self.paused_until.entry(to).or_default();
+        *until = *until
+            + env.now.since(*until).saturating_sub(BURST)
+            + env.budget.time_to_copy(records, bytes).min(PAUSE_MAX);
         env.send(to, AntiEntropyMessage::PulledRecords { id, items, next, is_whole: true });
     }
 }

@@ -51,6 +51,7 @@ impl Node {
             }
             PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt } => {
                 self.counts.replicated += 1;
+                self.antientropy.budget_mut().on_requests(now.monotonic, 1);
                 match self.replication_if_running(now, out) {
                     Some((_, mut env)) => {
                         let record = RecordAtEpoch { record, epoch };
@@ -63,6 +64,7 @@ impl Node {
             }
             PeerMessage::Fetch { request, digest, key, known, wants_time, attempt } => {
                 self.counts.fetched += 1;
+                self.antientropy.budget_mut().on_requests(now.monotonic, 1);
                 attempt.into_iter().for_each(|attempt| self.writes.keyed_reads.add(attempt, now.monotonic));
                 match self.replication_if_running(now, out) {
                     Some((_, mut env)) => {
@@ -143,6 +145,7 @@ impl Node {
             },
             InsertMessage::Replicate { request, actor, records } => {
                 self.counts.replicated += records.len() as u64;
+                self.antientropy.budget_mut().on_requests(now.monotonic, records.len() as u64);
                 match self.replication_if_running(now, out) {
                     Some((_, mut env)) => {
                         insert::replica::on_replicate(from, request, actor, records, &mut env)

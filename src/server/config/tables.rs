@@ -258,7 +258,11 @@ impl AntiEntropySettings {
             let reason = "cycle_ms, keys_per_second and bytes_per_second must be at least 1".to_owned();
             return Err(ConfigError::Setting { setting: "exchange", reason });
         }
-        Ok(self.with_defaults())
+        let mut config = self.with_defaults();
+        if self.keys_per_second.or(self.bytes_per_second).is_some() {
+            config.idle_speedup = 1;
+        }
+        Ok(config)
     }
 }
 

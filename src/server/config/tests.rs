@@ -113,7 +113,7 @@ fn every_setting_of_a_file_is_applied() {
     assert_eq!(replication.resend_after, Duration::from_millis(2));
     let antientropy = config.node.antientropy;
     assert_eq!((antientropy.keys_per_second, antientropy.bytes_per_second), (2, 3));
-    assert_eq!(antientropy.cycle, Duration::from_millis(1));
+    assert_eq!((antientropy.cycle, antientropy.idle_speedup), (Duration::from_millis(1), 1));
     let hints = config.node.hints;
     assert_eq!((hints.bytes_max, hints.bytes_per_target_max), (4, 3));
     assert_eq!((hints.replay_every, hints.replay_batch), (Duration::from_millis(2), 1));

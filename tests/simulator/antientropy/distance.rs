@@ -11,11 +11,14 @@ const KEYS: usize = 20_000;
 /// How long the repair budget needs for all keys.
 const AT_FULL_RATE: Duration = Duration::from_secs(10);
 
+fn capped(keys_per_second: u64) -> AntiEntropyConfig {
+    AntiEntropyConfig { keys_per_second, idle_speedup: 1, ..AntiEntropyConfig::default() }
+}
+
 /// Nodes that are 100 ms apart, of which the `holders` have all keys.
 fn distant(nodes: u64, holders: &[usize], value_bytes: usize) -> World {
     let keys_per_second = KEYS as u64 / AT_FULL_RATE.as_secs();
-    let mut world =
-        World::with(nodes, AntiEntropyConfig { keys_per_second, ..AntiEntropyConfig::default() }, 1);
+    let mut world = World::with(nodes, capped(keys_per_second), 1);
     world.delay = Duration::from_millis(50);
     (0..KEYS).for_each(|number| world.put(holders, &key(number), &record(1, number as u64, value_bytes)));
     world
@@ -27,6 +30,27 @@ fn rebuild_is_limited_by_the_repair_rate_and_not_by_round_trips() {
     world.lose_disk(0, &[1, 2]);
     let took = world.run_until_rebuilt(0, AT_FULL_RATE * 2);
     assert!(took >= AT_FULL_RATE && world.are_equal(), "{took:?}");
+}
+
+#[test]
+fn rebuild_is_faster_only_while_neither_side_has_clients() {
+    let [idle, busy_requester, busy_source] = [None, Some(0), Some(1)].map(|busy: Option<usize>| {
+        let mut world = distant(2, &[1], 20);
+        let (now, config) = (world.now, AntiEntropyConfig { keys_per_second: 200, ..Default::default() });
+        world.hosts.iter_mut().for_each(|host| host.antientropy.budget_mut().set_rates(now, &config));
+        world.lose_disk(0, &[1]);
+        for _ in 0..100 {
+            if let Some(busy) = busy {
+                world.hosts[busy].antientropy.budget_mut().on_requests(world.now, 100);
+            }
+            world.run(Duration::from_millis(100));
+        }
+        world.hosts[0].antientropy.counts().keys_received / 10
+    });
+    assert!(idle > 5 * 200, "{idle}");
+    for keys_per_second in [busy_requester, busy_source] {
+        assert!((100..=200).contains(&keys_per_second), "{busy_requester}, {busy_source}");
+    }
 }
 
 #[test]
@@ -60,7 +84,7 @@ fn join(keys_per_second: u64) -> (Vec<u64>, u64) {
     let (mut world, gained) = (distant(4, &[1, 2, 3], 20), view.changed_slots());
     let now = world.now;
     world.hosts.iter_mut().for_each(|host| host.antientropy.on_ring_change(now, &view));
-    let config = AntiEntropyConfig { keys_per_second, ..AntiEntropyConfig::default() };
+    let config = capped(keys_per_second);
     world.hosts.iter_mut().for_each(|host| host.antientropy.budget_mut().set_rates(now, &config));
     world.hosts[0].antientropy.synchronise(now, gained.clone());
     let received = (0..200).map(|_| {
