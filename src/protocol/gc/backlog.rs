@@ -3,6 +3,9 @@
 //! A GC round removes expired values along with tombstones. While there are no rounds, the values would fill the
 //! disks, so the slot's first reachable replica scans it and deletes them as a client would. Removing only the
 //! value from the record would not work, because the next merge would bring it back.
+//!
+//! Tombstones pile up meanwhile. A scan reads them only to correct their count, each time that has doubled, so its cost
+//! does not grow with the length of the outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,9 +39,11 @@ pub(super) struct Backlog {
 }
 
 /// The result of a slot's last scan, updated for later writes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Contents {
     tombstones: u64,
+    /// The number of tombstones at the last scan that counted them.
+    counted: u64,
     /// When the slot may next hold a value to delete.
     due: Moment,
 }
@@ -47,7 +52,10 @@ struct Contents {
 struct Scan {
     slot: Slot,
     reader: SlotReader,
-    found: Contents,
+    /// The tombstones so far, if this scan counts them.
+    tombstones: Option<u64>,
+    /// When the records read so far may next need a delete.
+    due: Moment,
     /// When to send the next disk request; never while one is in flight.
     resume_at: Moment,
 }
@@ -80,16 +88,20 @@ impl Backlog {
 
     /// Has the slot scanned again if it is still blocked, to correct the count of its tombstones.
     pub(super) fn refresh(&mut self, slot: Slot) {
-        self.slots.entry(slot).and_modify(|contents| contents.due = Moment::default());
+        self.slots
+            .entry(slot)
+            .and_modify(|contents| (contents.counted, contents.due) = (0, Moment::default()));
     }
 
     /// Accounts for a record that was just changed locally.
     pub(super) fn note(&mut self, slot: Slot, record: &Record, grace: Duration, env: &GcEnv<'_>) {
         let Some(contents) = self.slots.get_mut(&slot) else { return };
-        contents.tombstones += u64::from(record.is_tombstone());
+        // A record without siblings is usually a promise, which a value is about to replace.
+        let is_deleted = record.is_tombstone() && !record.siblings().is_empty();
+        contents.tombstones += u64::from(is_deleted);
         // A scan replaces the count when it ends, and may have passed this key.
         if let Some(scan) = self.scan.as_mut().filter(|scan| scan.slot == slot) {
-            scan.found.tombstones += u64::from(record.is_tombstone());
+            scan.tombstones = scan.tombstones.map(|count| count + u64::from(is_deleted));
         }
         if let Some(wait) = time_until_deletable(record, grace, env) {
             contents.due = contents.due.min(env.now + wait);
@@ -106,10 +118,15 @@ impl Backlog {
     }
 
     /// The next disk request, if one is due. Its reply must be passed to [`on_reply`](Backlog::on_reply).
-    pub(super) fn request(&mut self, now: Moment, node_time: WallTime) -> Option<DiskRequest> {
+    pub(super) fn request(
+        &mut self,
+        now: Moment,
+        node_time: WallTime,
+        grace: Duration,
+    ) -> Option<DiskRequest> {
         while self.due() <= now {
             let Some(scan) = &mut self.scan else {
-                self.start_scan(node_time);
+                self.start_scan(node_time, grace);
                 continue;
             };
             if let Some(request) = scan.reader.request() {
@@ -117,24 +134,30 @@ impl Backlog {
                 return Some(request);
             }
             // Writes during the scan have been noted in `slots`.
-            let Scan { slot, found, .. } = self.scan.take()?;
+            let Scan { slot, tombstones, due, .. } = self.scan.take()?;
             self.slots.entry(slot).and_modify(|contents| {
-                *contents = Contents { due: contents.due.min(found.due), ..found };
+                contents.due = contents.due.min(due);
+                if let Some(count) = tombstones {
+                    (contents.tombstones, contents.counted) = (count, count);
+                }
             });
         }
         None
     }
 
-    fn start_scan(&mut self, node_time: WallTime) {
+    fn start_scan(&mut self, node_time: WallTime, grace: Duration) {
         let mut in_turn = self.queue.range(self.last..).filter(|slot| **slot != self.last).chain(&self.queue);
         let Some(&slot) = in_turn.next() else { return };
         self.queue.remove(&slot);
         self.last = slot;
-        let found = Contents { tombstones: 0, due: Moment::NEVER };
-        self.slots.entry(slot).or_insert(found).due = Moment::NEVER;
-        // Even the newest tombstones are read, to count them.
-        let reader = SlotReader::new(slot, PAGE_KEYS, node_time.plus(START_ERROR_MAX), node_time);
-        self.scan = Some(Scan { slot, reader, found, resume_at: Moment::default() });
+        let contents = self.slots.entry(slot).or_default();
+        contents.due = Moment::NEVER;
+        let (reader, tombstones) = if contents.tombstones >= 2 * contents.counted {
+            (SlotReader::new(slot, PAGE_KEYS, node_time.plus(START_ERROR_MAX), node_time), Some(0))
+        } else {
+            (SlotReader::new(slot, PAGE_KEYS, node_time.minus(grace), node_time).without_tombstones(), None)
+        };
+        self.scan = Some(Scan { slot, reader, tombstones, due: Moment::NEVER, resume_at: Moment::default() });
     }
 
     /// Handles the disk's reply, and deletes the values in it that expired at least `grace` ago.
@@ -144,8 +167,9 @@ impl Backlog {
         match reply {
             DiskReply::DueListed { page: Some(page), .. } => {
                 if let Some(time) = page.next_due {
-                    scan.found.due =
-                        scan.found.due.min(env.now + time_until_aged(time, grace, env.node_time));
+                    scan.due = scan
+                        .due
+                        .min(env.now + time_until_aged(time, grace, env.node_time).max(scan_interval(grace)));
                 }
                 scan.reader.on_page(page.keys);
             }
@@ -158,18 +182,18 @@ impl Backlog {
                 }
             }
             // The slot is corrupt. Try again when it has been rebuilt.
-            _ => (scan.reader, scan.found.due) = (SlotReader::of_keys(Vec::new()), env.now + grace),
+            _ => (scan.reader, scan.due) = (SlotReader::of_keys(Vec::new()), env.now + grace),
         }
     }
 }
 
 impl Scan {
     fn inspect(&mut self, key: Bytes, record: &Record, grace: Duration, env: &mut GcEnv<'_>) {
-        self.found.tombstones += u64::from(record.is_tombstone());
+        self.tombstones = self.tombstones.map(|count| count + u64::from(record.is_tombstone()));
         let Some(wait) = time_until_deletable(record, grace, env) else { return };
         // The delete may fail, so the next scan checks for it.
         let next_scan_in = if wait.is_zero() { grace } else { wait.max(scan_interval(grace)) };
-        self.found.due = self.found.due.min(env.now + next_scan_in);
+        self.due = self.due.min(env.now + next_scan_in);
         if wait.is_zero() && record.gone_from() <= Some(env.expired_by(self.slot)) {
             // All of the record's values have expired, so its context covers no other value.
             env.out.push(Effect::Delete { key, context: record.context().clone() });

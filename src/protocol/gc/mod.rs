@@ -64,6 +64,10 @@ const RETRY_MIN: Duration = Duration::from_secs(5);
 /// The maximum backoff.
 const RETRY_MAX: Duration = Duration::from_secs(120);
 
+/// Each round that fails because the replicas differ delays all others by this long. After an outage, such rounds would
+/// otherwise use up the repair budget that anti-entropy needs to make the replicas equal.
+const PAUSE_WHEN_UNEQUAL: Duration = Duration::from_millis(50);
+
 /// The delay before checking an unreachable replica, or an overdrawn repair budget, again.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
@@ -156,6 +160,8 @@ pub struct Collector {
     backlog: Backlog,
     /// When the repair budget allows the next round.
     available_at: Moment,
+    /// See [`PAUSE_WHEN_UNEQUAL`].
+    paused_until: Moment,
     /// The last number used as a disk request token or proposal id.
     last_number: u64,
     counts: Counts,
@@ -205,6 +211,7 @@ impl Collector {
             sweep: Sweep::new(config.sweep, number),
             backlog: Backlog::default(),
             available_at: Moment::default(),
+            paused_until: Moment::default(),
             last_number: number,
             counts: Counts::default(),
         }
@@ -256,7 +263,7 @@ impl Collector {
     pub fn next_deadline(&self) -> Moment {
         let rounds = self.rounds.values().map(Round::due).min().unwrap_or(Moment::NEVER);
         let next = match self.due.first() {
-            Some((due, _)) if self.has_room() => *due,
+            Some((due, _)) if self.has_room() => self.paused_until.max(*due),
             _ => Moment::NEVER,
         };
         rounds.min(next.min(self.sweep.due()).min(self.backlog.due()).max(self.available_at))
@@ -363,13 +370,13 @@ impl Collector {
         if self.available_at > env.now {
             return;
         }
-        while self.has_room() {
+        while self.has_room() && self.paused_until <= env.now {
             let Some((_, slot)) = self.due.first().copied().filter(|(due, _)| *due <= env.now) else {
                 break;
             };
             self.attempt(slot, env);
         }
-        if let Some(request) = self.backlog.request(env.now, env.node_time) {
+        if let Some(request) = self.backlog.request(env.now, env.node_time, self.config.rest) {
             self.ask(RequestPurpose::Backlog, request, env.out);
         }
         if env.now >= self.sweep.due() {
@@ -457,9 +464,13 @@ impl Collector {
             Step::Partial => {
                 // The round has made progress, so the backoff starts over.
                 self.candidates.entry(slot).and_modify(|candidate| candidate.pause = RETRY_MIN);
-                self.step(slot, Step::Failed(GcCause::Unequal), env);
+                self.rounds.remove(&slot);
+                self.retry_later(slot, GcCause::Unequal, env.now);
             }
             Step::Failed(why) => {
+                if why == GcCause::Unequal {
+                    self.paused_until = self.paused_until.max(env.now) + PAUSE_WHEN_UNEQUAL;
+                }
                 self.rounds.remove(&slot);
                 self.retry_later(slot, why, env.now);
             }

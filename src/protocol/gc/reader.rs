@@ -22,9 +22,19 @@ pub(super) struct SlotReader {
 impl SlotReader {
     /// Reads the records that are due by `due_by`, or whose marks are ahead of `node_time`.
     pub(super) fn new(slot: Slot, keys_max: usize, due_by: WallTime, node_time: WallTime) -> SlotReader {
-        let query =
-            DueQuery { slot, after: None, keys_max, due_by, marks_after: node_time.plus(START_ERROR_MAX) };
+        let query = DueQuery {
+            slot,
+            after: None,
+            keys_max,
+            due_by,
+            marks_after: node_time.plus(START_ERROR_MAX),
+            skips_tombstones: false,
+        };
         SlotReader { unread: VecDeque::new(), query: Some(query) }
+    }
+
+    pub(super) fn without_tombstones(self) -> SlotReader {
+        SlotReader { query: self.query.map(|query| DueQuery { skips_tombstones: true, ..query }), ..self }
     }
 
     /// Reads only these keys.

@@ -66,6 +66,8 @@ pub(super) struct Round {
     has_more: bool,
     /// Whether a replica held a different record for any of the keys.
     has_differences: bool,
+    /// Whether that was so for most of them.
+    is_mostly_unequal: bool,
     /// How many times the round has been proposed.
     proposals: u32,
     /// The highest GC epoch that, as far as this driver knows, any replica has raised its epoch to.
@@ -144,6 +146,7 @@ impl Round {
             next_ready_in: None,
             has_more: false,
             has_differences: false,
+            is_mostly_unequal: false,
             proposals: 0,
             highest_epoch: GcEpoch::default(),
             stage: Stage::Reading(SlotReader::new(slot, KEYS_MAX, marks_before, env.node_time)),
@@ -359,7 +362,10 @@ impl Round {
             return Step::Failed(GcCause::Unequal);
         }
         self.closed = of_kinds(&[Kind::DeletedRegister]).into_iter().map(|(key, _)| key).collect();
-        self.has_differences |= removed.len() + compacted.len() < self.keys.len();
+        let equal_count = removed.len() + compacted.len();
+        self.has_differences |= equal_count < self.keys.len();
+        // Records beyond the read limit were not compared.
+        self.is_mostly_unequal |= 2 * equal_count < self.keys.len() && self.bytes < READ_BYTES;
         let message = GcMessage::Commit {
             slot: self.slot,
             digest: self.digest,
@@ -420,6 +426,7 @@ impl Round {
 
     fn finish(&self) -> Step {
         match self.next_ready_in {
+            _ if self.is_mostly_unequal => Step::Failed(GcCause::Unequal),
             _ if self.has_more => Step::Done(Some(Duration::ZERO)),
             _ if self.has_differences => Step::Partial,
             _ if !self.closed.is_empty() => Step::Done(Some(Duration::ZERO)),

@@ -227,13 +227,22 @@ pub struct DueQuery {
     pub due_by: WallTime,
     /// Also list the plain records with an operation mark after this time.
     pub marks_after: WallTime,
+    /// Treat tombstones as if they were never due.
+    pub skips_tombstones: bool,
 }
 
 impl DueQuery {
+    /// The due time of a record with this summary, for the purposes of this query.
+    #[must_use]
+    pub fn due_time(&self, summary: RecordSummary) -> Option<WallTime> {
+        if self.skips_tombstones { summary.value_due_time() } else { summary.due_time }
+    }
+
     /// Whether the query asks for a record with this summary.
     #[must_use]
     pub fn matches(&self, summary: RecordSummary) -> bool {
-        summary.due_time.is_some_and(|time| time <= self.due_by) || summary.newest_mark > self.marks_after
+        self.due_time(summary).is_some_and(|time| time <= self.due_by)
+            || summary.newest_mark > self.marks_after
     }
 }
 

@@ -217,7 +217,7 @@ impl Store for MemoryStore {
         let records = self.of_slot(query.slot).map(|(key, value)| (key, value.hash(), value.summary()));
         let (due, others): (Vec<_>, Vec<_>) = records.partition(|(_, _, summary)| query.matches(*summary));
         due.into_iter().for_each(|(key, hash, summary)| visit(key, hash, summary));
-        Ok(others.iter().filter_map(|(_, _, summary)| summary.due_time).min())
+        Ok(others.iter().filter_map(|(_, _, summary)| query.due_time(*summary)).min())
     }
 
     fn get(&self, slot: Slot, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {

@@ -57,6 +57,8 @@ struct BlockSummary {
     fingerprints: [u16; ENTRIES_MAX],
     /// The earliest due time of the live entries.
     due_time: WallTime,
+    /// The same, without tombstones.
+    value_due_time: WallTime,
 }
 
 impl BlockSummary {
@@ -78,7 +80,10 @@ impl BlockSummary {
     }
 
     fn update_due_time(&mut self, entries: &[Entry]) {
-        self.due_time = self.live(entries).map(due_time).min().unwrap_or(NEVER);
+        let summaries = self.live(entries).map(|entry| entry.header().summary);
+        (self.due_time, self.value_due_time) = summaries.fold((NEVER, NEVER), |(any, value), summary| {
+            (any.min(summary.due_time.unwrap_or(NEVER)), value.min(summary.value_due_time().unwrap_or(NEVER)))
+        });
     }
 }
 
@@ -134,10 +139,11 @@ impl SlotLog {
     ) -> Result<Option<WallTime>, StoreError> {
         let mut next = NEVER;
         for block in &self.blocks {
-            if block.due_time <= query.due_by || self.newest_mark > query.marks_after {
+            let due_time = if query.skips_tombstones { block.value_due_time } else { block.due_time };
+            if due_time <= query.due_by || self.newest_mark > query.marks_after {
                 block.live(stored.read(block.number)?).for_each(&mut visit);
             } else {
-                next = next.min(block.due_time);
+                next = next.min(due_time);
             }
         }
         Ok((next != NEVER).then_some(next))
@@ -248,7 +254,12 @@ impl SlotLog {
     }
 
     fn push_summary(&mut self, number: u64, entries: &[Entry], is_live: impl Fn(usize) -> bool) {
-        let mut block = BlockSummary { number, fingerprints: [DEAD; ENTRIES_MAX], due_time: NEVER };
+        let mut block = BlockSummary {
+            number,
+            fingerprints: [DEAD; ENTRIES_MAX],
+            due_time: NEVER,
+            value_due_time: NEVER,
+        };
         for (position, entry) in entries.iter().enumerate().filter(|(position, _)| is_live(*position)) {
             block.fingerprints[position] = fingerprint(&entry.key);
             self.newest_mark = self.newest_mark.max(entry.header().summary.newest_mark);

@@ -19,6 +19,14 @@ pub struct RecordSummary {
     pub newest_mark: WallTime,
 }
 
+impl RecordSummary {
+    /// The due time, unless the record is a tombstone.
+    #[must_use]
+    pub fn value_due_time(self) -> Option<WallTime> {
+        self.due_time.filter(|_| self.state != KeyState::Deleted.into())
+    }
+}
+
 impl Default for RecordSummary {
     /// The summary of an unreadable record. It makes listings and GC read the record, and so notice the corruption.
     fn default() -> RecordSummary {

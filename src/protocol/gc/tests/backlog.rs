@@ -1,5 +1,6 @@
 //! Tests of slots in which GC is blocked.
 
+use super::due_keys::{expiring_in, keys_of_one_slot};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -77,4 +78,30 @@ fn tombstones_are_counted_until_gc_resumes() {
     replicas.up.0 = all;
     replicas.pass(SECOND * 2, |_, _, _| true);
     assert_eq!((count(&replicas), replicas.held(&key())), (0, vec![None; 3]));
+}
+
+#[test]
+fn scans_for_expired_values_do_not_read_the_tombstones_again() {
+    let (mut replicas, [deleted, session]) = (ReplicaGroup::new(), keys_of_one_slot());
+    let driver = replicas.driver(&deleted);
+    take_down(&mut replicas, (driver + 1) % 3);
+    replicas.store(driver, &deleted, &tombstone(BEGIN));
+    replicas.store(driver, &session, &expiring_in(100));
+    replicas.pass(LONG, |_, _, _| true);
+    assert!(replicas.deletes.len() > 1, "the slot was scanned several times");
+    assert_eq!(replicas.scanned.iter().filter(|key| **key == deleted).count(), 1);
+    assert_eq!(replicas.replicas[driver].collector.blocked_tombstones(), 1);
+}
+
+#[test]
+fn rounds_slow_down_until_a_replica_has_caught_up() {
+    let (mut replicas, deleted) = (ReplicaGroup::new(), tombstone(BEGIN - 100_000));
+    let keys = (0..1_000).map(|number| Bytes::from(format!("k{number}")));
+    let keys = Vec::from_iter(keys.filter(|key| replicas.driver(key) == 0));
+    keys.iter().for_each(|key| (0..2).for_each(|at| replicas.store(at, key, &deleted)));
+    replicas.pass(SECOND, |_, _, _| true);
+    assert!(replicas.replicas[0].collector.counts().rounds < 64);
+    keys.iter().for_each(|key| replicas.store(2, key, &deleted));
+    replicas.pass(RETRY_MIN, |_, _, _| true);
+    assert_eq!(replicas.replicas[0].collector.counts().collected, keys.len() as u64);
 }

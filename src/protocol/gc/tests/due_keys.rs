@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn keys_of_one_slot<const COUNT: usize>() -> [Bytes; COUNT] {
+pub(super) fn keys_of_one_slot<const COUNT: usize>() -> [Bytes; COUNT] {
     let slot = Slot::of_key(&key());
     let mut keys = (0_u32..).map(u32::to_be_bytes).filter(|key| Slot::of_key(key) == slot);
     std::array::from_fn(|_| Bytes::copy_from_slice(&keys.next().unwrap()))
 }
 
-fn expiring_in(seconds: u64) -> Record {
+pub(super) fn expiring_in(seconds: u64) -> Record {
     write_until(&Record::default(), 7, Some("v"), BEGIN, Some(WallTime(BEGIN + seconds * 1_000)))
 }
 

@@ -49,7 +49,7 @@ impl<S: Store> Engine<S> {
     pub(super) fn due_page(&self, query: &DueQuery) -> Result<DuePage, StoreError> {
         let (mut due, mut next_due, mut scanned) = (Vec::new(), None, 0);
         let mut consider = |key: &[u8], hash, summary: RecordSummary| {
-            next_due = earliest(next_due, summary.due_time.filter(|time| *time > query.due_by));
+            next_due = earliest(next_due, query.due_time(summary).filter(|time| *time > query.due_by));
             if query.matches(summary) && query.after.as_deref() < Some(key) {
                 due.push((Bytes::copy_from_slice(key), hash));
             }

@@ -81,7 +81,14 @@ fn due_records_are_found(mut store: impl Store) {
     store.replace(&[holds(1, b"\x01", 2), lacks(1, b"\x02")], Lsn(2)).unwrap();
     let due = |due_by, marks_after| {
         let (due_by, marks_after) = (WallTime(due_by), WallTime(marks_after));
-        let query = DueQuery { slot: slot(1), after: None, keys_max: 1, due_by, marks_after };
+        let query = DueQuery {
+            slot: slot(1),
+            after: None,
+            keys_max: 1,
+            due_by,
+            marks_after,
+            skips_tombstones: false,
+        };
         let (mut keys, mut later) = (BTreeSet::new(), Vec::new());
         let mut visit = |key: &[u8], _, summary| match query.matches(summary) {
             true => assert!(keys.insert(key[0])),

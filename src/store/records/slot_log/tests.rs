@@ -2,7 +2,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use starling_core::causality::{RecordHash, RecordSummary};
+use starling_core::causality::{KeyState, RecordHash, RecordSummary};
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
 
@@ -50,7 +50,14 @@ fn replay(image: &Image) -> (SlotLog, BTreeMap<Bytes, Entry>) {
 }
 
 fn query(due_by: u64) -> DueQuery {
-    DueQuery { slot: Slot::default(), after: None, keys_max: 1, due_by: WallTime(due_by), marks_after: NEVER }
+    DueQuery {
+        slot: Slot::default(),
+        after: None,
+        keys_max: 1,
+        due_by: WallTime(due_by),
+        marks_after: NEVER,
+        skips_tombstones: false,
+    }
 }
 
 #[test]
@@ -108,4 +115,19 @@ fn single_writes_fill_their_blocks_and_gc_reads_only_those_that_are_due() {
     stored.reads.set(0);
     assert_eq!(log.due(&stored, &query(20), drop), Ok(Some(WallTime(33))));
     assert_eq!((log.blocks.len(), stored.reads.get()), (10, 2));
+}
+
+#[test]
+fn query_without_tombstones_reads_no_block_for_them() {
+    let (stored, mut log) = (Recorded::default(), SlotLog::default());
+    let summary = RecordSummary { state: KeyState::Deleted.into(), ..RecordSummary::default() };
+    let tombstone =
+        Entry { key: "a".into(), header: Header { summary, ..Header::default() }.encode().into() };
+    log.apply(&stored, vec![tombstone, entry(b"b", Some(30))], 100).unwrap();
+    let without_tombstones = DueQuery { skips_tombstones: true, ..query(20) };
+    assert_eq!(
+        (log.due(&stored, &without_tombstones, drop), stored.reads.get()),
+        (Ok(Some(WallTime(30))), 0)
+    );
+    assert_eq!((log.due(&stored, &query(20), drop), stored.reads.get()), (Ok(None), 1));
 }

@@ -66,7 +66,14 @@ impl Model {
 }
 
 fn query(due_by: WallTime) -> DueQuery {
-    DueQuery { slot: slot(1), after: None, keys_max: 2, due_by, marks_after: WallTime(1) }
+    DueQuery {
+        slot: slot(1),
+        after: None,
+        keys_max: 2,
+        due_by,
+        marks_after: WallTime(1),
+        skips_tombstones: false,
+    }
 }
 
 #[test]
