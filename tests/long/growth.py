@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures how one node's costs grow with its data: random keys of 40 bytes, and values of 100. Needs Linux.
 
-costs: CPU per imported key and per Redis GET, peak memory, disk use, and the time to serve after kill -9.
+costs: CPU per imported key and per Redis GET, peak memory, disk use, reads while idle, the time to serve after kill -9,
+    and the speed at which a second node joins.
 expiry: the number of expired keys that are still stored, while new ones arrive next to the permanent keys.
 """
 
@@ -48,16 +49,26 @@ def peak_memory_mib(pid: int) -> int:
     return int(words[words.index("VmHWM:") + 1]) >> 10
 
 
+def bytes_read(pid: int) -> int:
+    words = Path(f"/proc/{pid}/io").read_text().split()
+    return int(words[words.index("rchar:") + 1])
+
+
+def disk_mib(directory: Path) -> int:
+    # du fails if a file disappears meanwhile, but still prints the total.
+    return int(subprocess.run(["du", "-sm", directory], capture_output=True, check=False).stdout.split()[0])
+
+
 class Starling:
-    """A lab of one node. The gateway is a separate process, which is not measured."""
+    """A lab, of which n1 is measured. The gateway is a separate process."""
 
     def __init__(self, cleanup: ExitStack, binary: Path, options: argparse.Namespace) -> None:
-        self.lab = cleanup.enter_context(start_lab(binary, options, nodes=1))
+        self.lab = cleanup.enter_context(start_lab(binary, options, options.nodes))
         self.cleanup, self.directory = cleanup, self.lab.directory / "lab/n1/data"
         self.port, self.pid = self.lab.start_gateway(cleanup), self.status("pid")
 
-    def status(self, field: str) -> int:
-        return json.loads(self.lab.run("lab --dir lab --json status").splitlines()[0])[field]
+    def status(self, field: str, node: int = 0) -> int:
+        return json.loads(self.lab.run("lab --dir lab --json status").splitlines()[node])[field]
 
     def load(self, keys: int) -> None:
         with tempfile.NamedTemporaryFile("w", dir=self.lab.directory, suffix=".tsv") as file:
@@ -146,23 +157,38 @@ def cpu_per_get(store: Store, keys: int, seconds: int) -> float:
     return (cpu_seconds(store.pid) - before) / gets
 
 
-def costs_of(store: Store, keys: int, seconds: int) -> Iterator[tuple[str, float]]:
+def join(store: Starling, keys: int, seconds_max: int) -> Iterator[tuple[str, float]]:
+    """Adds a second node, which copies all keys."""
+    started, copied = time.monotonic(), 0
+    store.lab.run("lab --dir lab add n2")
+    while copied < keys and time.monotonic() < started + seconds_max:
+        time.sleep(1)
+        copied = store.status("keys", node=1) or 0
+    yield "join, keys/s", copied / (time.monotonic() - started)
+    yield "join, peak memory of the new node, MiB", peak_memory_mib(store.status("pid", node=1))
+
+
+def costs_of(store: Store, keys: int, options: argparse.Namespace) -> Iterator[tuple[str, float]]:
+    seconds = options.seconds
     await_reply(store, "SET probe 1", "+OK")
     before = cpu_seconds(store.pid)
     store.load(keys)
     settle(store)
     yield "CPU per imported key, µs", (cpu_seconds(store.pid) - before) / keys * 1e6
+    before = bytes_read(store.pid)
+    time.sleep(seconds)
+    yield "reads while idle, KiB/s", (bytes_read(store.pid) - before) / 1024 / seconds
     # The first window warms the cache.
     cpu_per_get(store, keys, seconds)
     yield "CPU per GET, µs", cpu_per_get(store, keys, seconds) * 1e6
-    # du fails if a file disappears meanwhile, but still prints the total.
-    usage = subprocess.run(["du", "-sm", store.directory], capture_output=True, check=False)
-    yield "disk, MiB", int(usage.stdout.split()[0])
+    yield "disk, MiB", disk_mib(store.directory)
     peak, started = peak_memory_mib(store.pid), time.monotonic()
     store.crash_and_restart()
     await_reply(store, f"EXISTS {record(keys - 1)[0]}", ":1")
     await_reply(store, "SET probe 2", "+OK")
     yield "first read and write after kill -9, s", time.monotonic() - started
+    if isinstance(store, Starling) and options.join_seconds:
+        yield from join(store, keys, options.join_seconds)
     yield "peak memory, MiB", max(peak, peak_memory_mib(store.pid))
 
 
@@ -175,7 +201,7 @@ def costs(options: argparse.Namespace) -> None:
         figures: dict[str, dict[Path, list[float]]] = {}
         for kind, binary in [*stores, *peers] * options.rounds:
             with ExitStack() as cleanup:
-                for name, value in costs_of(kind(cleanup, binary, options), keys, options.seconds):
+                for name, value in costs_of(kind(cleanup, binary, options), keys, options):
                     figures.setdefault(name, {}).setdefault(binary, []).append(value)
         for name, columns in figures.items():
             print(f"| {keys:,} | {name} |", " | ".join(map(summary, columns.values())), "|", flush=True)
@@ -232,9 +258,13 @@ def main() -> None:
     add("--kvrocks", type=executable, help="costs: the path of kvrocks, to measure it too")
     add("--seconds", type=int, default=20, help="costs: the length of the window of GETs")
     add("--rounds", type=int, default=3, help="costs: runs per store and size")
+    add("--join-seconds", type=int, default=180, help="costs: the time limit for the join; 0 skips it")
+    add("--nodes", type=int, default=1, choices=[1, 2, 3], help="expiry: the number of nodes and replicas")
     add("--rate", type=int, default=1_000, help="expiry: new keys per second, if the node keeps up")
     add("--minutes", type=int, default=4, help="expiry: the length of each run")
     options = parser.parse_args()
+    if options.mode == "costs" and options.nodes > 1:
+        parser.error("costs measures one node, so it takes no --nodes")
     # The system's temporary directory may be in memory, where syncs are free.
     (REPOSITORY / "target").mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=REPOSITORY / "target") as scratch:
