@@ -3,12 +3,10 @@
 
 bench: throughput next to Valkey, on 64 connections and on one. Needs valkey-server and valkey-benchmark.
 sizes: the latency of a sorted set's commands by its size. Needs valkey-benchmark.
-churn: memory and disk use under a stream of short-lived sessions.
 """
 
 import argparse
 import csv
-import json
 import os
 import shlex
 import socket
@@ -31,8 +29,6 @@ WORKLOADS = {
     "INCR, one key": "-t incr",
 }
 MANY, ONE = "-c 64", "-c 1 -P 64"
-SESSIONS_PER_TICK = 50
-TICKS_PER_SECOND = 20
 
 
 def run(*command):
@@ -149,39 +145,14 @@ def sizes(starling, seconds):
         print(f"| {size:,} |", " | ".join(f"{latency:.1f} ms" for latency in latencies), "|", flush=True)
 
 
-def churn(starling, minutes, outage_minutes, recovery_minutes):
-    connections = [connect(starling.port) for _ in range(SESSIONS_PER_TICK)]
-    print("| minute | keys/s | errors | n1 records | n1 memory, MiB | n1 disk, MiB | gateway memory, MiB |")
-    for minute in range(minutes + outage_minutes + recovery_minutes):
-        if minute in (minutes, minutes + outage_minutes):
-            print(starling.lab("kill" if minute == minutes else "restart", "n3"), end="")
-        started, replies = time.monotonic(), []
-        for tick in range(60 * TICKS_PER_SECOND):
-            time.sleep(max(0, started + tick / TICKS_PER_SECOND - time.monotonic()))
-            value = os.urandom(VALUE_BYTES // 2).hex()
-            sessions = (f"SET session:{os.urandom(16).hex()} {value} EX 10" for _ in connections)
-            replies += call_each(connections, sessions)
-        rate, errors = len(replies) / (time.monotonic() - started), len(replies) - replies.count("+OK")
-        node = json.loads(starling.lab("--json", "status").splitlines()[0])
-        # du fails if a file disappears meanwhile, but still prints the total.
-        usage = subprocess.run(
-            ["du", "-sm", starling.directory / "n1/data"], capture_output=True, check=False
-        )
-        memory = [resident_mib(node["pid"]), int(usage.stdout.split()[0]), resident_mib(starling.gateway.pid)]
-        print("", minute + 1, round(rate), errors, node["keys"], *memory, "", sep=" | ", flush=True)
-
-
 def main():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("mode", choices=["bench", "sizes", "churn"])
+    parser.add_argument("mode", choices=["bench", "sizes"])
     parser.add_argument("--starling", default="target/release/starling", help="the binary to measure")
     parser.add_argument("--seconds", type=int, default=15, help="the length of each window")
     parser.add_argument("--rounds", type=int, default=3, help="bench: windows per store and workload")
-    parser.add_argument("--minutes", type=int, default=15, help="churn: the time with all nodes up")
-    parser.add_argument("--outage", type=int, default=5, help="churn: minutes without n3")
-    parser.add_argument("--recovery", type=int, default=5, help="churn: minutes after n3 has returned")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, ExitStack() as cleanup:
         starling = Starling(cleanup, options.starling, Path(directory))
@@ -189,10 +160,8 @@ def main():
             bench(
                 starling, start_replicated_valkey(cleanup, Path(directory)), options.seconds, options.rounds
             )
-        elif options.mode == "sizes":
-            sizes(starling, options.seconds)
         else:
-            churn(starling, options.minutes, options.outage, options.recovery)
+            sizes(starling, options.seconds)
 
 
 if __name__ == "__main__":
