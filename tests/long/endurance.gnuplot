@@ -9,7 +9,7 @@ set grid ytics
 set key bottom right horizontal samplen 1
 set xlabel "minute"
 set object rectangle from real(ARG3), graph 0 to real(ARG4), graph 1 behind fillcolor "#eeeeee" fillstyle solid noborder
-set label "n3 down" at (real(ARG3) + real(ARG4)) / 2, graph 0.95 center
+set label "n3 down" at (real(ARG3) + real(ARG4)) / 2, graph 0.22 center
 set style data lines
 nodes = "n1 n2 n3"
 

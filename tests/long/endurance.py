@@ -2,7 +2,8 @@
 """Runs a session store on three nodes, through the Redis gateway, while one node is down for part of the time.
 
 Fails if a request fails, a session is lost or comes back, or records, memory or disk use do not level off.
-Prints one line of CSV per sample. Needs Linux, and gnuplot for --plot.
+Prints one line of CSV per sample. With the import and the final check, it takes about 75 minutes.
+Needs Linux, and gnuplot for --plot.
 """
 
 import argparse
@@ -122,7 +123,9 @@ def check_sessions(cluster: Cluster, workers: list[Worker]) -> Iterator[str]:
     """Compares an export with the workers' models."""
     started, unseen = now_ms(), [worker.expiry.copy() for worker in workers]
     export = spawn(cluster.cleanup, *cluster.client("export - --prefix session: --format jsonl"))
-    for row in map(json.loads, export.stdout):
+    for count, row in enumerate(map(json.loads, export.stdout), 1):
+        if count % 250_000 == 0:
+            log(f"{count:,} sessions checked")
         worker, number = session_of(row["key"])
         expiry, unseen[worker][number] = unseen[worker][number], 0
         if expiry < started - MARGIN_MS:
