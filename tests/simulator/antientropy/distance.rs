@@ -36,9 +36,9 @@ fn rebuild_is_limited_by_the_repair_rate_and_not_by_round_trips() {
 fn rebuild_is_faster_only_while_neither_side_has_clients() {
     let [idle, busy_requester, busy_source] = [None, Some(0), Some(1)].map(|busy: Option<usize>| {
         let mut world = distant(2, &[1], 20);
+        world.lose_disk(0, &[1]);
         let (now, config) = (world.now, AntiEntropyConfig { keys_per_second: 200, ..Default::default() });
         world.hosts.iter_mut().for_each(|host| host.antientropy.budget_mut().set_rates(now, &config));
-        world.lose_disk(0, &[1]);
         for _ in 0..100 {
             if let Some(busy) = busy {
                 world.hosts[busy].antientropy.budget_mut().on_requests(world.now, 100);
