@@ -502,8 +502,8 @@ impl Driver {
             Notice::Ring(ring) => log_ring(ring, name),
             Notice::Amnesia => {
                 tracing::warn!(
-                    "switching to a new actor id: this node has lost some of its own writes, or its clock \
-                     jumped"
+                    "switching to a new actor id: the clock jumped back, or another replica has a write of this \
+                     node that is missing here. This can happen without data loss if GC has just removed the record"
                 );
             }
             Notice::CorruptionFound { slots, why } => {

@@ -5,7 +5,7 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
     (
         "actor_changes",
         "actor_changes_total",
-        "Times the node switched to a new actor id, because it had lost writes or its clock jumped back.",
+        "Times the node switched to a new actor id, because it may have lost writes or its clock jumped back.",
     ),
     ("cached_record_bytes", "cached_record_bytes", "Memory used by the record cache."),
     ("direct_reads", "direct_reads_total", "Direct read requests from clients, for either values or a hash."),
