@@ -224,6 +224,9 @@ impl AntiEntropy {
             } else if initiator.starts_transfer(now) && self.responder.is_some() {
                 // A peer started a session with this node during the settling delay, and takes priority.
                 self.end(now, SessionResult::Busy);
+            } else if now < self.rebuild.blocks_sessions_until() {
+                // The session began before the rebuild's first pull, and would fetch the same records.
+                self.end(now, SessionResult::Busy);
             }
         }
         self.with_initiator(now, out, |initiator, env| initiator.on_deadline(env));
