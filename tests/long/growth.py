@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how one node's costs grow with its data: random keys of 40 bytes, and values of 100. Needs Linux.
 
-costs: CPU per imported key and per Redis GET, peak memory, disk use, reads while idle, the time to serve after kill -9,
+costs: CPU per imported key and per Redis GET, peak memory, disk use, the time to serve after kill -9,
     and the speed at which a second node joins.
 expiry: the number of expired keys that are still stored, while new ones arrive next to the permanent keys.
 """
@@ -47,11 +47,6 @@ def cpu_seconds(pid: int) -> float:
 def peak_memory_mib(pid: int) -> int:
     words = Path(f"/proc/{pid}/status").read_text().split()
     return int(words[words.index("VmHWM:") + 1]) >> 10
-
-
-def bytes_read(pid: int) -> int:
-    words = Path(f"/proc/{pid}/io").read_text().split()
-    return int(words[words.index("rchar:") + 1])
 
 
 def disk_mib(directory: Path) -> int:
@@ -175,9 +170,6 @@ def costs_of(store: Store, keys: int, options: argparse.Namespace) -> Iterator[t
     store.load(keys)
     settle(store)
     yield "CPU per imported key, µs", (cpu_seconds(store.pid) - before) / keys * 1e6
-    before = bytes_read(store.pid)
-    time.sleep(seconds)
-    yield "reads while idle, KiB/s", (bytes_read(store.pid) - before) / 1024 / seconds
     # The first window warms the cache.
     cpu_per_get(store, keys, seconds)
     yield "CPU per GET, µs", cpu_per_get(store, keys, seconds) * 1e6
