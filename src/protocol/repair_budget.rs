@@ -52,8 +52,8 @@ const GC_CREDIT_MAX: u64 = 1 << 17;
 /// A late timer halves the rate, and on-time timers raise it slowly (additive increase, multiplicative
 /// decrease; Chiu and Jain, 1989).
 ///
-/// While a node copies slots, the rate also rises with how idle its clients leave it. Timers cannot tell that:
-/// a copy that is limited by the CPU waits on none.
+/// While a node copies slots, the rate is higher if it receives few requests. Timer delays cannot measure that
+/// load, because a CPU-bound copy never waits on a timer.
 #[derive(Clone, Debug)]
 pub struct RepairBudget {
     bytes: TokenBucket,
@@ -263,7 +263,7 @@ impl RepairBudget {
         }
     }
 
-    /// The share of the rate that late timers have left, in thousandths.
+    /// The backoff factor in thousandths: 1,000 unless timers have been late.
     #[must_use]
     pub fn ease_per_mille(&self) -> u64 {
         self.ease_per_mille

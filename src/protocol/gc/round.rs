@@ -66,7 +66,7 @@ pub(super) struct Round {
     has_more: bool,
     /// Whether a replica held a different record for any of the keys.
     has_differences: bool,
-    /// Whether that was so for most of them.
+    /// Whether the replicas differed for most of the keys.
     is_mostly_unequal: bool,
     /// How many times the round has been proposed.
     proposals: u32,
