@@ -132,7 +132,7 @@ impl Connection {
     /// Reads at most once, so that a fast client cannot starve the others.
     fn receive_requests(&mut self) -> io::Result<()> {
         if self.stopping.is_set() {
-            self.socket.stop_reading();
+            self.read_remaining_input()?;
         }
         self.fill_pipeline();
         if self.wants_input() && self.socket.try_read()? {
@@ -140,6 +140,20 @@ impl Connection {
         }
         self.count_input();
         self.watch_backlog();
+        Ok(())
+    }
+
+    /// Ends the input after the requests that have arrived. If a pipeline were cut short, its client would send all
+    /// of it again.
+    fn read_remaining_input(&mut self) -> io::Result<()> {
+        self.socket.expect_input();
+        while self.socket.input_bytes() < REQUEST_BYTES_MAX
+            && !self.input.is_over_input_limit()
+            && self.socket.try_read()?
+        {
+            self.count_input();
+        }
+        self.socket.stop_reading();
         Ok(())
     }
 

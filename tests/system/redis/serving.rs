@@ -138,10 +138,12 @@ fn unix_socket_is_reclaimed_after_a_crash_and_sigterm_drains_it() {
     signal(node, "-STOP");
     busy.send("PING\r\nINCR a\r\nINCR b\r\n");
     assert_eq!(busy.receive().to_string(), "+PONG");
+    // The gateway reads no further while a command waits, so these stay in the socket.
+    busy.send("PING\r\n".repeat(10_000));
     signal(gateway.process.0.id().into(), "-TERM");
     assert_eq!(idle.rest(), "");
     signal(node, "-CONT");
-    assert_eq!(busy.rest(), ":1\r\n:1\r\n");
+    assert_eq!(busy.rest(), ":1\r\n:1\r\n".to_owned() + &"+PONG\r\n".repeat(10_000));
     assert!(poll("the gateway exits", || gateway.process.0.try_wait().unwrap()).success());
     assert!(!place.path("redis.sock").exists());
 }
