@@ -53,6 +53,9 @@ spec:
           volumeMounts:
             # No subPath, so that a renewed certificate reaches the running gateway.
             - { name: starling, mountPath: /etc/starling, readOnly: true }
+            # FLUSHDB keeps a long list of keys here.
+            - { name: starling-tmp, mountPath: /tmp }
       volumes:
+        - { name: starling-tmp, emptyDir: {} }
         - name: starling
           secret: { secretName: shop-starling, defaultMode: 0440 }

@@ -1,6 +1,7 @@
 //! Commands that list keys or move a value between keys. They take several requests and are not atomic.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use bytes::Bytes;
 use starling_client::AtomicEntry;
@@ -10,9 +11,11 @@ use crate::commands::{Action, KeyspaceCommand};
 use crate::error::{Error, Result};
 use crate::executor::{self, ReplyBudget, Step};
 use crate::glob::Glob;
+use crate::key_spool::KeySpool;
+use crate::limits::FLUSH_MEMORY_BYTES_MAX;
 use crate::resp::Reply;
 use crate::session::Session;
-use crate::value;
+use crate::{Gateway, value};
 
 const PAGE_KEYS: usize = 1_000;
 /// Ten times Redis's default, because every page costs a request to the cluster.
@@ -83,15 +86,14 @@ impl Listing<'_> {
         });
         Ok(Some(matches.collect()))
     }
+}
 
-    /// Applies an action to each key of a page, and returns the replies. Skips maps, whose reply is `map`.
-    async fn apply(&self, page: &[Listed], action: Action) -> Result<Vec<Reply>> {
-        let steps =
-            page.iter().map(|listed| (listed.key.clone(), vec![Step::Command(action, Vec::new())])).collect();
-        let results = executor::run_each(&self.session.gateway, steps, &ReplyBudget::default()).await;
-        let skip_map = |error| if error == Error::IS_A_MAP { Ok(Reply::text("map")) } else { Err(error) };
-        results.into_iter().flatten().map(|result| result.or_else(skip_map)).collect()
-    }
+/// Applies an action to each key, and returns the replies. Skips maps, whose reply is `map`.
+async fn apply(gateway: &Gateway, keys: Vec<Bytes>, action: Action) -> Result<Vec<Reply>> {
+    let steps = keys.into_iter().map(|key| (key, vec![Step::Command(action, Vec::new())])).collect();
+    let results = executor::run_each(gateway, steps, &ReplyBudget::default()).await;
+    let skip_map = |error| if error == Error::IS_A_MAP { Ok(Reply::text("map")) } else { Err(error) };
+    results.into_iter().flatten().map(|result| result.or_else(skip_map)).collect()
 }
 
 async fn scan(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
@@ -107,7 +109,8 @@ async fn scan(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     let mut page = listing.next_page(count.min(PAGE_KEYS)).await?.unwrap_or_default();
     if wanted_type.is_some() {
         let read_type = Action::Read(|entry, _| value::type_name(entry).map(Reply::text));
-        let mut types = listing.apply(&page, read_type).await?.into_iter();
+        let keys = page.iter().map(|listed| listed.key.clone()).collect();
+        let mut types = apply(&listing.session.gateway, keys, read_type).await?.into_iter();
         page.retain(|_| types.next() == wanted_type);
     }
     let cursor = listing.from.map_or(0, |key| cursors.issue(&key));
@@ -132,12 +135,30 @@ async fn count(mut listing: Listing<'_>) -> Result<BTreeMap<u8, usize>> {
     Ok(counts)
 }
 
+/// Deleting takes far longer than listing, so the keys are listed first, and those created later survive. A listed
+/// key is deleted even if it has changed, because an `EXPIRE` would otherwise keep its stale value.
 async fn flush(mut listing: Listing<'_>, arguments: &[Bytes]) -> Result<Reply> {
     flush_mode(arguments)?;
-    while let Some(page) = listing.next_page(PAGE_KEYS).await.map_err(Error::partial)? {
-        listing.apply(&page, Action::Write(delete_unless_lease)).await.map_err(Error::partial)?;
+    let mut spool = KeySpool::new(FLUSH_MEMORY_BYTES_MAX);
+    while let Some(page) = listing.next_page(PAGE_KEYS).await? {
+        page.iter().try_for_each(|listed| spool.push(&listed.key)).map_err(spool_error)?;
+    }
+    let mut keys = spool.into_keys().map_err(spool_error)?.peekable();
+    while keys.peek().is_some() {
+        let page: io::Result<_> = keys.by_ref().take(PAGE_KEYS).collect();
+        let page = page.map_err(|error| spool_error(error).partial())?;
+        apply(&listing.session.gateway, page, Action::Write(delete_unless_lease))
+            .await
+            .map_err(Error::partial)?;
     }
     Ok(Reply::OK)
+}
+
+fn spool_error(error: io::Error) -> Error {
+    Error::generic(format!(
+        "cannot keep the list of keys in {}: {error}; start the gateway with TMPDIR set to a writable directory",
+        std::env::temp_dir().display()
+    ))
 }
 
 /// Deleting a lease would let a second client acquire it while the first still holds it.

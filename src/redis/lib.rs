@@ -23,6 +23,7 @@ mod executor;
 mod faults;
 mod glob;
 mod key_counts;
+mod key_spool;
 mod keyspace;
 mod limits;
 mod listener;

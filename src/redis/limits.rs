@@ -40,6 +40,8 @@ pub(crate) const TOTAL_OUTPUT_BYTES_MAX: usize = 256 << 20;
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A flush keeps a longer list of keys in a temporary file.
+pub(crate) const FLUSH_MEMORY_BYTES_MAX: usize = 16 << 20;
 pub(crate) const CURSORS_MAX: usize = 10_000;
 pub(crate) const GLOB_BYTES_MAX: usize = 1 << 10;
 

@@ -73,8 +73,12 @@ fn prefix_confines_listing_and_flushing() {
 
     shop.check("SELECT 1; SET a 1; FLUSHDB; SET b 1; KEYS *", "*[\"b\"]");
     shop.check("SELECT 0; DBSIZE", ":1010");
-    shop.check("FLUSHALL", "+OK");
-    assert_eq!(lab.run(&["list"]).ok().out, "blog/post\n");
+    shop.send("FLUSHALL\r\n");
+    let mut other = gateways[0].connect();
+    crate::program::eventually("the flush has begun", || other.run("EXISTS k0000").integer() == Some(0));
+    other.check("SET later 1", "+OK");
+    assert_eq!(shop.receive().to_string(), "+OK");
+    assert_eq!(lab.run(&["list"]).ok().out, "blog/post\nshop/later\n");
 }
 
 #[test]
