@@ -31,7 +31,7 @@ impl Dispatcher {
         if self.transaction.is_open() || self.active_faults().is_some() {
             return None;
         }
-        self.check(request).ok().filter(|command| {
+        self.permitted(request).filter(|command| {
             matches!(command.kind, Kind::Key(_) | Kind::EachKey { .. } | Kind::Script { .. })
                 && command.key_names(&request.arguments).next().is_some()
         })
@@ -41,7 +41,7 @@ impl Dispatcher {
     pub(crate) async fn run(&mut self, request: Request) -> Option<Reply> {
         let scripts = &self.session.application.scripts;
         let is_write = |command| faults::is_write(command, &request, self.transaction.is_open(), scripts);
-        let injector = self.active_faults().filter(|_| self.check(&request).is_ok_and(is_write));
+        let injector = self.active_faults().filter(|_| self.permitted(&request).is_some_and(is_write));
         let fault = injector.and_then(FaultInjector::next_write);
         let reply =
             if fault == Some(ClientFault::LoseRequest) { None } else { Some(self.respond(request).await) };
@@ -67,10 +67,10 @@ impl Dispatcher {
         self.session.gateway.faults.as_deref().filter(|faults| faults.is_active())
     }
 
-    fn check(&self, request: &Request) -> Result<&'static Command> {
-        let command = Command::find(request)?;
-        access::authorize(&self.session, command, &request.arguments)?;
-        Ok(command)
+    /// The request's command, unless it will be refused.
+    fn permitted(&self, Request { name, arguments }: &Request) -> Option<&'static Command> {
+        let command = Command::named(name).filter(|command| command.accepts(arguments))?;
+        access::authorize(&self.session, command, arguments).is_ok().then_some(command)
     }
 
     /// Every failure becomes an error reply. Closing the connection instead would make clients send the

@@ -45,13 +45,6 @@ impl Error {
         Error::generic(format!("wrong number of arguments for '{command}' command"))
     }
 
-    pub(crate) fn subcommand(command: &str, given: &[u8], supported: &str) -> Error {
-        Error::generic(format!(
-            "unknown subcommand '{}' or wrong number of arguments. Starling supports {command} {supported}",
-            excerpt(given)
-        ))
-    }
-
     /// Turns the failure of one key into the failure of a command that may have changed other keys.
     pub(crate) fn partial(self) -> Error {
         Error::new("UNKNOWN", format!("some of the keys may have changed. One key failed with: {}", self.0))

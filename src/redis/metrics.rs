@@ -9,7 +9,7 @@ use prometheus::{
     register_int_gauge,
 };
 
-use crate::commands::Command;
+use crate::commands::{Command, Unsupported};
 use crate::resp::Reply;
 
 /// A script can reply with any code, and each would otherwise become a time series.
@@ -29,6 +29,7 @@ const ERROR_CODES: [&str; 10] = [
 struct Exported {
     commands: IntCounterVec,
     errors: IntCounterVec,
+    unsupported: IntCounterVec,
     latency: Histogram,
     connections: IntGauge,
 }
@@ -39,6 +40,12 @@ fn register() -> prometheus::Result<Exported> {
     let errors = register_int_counter_vec!("starling_redis_errors_total", "Error replies.", &["code"])?;
     // An alert on the rate would miss the first error of a series that appears only then.
     ERROR_CODES.iter().for_each(|code| errors.with_label_values(&[code]).reset());
+    let unsupported = register_int_counter_vec!(
+        "starling_redis_unsupported_total",
+        "Commands that were refused as unsupported.",
+        &["feature"]
+    )?;
+    Unsupported::ALL.iter().for_each(|feature| unsupported.with_label_values(&[feature.label()]).reset());
     Ok(Exported {
         commands: register_int_counter_vec!(
             "starling_redis_commands_total",
@@ -46,6 +53,7 @@ fn register() -> prometheus::Result<Exported> {
             &["command"]
         )?,
         errors,
+        unsupported,
         latency: register_histogram!(
             "starling_redis_command_duration_seconds",
             "Time from accepting a command to its reply.",
@@ -53,6 +61,10 @@ fn register() -> prometheus::Result<Exported> {
         )?,
         connections: register_int_gauge!("starling_redis_connections", "Open connections.")?,
     })
+}
+
+pub(crate) fn count_unsupported(feature: Unsupported) {
+    EXPORTED.unsupported.with_label_values(&[feature.label()]).inc();
 }
 
 /// Which command was accepted, and when.

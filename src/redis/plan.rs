@@ -11,7 +11,7 @@ use indexmap::IndexMap;
 use starling_client::{AtomicEntry, Revision};
 
 use crate::Gateway;
-use crate::commands::{Combine, Command, Control, Kind};
+use crate::commands::{Combine, Command, Control, Kind, Unsupported};
 use crate::error::{Error, Result};
 use crate::executor::{self, ReplyBudget, Step};
 use crate::resp::Reply;
@@ -152,6 +152,7 @@ impl Plan {
     ) -> Result<Option<Vec<Reply>>> {
         let steps = self.steps.swap_remove(key).unwrap_or_default();
         if !self.steps.is_empty() {
+            Unsupported::SeveralKeys.report("exec");
             return Err(Error::fixed(
                 "EXECABORT Transaction discarded: after WATCH it may use only the watched key, because \
                  Starling has no atomic operations on several keys",

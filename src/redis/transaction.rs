@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_lite::future;
 use starling_client::Revision;
 
-use crate::commands::{Command, Kind};
+use crate::commands::{Command, Kind, Unsupported};
 use crate::error::{Error, Result};
 use crate::executor;
 use crate::limits::{QUEUED_COMMANDS_MAX, REQUEST_BYTES_MAX};
@@ -60,10 +60,8 @@ impl Transaction {
 
     pub(crate) fn enqueue(&mut self, command: &'static Command, request: Request) -> Result<Reply> {
         if let Kind::Keyspace(_) = command.kind {
-            return Err(Error::generic(format!(
-                "'{}' is not allowed in a transaction: Starling has no atomic operations on several keys",
-                command.name
-            )));
+            let rule = format!("'{}' is not allowed in a transaction", command.name);
+            return Err(Unsupported::SeveralKeys.across_keys(command.name, rule));
         }
         // Queued commands are authorised now, so they must run under the same token.
         if command.authenticates() {
@@ -105,17 +103,15 @@ impl Transaction {
     }
 
     pub(crate) async fn watch(&mut self, session: &Session, names: &[Bytes]) -> Result<Reply> {
-        const SEVERAL_KEYS: Error = Error::fixed(
-            "ERR only one key can be watched: Starling has no atomic operations on several keys",
-        );
+        let several_keys = || Unsupported::SeveralKeys.across_keys("watch", "only one key can be watched");
         if self.is_open() {
             return Err(Error::generic("WATCH inside MULTI is not allowed"));
         }
         let key = session.key(&names[0]);
         // Every early return below leaves the watch refused, unless it says otherwise.
         self.watch = match std::mem::replace(&mut self.watch, Watch::Refused) {
-            _ if names.iter().any(|name| *name != names[0]) => return Err(SEVERAL_KEYS),
-            Watch::Key(watched, _) if watched != key => return Err(SEVERAL_KEYS),
+            _ if names.iter().any(|name| *name != names[0]) => return Err(several_keys()),
+            Watch::Key(watched, _) if watched != key => return Err(several_keys()),
             Watch::Failed(watched) if watched == key => Watch::Failed(key),
             earlier @ (Watch::Key(..) | Watch::Refused) => earlier,
             Watch::None | Watch::Failed(_) => {

@@ -5,6 +5,7 @@ use starling_client::WallTime;
 
 use super::REDIS_VERSION;
 use super::arguments::{integer, keyword};
+use super::unsupported::refuse_subcommand;
 use crate::error::{Error, Result, excerpt};
 use crate::namespace::DATABASES;
 use crate::resp::{Protocol, Reply, parse_integer};
@@ -78,7 +79,7 @@ pub(super) fn client(session: &mut Session, arguments: &[Bytes]) -> Result<Reply
         ("SETNAME", [name]) => set_name(session, name).map(|()| Reply::OK),
         // Libraries announce their name and version on every connection. The gateway has no use for them.
         ("SETINFO", [_, _]) => Ok(Reply::OK),
-        _ => Err(Error::subcommand("CLIENT", &arguments[0], "ID, GETNAME, SETNAME and SETINFO")),
+        _ => Err(refuse_subcommand("CLIENT", &arguments[0], "ID, GETNAME, SETNAME and SETINFO")),
     }
 }
 

@@ -26,6 +26,7 @@ use starling_client::{AtomicEntry, WallTime};
 
 pub(crate) use self::info::REDIS_VERSION;
 use self::set::Set;
+pub(crate) use self::unsupported::Unsupported;
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request, parse_integer};
 use crate::session::Session;
@@ -107,12 +108,17 @@ pub(crate) enum Control {
 }
 
 impl Command {
-    /// Looks up a request's command and checks the number of arguments.
+    /// Looks up a request's command and checks the number of arguments. Reports an [unsupported](Unsupported) one.
     pub(crate) fn find(request: &Request) -> Result<&'static Command> {
-        let command = Command::named(&request.name).ok_or_else(|| unsupported::error(&request.name))?;
-        let words = request.arguments.len() as i64 + 1;
-        let fits = if command.arity < 0 { words >= -command.arity } else { words == command.arity };
-        if fits { Ok(command) } else { Err(Error::arity(command.name)) }
+        let command =
+            Command::named(&request.name).ok_or_else(|| unsupported::refuse_command(&request.name))?;
+        if command.accepts(&request.arguments) { Ok(command) } else { Err(Error::arity(command.name)) }
+    }
+
+    /// Whether the number of arguments is valid.
+    pub(crate) fn accepts(&self, arguments: &[Bytes]) -> bool {
+        let words = arguments.len() as i64 + 1;
+        if self.arity < 0 { words >= -self.arity } else { words == self.arity }
     }
 
     pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
@@ -171,9 +177,9 @@ impl Combine {
     ) -> Result<Chunks<'a, Bytes>> {
         let groups = arguments::groups(arguments, stride, command)?;
         if matches!(self, Combine::OnlyKey) && groups.len() > 1 {
-            return Err(Error::generic(format!(
-                "'{command}' can use only one key: Starling has no atomic operations on several keys"
-            )));
+            return Err(
+                Unsupported::SeveralKeys.across_keys(command, format!("'{command}' can use only one key"))
+            );
         }
         Ok(groups)
     }

@@ -6,6 +6,7 @@ use starling_client::WallTime;
 
 use super::arguments::{flush_mode, keyword};
 use super::table::COMMANDS;
+use super::unsupported::refuse_subcommand;
 use super::{Command, Control, KeyspaceCommand, Kind};
 use crate::error::{Error, Result};
 use crate::glob::Glob;
@@ -27,7 +28,7 @@ pub(super) fn config(session: &mut Session, arguments: &[Bytes]) -> Result<Reply
                 "Starling does not support CONFIG SET, eviction or keyspace notifications",
             ));
         }
-        _ => return Err(Error::subcommand("CONFIG", &arguments[0], "GET")),
+        _ => return Err(refuse_subcommand("CONFIG", &arguments[0], "GET")),
     };
     let globs = patterns.iter().map(|pattern| Glob::new(pattern.to_ascii_lowercase().into()));
     let globs = globs.collect::<Result<Vec<_>>>()?;
@@ -56,7 +57,7 @@ pub(super) fn command(_: &mut Session, arguments: &[Bytes]) -> Result<Reply> {
         ("INFO", _) => {
             Ok(Reply::array(names.iter().map(|name| Command::named(name).map_or(Reply::Null, describe))))
         }
-        _ => Err(Error::subcommand("COMMAND", subcommand, "COUNT, LIST and INFO")),
+        _ => Err(refuse_subcommand("COMMAND", subcommand, "COUNT, LIST and INFO")),
     }
 }
 
@@ -96,6 +97,6 @@ pub(super) fn script(session: &mut Session, arguments: &[Bytes]) -> Result<Reply
             scripts.clear();
             Ok(Reply::OK)
         }
-        _ => Err(Error::subcommand("SCRIPT", &arguments[0], "LOAD, EXISTS and FLUSH")),
+        _ => Err(refuse_subcommand("SCRIPT", &arguments[0], "LOAD, EXISTS and FLUSH")),
     }
 }

@@ -11,7 +11,7 @@ use super::budget::Budget;
 use super::cache::sha1_hex;
 use super::{Invocation, convert, json, pattern};
 use crate::access::check_role;
-use crate::commands::{Command, Kind, REDIS_VERSION};
+use crate::commands::{Command, Kind, REDIS_VERSION, Unsupported};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request};
 
@@ -62,7 +62,12 @@ impl Run {
                 combine.apply(groups.map(|group| action.apply(entry, &group[1..])))
             }
             Kind::Stateless(run) => run(entry.now(), arguments),
-            _ => Err(Error::generic(format!("the '{}' command is not allowed in a script", command.name))),
+            kind => {
+                let uses_keys = matches!(kind, Kind::Keyspace(_));
+                let feature = if uses_keys { Unsupported::ScriptKeys } else { Unsupported::Other };
+                feature.report(command.name);
+                Err(Error::generic(format!("the '{}' command is not allowed in a script", command.name)))
+            }
         }
     }
 
@@ -70,9 +75,7 @@ impl Run {
         if self.key_name.as_ref() == Some(name) {
             return Ok(());
         }
-        Err(Error::generic(
-            "a script can use only the key in KEYS[1]: Starling has no atomic operations on several keys",
-        ))
+        Err(Unsupported::ScriptKeys.across_keys("eval", "a script can use only the key in KEYS[1]"))
     }
 }
 

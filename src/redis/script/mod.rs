@@ -19,8 +19,8 @@ use starling_client::{AtomicEntry, Role};
 
 use self::cache::Script;
 pub(crate) use self::cache::ScriptCache;
-use crate::commands::ScriptForm;
 use crate::commands::arguments::integer;
+use crate::commands::{ScriptForm, Unsupported};
 use crate::error::{Error, Result};
 use crate::resp::Reply;
 
@@ -50,9 +50,7 @@ impl Invocation {
             return Err(Error::generic("Number of keys can't be greater than number of args"));
         };
         if keys.iter().any(|key| *key != keys[0]) {
-            return Err(Error::generic(
-                "a script can use only one key: Starling has no atomic operations on several keys",
-            ));
+            return Err(Unsupported::ScriptKeys.across_keys("eval", "a script can use only one key"));
         }
         let script = if by_digest { cache.get(&arguments[0])? } else { cache.load(&arguments[0])? };
         let seed = RandomState::new().hash_one(0);
