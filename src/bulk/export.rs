@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use memchr::memrchr;
 use serde::{Deserialize, Serialize};
-use starling_client::{Client, ReadError, Reading};
+use starling_client::{Client, KeyPage, ReadError, Reading};
 use starling_text::map::FieldJson;
 use starling_text::{self as text, Text, to_line};
 
@@ -97,6 +97,8 @@ pub struct Exporter<'a> {
     pub prefix: &'a str,
     /// Export only keys that sort after this one.
     pub after: Option<Bytes>,
+    /// Export only keys for which this returns true.
+    pub filter: &'a dyn Fn(&Bytes) -> bool,
     pub format: Format<'a>,
     /// How long to keep retrying when keys cannot be read.
     pub patience: Duration,
@@ -116,6 +118,22 @@ pub struct Summary {
 }
 
 impl Exporter<'_> {
+    /// Whether any key of the export matches. Reads no values.
+    pub fn has_key(&self, matches: impl Fn(&Bytes) -> bool) -> Result<bool, Error> {
+        let (mut after, mut count) = (self.after.clone(), 0);
+        loop {
+            let page = self
+                .page(after.as_ref())
+                .map_err(|error| Error::Failed(format!("cannot list the keys: {error}")))?;
+            let is_found = page.keys.iter().any(&matches);
+            if is_found || page.next.is_none() {
+                return Ok(is_found);
+            }
+            (after, count) = (page.next, count + page.keys.len());
+            self.progress.status(format!("{count} keys listed"));
+        }
+    }
+
     /// Exports to `PATH.partial`, and renames that file to `PATH` when it is complete. With `resume`,
     /// continues an existing partial file.
     pub fn to_file(&self, path: &Path, resume: bool) -> Result<Summary, Error> {
@@ -166,9 +184,7 @@ impl Exporter<'_> {
         let unwritten = |error| Error::Failed(format!("cannot write the export: {error}"));
         let mut batches = Batches::new(client);
         loop {
-            let list = client.list(self.prefix).deadline(self.patience);
-            let list = after.iter().fold(list, |list, after| list.after(after));
-            let page = block_on(list.into_future()).map_err(|error| stopped(error, keys, after.as_ref()))?;
+            let page = self.page(after.as_ref()).map_err(|error| stopped(error, keys, after.as_ref()))?;
             for (key, reading) in
                 batches.results(&page.keys, |key| sized(client.get(key).wait_for_owners(self.patience)))
             {
@@ -198,6 +214,13 @@ impl Exporter<'_> {
         }
         out.flush().map_err(unwritten)?;
         Ok(Summary { keys, conflicts, leases, skipped })
+    }
+
+    fn page(&self, after: Option<&Bytes>) -> Result<KeyPage, ReadError> {
+        let list = self.client.list(self.prefix).deadline(self.patience);
+        let mut page = block_on(after.iter().fold(list, |list, after| list.after(after)).into_future())?;
+        page.keys.retain(self.filter);
+        Ok(page)
     }
 
     fn record(&self, reading: &Reading) -> Option<Bytes> {

@@ -4,12 +4,17 @@ use std::io::{self, BufWriter, IsTerminal, Write, stdout};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use starling_bulk::Progress;
 use starling_bulk::export::{self, Exporter, Summary};
+use starling_redis::migration::Export;
 
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress, escape};
 use crate::requests::session::Session;
+
+const SELECT_WARNING: &str = "warning: some keys are outside database 0, so the export uses SELECT. That overrides \
+    `redis-cli -n`, and a server that refuses SELECT would mix the databases. --database N exports one without SELECT";
 
 /// Export keys and values as JSON Lines or Redis commands
 #[derive(Debug, clap::Args)]
@@ -43,6 +48,9 @@ pub(crate) struct ExportArgs {
     /// Export only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
+    /// With --format resp: export only this Redis database, without SELECT
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..16))]
+    database: Option<u8>,
     /// Export only keys that sort after this one
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
@@ -74,26 +82,38 @@ impl ExportArgs {
         if self.format == Format::Resp && (self.resume || self.siblings) {
             return Err(Failure::Usage("--resume and --siblings do not work with --format resp".to_owned()));
         }
+        if self.format != Format::Resp && self.database.is_some() {
+            return Err(Failure::Usage("--database needs --format resp".to_owned()));
+        }
         let session = Session::connect(&self.connection)?;
         let is_stdout = self.file.as_os_str() == "-";
         if is_stdout && self.resume {
             return Err(Failure::Usage("an export to standard output cannot be resumed".to_owned()));
         }
         let progress = JobProgress::new(output::spinner("exporting"));
-        let redis = starling_redis::migration::Export::new(self.prefix.clone().into());
-        let to_commands = |reading: &_| redis.commands(reading);
+        let redis = |database| Export::new(self.prefix.clone().into(), database);
+        let (requested, first) = (redis(self.database), redis(Some(0)));
         let exporter = Exporter {
             client: session.client(),
             prefix: &self.prefix,
             after: self.after.map(Into::into),
-            format: match self.format {
-                Format::Resp => export::Format::Custom(&to_commands),
-                Format::Jsonl if self.siblings => export::Format::Siblings,
-                Format::Jsonl => export::Format::Newest,
-            },
+            filter: &|key| !requested.excludes(key),
+            format: if self.siblings { export::Format::Siblings } else { export::Format::Newest },
             patience: self.patience,
             progress: &progress,
         };
+        let is_resp = self.format == Format::Resp;
+        let redis = match self.database {
+            None if is_resp && exporter.has_key(|key| first.excludes(key))? => {
+                progress.note(SELECT_WARNING);
+                &requested
+            }
+            None => &first,
+            Some(_) => &requested,
+        };
+        let to_commands = |reading: &_| redis.commands(reading);
+        let format = if is_resp { export::Format::Custom(&to_commands) } else { exporter.format };
+        let exporter = Exporter { format, ..exporter };
         let Summary { keys, conflicts, leases, skipped } = match is_stdout {
             false => exporter.to_file(&self.file, self.resume),
             true if stdout().is_terminal() => exporter.to_stream(&mut EscapedStdout),

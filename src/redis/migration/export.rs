@@ -1,5 +1,7 @@
 //! Turns stored keys into the commands that recreate them in Redis.
 
+use std::cell::Cell;
+
 use bytes::{Bytes, BytesMut};
 use starling_client::{AtomicEntry, Reading, WallTime};
 
@@ -11,25 +13,36 @@ use crate::value::{self, Type};
 /// A large collection is split into commands of this many arguments. It is even, to keep pairs together.
 const COMMAND_ITEMS_MAX: usize = 1_000;
 
-pub struct Export(Namespace);
+pub struct Export {
+    namespace: Namespace,
+    /// The only database to export. `None` exports all, with `SELECT` commands.
+    database: Option<u8>,
+    /// The database of the last `SELECT`.
+    selected: Cell<Option<u8>>,
+}
 
 impl Export {
     /// `prefix` is the gateway's, and is removed from the keys.
-    pub fn new(prefix: Bytes) -> Export {
-        Export(Namespace::new(prefix))
+    pub fn new(prefix: Bytes, database: Option<u8>) -> Export {
+        Export { namespace: Namespace::new(prefix), database, selected: Cell::new(None) }
     }
 
-    /// The commands for one key. They start and end in database 0. Returns `None` if the gateway could not read
-    /// the key either.
+    /// Whether the key belongs to a database that is not exported.
+    pub fn excludes(&self, key: &Bytes) -> bool {
+        self.namespace.name(key).zip(self.database).is_some_and(|((database, _), only)| database != only)
+    }
+
+    /// The commands for the next key. Returns `None` if it is excluded, or if the gateway could not read it either.
     pub fn commands(&self, reading: &Reading) -> Option<Bytes> {
-        let (database, name) = self.0.name(reading.key()).filter(|_| !reading.is_map())?;
+        if reading.is_map() || self.excludes(reading.key()) {
+            return None;
+        }
+        let (database, name) = self.namespace.name(reading.key())?;
         let entry = AtomicEntry::new(reading.values().last().cloned(), None, WallTime(0));
         let (command, items) = contents(&entry)?;
         let mut output = BytesMut::new();
-        let select =
-            |database: u8, output: &mut _| encode_command("SELECT", [database.to_string().into()], output);
-        if database != 0 {
-            select(database, &mut output);
+        if self.database.is_none() && self.selected.replace(Some(database)) != Some(database) {
+            encode_command("SELECT", [database.to_string().into()], &mut output);
         }
         if command != "SET" {
             encode_command("DEL", [name.clone()], &mut output);
@@ -43,9 +56,6 @@ impl Export {
                 [name, expires.0.min(i64::MAX as u64).to_string().into()],
                 &mut output,
             );
-        }
-        if database != 0 {
-            select(0, &mut output);
         }
         Some(output.freeze())
     }

@@ -92,6 +92,23 @@ fn keys_of_every_type_survive_the_round_trip() {
 }
 
 #[test]
+fn export_selects_either_every_database_or_none() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    let export = |flags: &[&str]| {
+        let ran = lab.run(&[&["export", "-", "--format", "resp"], flags].concat()).ok();
+        let words = Vec::from_iter(ran.out.lines().filter(|line| !line.starts_with(['*', '$'])));
+        (words.join(" "), ran.err.contains("--database"))
+    };
+    gateway.connect().check("MSET a x b y", "+OK");
+    assert_eq!(export(&[]), ("SET a x SET b y".into(), false));
+    gateway.connect().check("SELECT 1; SET a z", "+OK");
+    assert_eq!(export(&[]), ("SELECT 0 SET a x SELECT 1 SET a z SELECT 0 SET b y".into(), true));
+    assert_eq!(export(&["--database", "1"]), ("SET a z".into(), false));
+    lab.run(&["export", "-", "--database", "1"]).failed(2, "needs --format resp");
+}
+
+#[test]
 fn import_does_not_make_its_source_evict_keys() {
     let Some(valkey) = Valkey::start() else { return };
     let mut source = valkey.connect();
