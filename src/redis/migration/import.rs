@@ -12,6 +12,7 @@ use futures_lite::future::block_on;
 use starling_client::{AtomicEntry, Client, Code, WallTime};
 
 use super::Source;
+use super::survey::Survey;
 use crate::error::{Error, excerpt};
 use crate::limits::{REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::namespace::Namespace;
@@ -95,7 +96,9 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn copy_all(&mut self) -> Result<(), String> {
-        let total = self.survey().map_or_else(String::new, |keys| format!(" of about {keys}"));
+        let Survey { keys, warnings } = self.survey()?;
+        warnings.iter().for_each(|warning| (self.import.note)(&format!("warning: {warning}")));
+        let total = keys.map_or_else(String::new, |keys| format!(" of about {keys}"));
         let mut cursor = Bytes::from("0");
         loop {
             let page =
@@ -112,33 +115,16 @@ impl Run<'_> {
                 (self.import.status)(format!("{}{total} keys", self.summary.keys()));
             }
             if next == "0" {
-                return Ok(());
+                // A replica may have lost its primary meanwhile.
+                return self.survey().map(drop);
             }
             cursor = next;
         }
     }
 
-    /// Warns about keys that this import does not cover. Returns the size of the database, if the server reports it.
-    fn survey(&mut self) -> Option<u64> {
-        let Ok(Reply::Bulk(info)) = self.source.call("INFO", Vec::new()) else { return None };
-        let (mut total, note) = (None, self.import.note);
-        for line in String::from_utf8_lossy(&info).lines() {
-            if line == "cluster_enabled:1" {
-                note("this server is part of a Redis Cluster; repeat the import for each of its primaries");
-            }
-            match parse_keyspace_line(line) {
-                Some((database, keys)) if database == u64::from(self.source.url.database) => {
-                    total = Some(keys)
-                }
-                Some((database, keys)) => {
-                    note(&format!(
-                        "database {database} has {keys} keys too; to import them, end the URL in /{database}"
-                    ));
-                }
-                None => {}
-            }
-        }
-        total
+    fn survey(&mut self) -> Result<Survey, String> {
+        self.source.send([("INFO", Vec::new())])?;
+        Survey::of(&self.source.receive()?, self.source.url.database)
     }
 
     fn with_types(&mut self, names: &[Bytes]) -> Result<Vec<(Bytes, Type)>, String> {
@@ -271,12 +257,6 @@ impl Copy {
         entry.set_expires(self.expires);
         if entry.value().is_some() { Outcome::Written } else { Outcome::Vanished }
     }
-}
-
-/// Parses `db0:keys=12,...`.
-fn parse_keyspace_line(line: &str) -> Option<(u64, u64)> {
-    let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-    Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
 }
 
 /// The command that returns a value's length, and the fewest bytes that each unit of it takes when stored.

@@ -3,6 +3,7 @@
 mod export;
 mod import;
 mod source;
+mod survey;
 mod url;
 
 use bytes::{Bytes, BytesMut};

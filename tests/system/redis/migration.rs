@@ -109,6 +109,19 @@ fn export_selects_either_every_database_or_none() {
 }
 
 #[test]
+fn import_that_may_miss_data_says_so() {
+    let (Some(valkey), Some(primary)) = (Valkey::start(), Valkey::start()) else { return };
+    let (lab, mut source) = (TestLab::start(1), valkey.connect());
+    let import = |user: &str| lab.run(&["import", &format!("redis://{user}127.0.0.1:{}", valkey.port)]);
+    source.check("HSET h f v; HEXPIRE h 600 FIELDS 1 f; ACL SETUSER app on >pw ~* +@all -info", "+OK");
+    assert!(import("").ok().err.contains("1 hashes have fields with a TTL"));
+    assert!(import("app:pw@").ok().err.contains("refused INFO"));
+    primary.connect().check("CONFIG SET requirepass unknown", "+OK");
+    source.check(&format!("REPLICAOF 127.0.0.1 {}", primary.port), "+OK");
+    import("").failed(1, "lost its primary");
+}
+
+#[test]
 fn import_does_not_make_its_source_evict_keys() {
     let Some(valkey) = Valkey::start() else { return };
     let mut source = valkey.connect();

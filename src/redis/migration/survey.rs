@@ -1,0 +1,88 @@
+//! Finds out from a server's `INFO` what an import would miss.
+
+use crate::resp::Reply;
+
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The size of the database, if the server reports it.
+    pub(super) keys: Option<u64>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Survey {
+    /// Fails if the server's data may be stale.
+    pub(super) fn of(info: &Reply, database: u8) -> Result<Survey, String> {
+        let mut survey = Survey::default();
+        let Reply::Bulk(info) = info else {
+            survey.warn(
+                "the server refused INFO, so the import cannot detect other databases or shards, a stale replica, or \
+                 hash fields with a TTL; allow the user +info",
+            );
+            return Ok(survey);
+        };
+        let info = String::from_utf8_lossy(info);
+        let fields = || info.lines().filter_map(|line| line.split_once(':'));
+        if fields().any(|field| field == ("master_link_status", "down")) {
+            return Err(
+                "the server is a replica that has lost its primary, so its data may be stale; import from \
+                        the primary, or promote this server with REPLICAOF NO ONE"
+                    .to_owned(),
+            );
+        }
+        if fields().any(|field| {
+            matches!(field, ("cluster_enabled", "1") | ("redis_mode" | "server_mode", "cluster"))
+        }) {
+            survey.warn(
+                "this server is one shard of a Redis Cluster; repeat the import for each of its primaries",
+            );
+        }
+        for (name, counts) in fields() {
+            if let Some(number) = name.strip_prefix("db").and_then(|number| number.parse().ok()) {
+                survey.add_database(number, counts, number == u64::from(database));
+            }
+        }
+        Ok(survey)
+    }
+
+    /// `counts` has the form `keys=12,expires=3`.
+    fn add_database(&mut self, number: u64, counts: &str, is_imported: bool) {
+        let count = |name| counts.split(',').find_map(|count| count.strip_prefix(name)?.parse::<u64>().ok());
+        if is_imported {
+            self.keys = count("keys=");
+            // Redis and Valkey name this count differently.
+            if let Some(hashes @ 1..) = count("subexpiry=").or(count("keys_with_volatile_items=")) {
+                self.warn(format!(
+                    "{hashes} hashes have fields with a TTL; the copies of those fields never expire"
+                ));
+            }
+        } else if let Some(keys @ 1..) = count("keys=") {
+            self.warn(format!(
+                "database {number} has {keys} keys too; to import them, end the URL in /{number}"
+            ));
+        }
+    }
+
+    fn warn(&mut self, warning: impl Into<String>) {
+        self.warnings.push(warning.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_and_the_field_ttls_of_the_imported_database_cause_warnings() {
+        let warnings = |info: &str| Survey::of(&Reply::text(info), 0).unwrap().warnings;
+        assert!(
+            warnings("master_link_status:up\r\ncluster_enabled:0\r\ndb0:keys=5,subexpiry=0\r\n").is_empty()
+        );
+        for (info, expected) in [
+            ("redis_mode:cluster\r\ncluster_enabled:1\r\n", "one shard"),
+            ("db0:keys=5,expires=0,avg_ttl=0,subexpiry=2\r\n", "2 hashes"),
+            ("db1:keys=5,expires=0,avg_ttl=0,subexpiry=2\r\n", "database 1 has 5 keys"),
+        ] {
+            assert!(matches!(&warnings(info)[..], [only] if only.contains(expected)), "{info}");
+        }
+    }
+}
