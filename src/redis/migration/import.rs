@@ -146,27 +146,38 @@ impl Run<'_> {
         Ok(keys)
     }
 
-    /// Groups the keys into pipelines, and leaves out those that are certainly too large to store.
-    fn split_by_size(&mut self, keys: Vec<(Bytes, Type)>) -> Result<Vec<Vec<(Bytes, Type)>>, String> {
-        let commands = |(name, kind): &(Bytes, Type)| {
-            [(length_command(*kind).0, vec![name.clone()]), ("MEMORY", vec!["USAGE".into(), name.clone()])]
-        };
-        self.source.send(keys.iter().flat_map(commands))?;
-        let (mut groups, mut group, mut group_bytes) = (Vec::new(), Vec::new(), 0);
+    /// Adds each key's length, and leaves out the keys that are certainly too large to store.
+    fn with_lengths(&mut self, keys: Vec<(Bytes, Type)>) -> Result<Vec<(Bytes, Type, usize)>, String> {
+        self.source.send(keys.iter().map(|(name, kind)| (length_command(*kind).0, vec![name.clone()])))?;
+        let mut kept = Vec::new();
         for (name, kind) in keys {
-            let number =
-                |reply| if let Reply::Integer(number) = reply { usize::try_from(number).ok() } else { None };
-            let (length, memory) =
-                (number(self.source.receive()?).unwrap_or(0), number(self.source.receive()?));
-            if length > VALUE_BYTES_MAX / length_command(kind).1 || memory > Some(REPLY_BYTES_MAX) {
+            let length = size(self.source.receive()?).unwrap_or(0);
+            if length > VALUE_BYTES_MAX / length_command(kind).1 {
+                self.count(&name, Outcome::Skipped(TOO_LARGE.to_owned()));
+            } else {
+                kept.push((name, kind, length));
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Groups the keys into pipelines.
+    fn split_by_size(&mut self, keys: Vec<(Bytes, Type)>) -> Result<Vec<Vec<(Bytes, Type)>>, String> {
+        // By default, `MEMORY USAGE` extrapolates from five members. An exact count would block the server on a huge
+        // collection, so the lengths come first.
+        let keys = self.with_lengths(keys)?;
+        let usage =
+            |name: &Bytes| ("MEMORY", vec!["USAGE".into(), name.clone(), "SAMPLES".into(), "0".into()]);
+        self.source
+            .send(keys.iter().filter(|(_, kind, _)| *kind != Type::String).map(|(name, ..)| usage(name)))?;
+        let (mut groups, mut group, mut group_bytes) = (Vec::new(), Vec::new(), 0);
+        for (name, kind, length) in keys {
+            let bytes = if kind == Type::String { Some(length) } else { size(self.source.receive()?) };
+            if bytes > Some(REPLY_BYTES_MAX) {
                 self.count(&name, Outcome::Skipped(TOO_LARGE.to_owned()));
                 continue;
             }
-            let bytes = if kind == Type::String {
-                length
-            } else {
-                memory.unwrap_or(length.saturating_mul(MEMBER_BYTES))
-            };
+            let bytes = bytes.unwrap_or(length.saturating_mul(MEMBER_BYTES));
             if group_bytes + bytes > PIPELINE_BYTES_MAX && !group.is_empty() {
                 groups.push(std::mem::take(&mut group));
                 group_bytes = 0;
@@ -304,6 +315,10 @@ fn encode(kind: Type, reply: Reply) -> Result<Bytes, Outcome> {
     };
     written.map_err(|error| failure(Reply::Error(error)))?;
     entry.value().cloned().ok_or(Outcome::Vanished)
+}
+
+fn size(reply: Reply) -> Option<usize> {
+    if let Reply::Integer(number) = reply { usize::try_from(number).ok() } else { None }
 }
 
 fn strings(reply: Reply) -> Option<Vec<Bytes>> {

@@ -4,13 +4,15 @@ mod export;
 mod import;
 mod source;
 mod survey;
+mod tls;
 mod url;
 
 use bytes::{Bytes, BytesMut};
 
 pub use self::export::Export;
 pub use self::import::{Import, Summary};
-pub use self::source::{Source, TlsFiles};
+pub use self::source::Source;
+pub use self::tls::TlsOptions;
 pub use self::url::Url;
 use crate::resp::{Protocol, Reply};
 

@@ -9,8 +9,8 @@ use starling::client::Authority;
 use super::connection::{Connection, Reply};
 use super::in_node::RedisNode;
 use super::{Gateway, Valkey};
-use crate::lab::TestLab;
-use crate::program::{Place, eventually};
+use crate::lab::{TestLab, poll};
+use crate::program::{Place, eventually, free_address, is_installed};
 
 const BINARY: &[u8] = b"\xff\xc0starling-redis\0\r\n 0123456789abcdef";
 
@@ -113,7 +113,7 @@ fn import_that_may_miss_data_says_so() {
     let (Some(valkey), Some(primary)) = (Valkey::start(), Valkey::start()) else { return };
     let (lab, mut source) = (TestLab::start(1), valkey.connect());
     let import = |user: &str| lab.run(&["import", &format!("redis://{user}127.0.0.1:{}", valkey.port)]);
-    source.check("HSET h f v; HEXPIRE h 600 FIELDS 1 f; ACL SETUSER app on >pw ~* +@all -info", "+OK");
+    source.check("HSET h f v; HEXPIRE h 600 FIELDS 1 f; ACL SETUSER app on >pw ~* +@read", "+OK");
     assert!(import("").ok().err.contains("1 hashes have fields with a TTL"));
     assert!(import("app:pw@").ok().err.contains("refused INFO"));
     primary.connect().check("CONFIG SET requirepass unknown", "+OK");
@@ -165,6 +165,40 @@ fn import_over_tls_verifies_the_server() {
     let (lab, url) = (TestLab::start(1), format!("rediss://:{}@{address}", &source.auth["AUTH ".len()..]));
     lab.run(&["import", &url]).failed(1, "--source-ca");
     lab.run(&["import", &url.replace("rediss", "redis")]).failed(1, "use rediss://");
-    lab.run(&["import", &url, "--source-ca", &place.text("ca")]).ok();
+    let with_ca = ["import", &url, "--source-ca", &place.text("ca")];
+    lab.run(&[&with_ca[..], &["--source-sni", "other"]].concat()).failed(1, "not valid for name");
+    lab.run(&with_ca).ok();
     assert_eq!(lab.run(&["list"]).ok().out, "ready\nset\n");
+}
+
+#[test]
+fn import_accepts_tls_1_2_with_home_made_certificates_and_uneven_members() {
+    let Some(valkey) = Valkey::start().filter(|_| is_installed(&["openssl", "version"], "install openssl"))
+    else {
+        return;
+    };
+    let (lab, mut source, path) = (TestLab::start(1), valkey.connect(), |name: &str| valkey.place.text(name));
+    let leaf = "-CA self -CAkey self.key -addext basicConstraints=CA:FALSE";
+    for (name, flags) in [("self", ""), ("other", ""), ("leaf", leaf)] {
+        let words = format!(
+            "req -x509 -newkey rsa:2048 -nodes -keyout {name}.key -out {name} -subj /CN={name} {flags}"
+        );
+        let ran =
+            Command::new("openssl").args(words.split_whitespace()).current_dir(path("")).output().unwrap();
+        assert!(ran.status.success(), "{ran:?}");
+    }
+    let fill =
+        "redis.call('zadd', 'z', 0, ('x'):rep(1e5)) for n = 1, 5000 do redis.call('zadd', 'z', n, n) end";
+    source.check(&format!("EVAL \"{fill}\" 0; CONFIG SET tls-auth-clients no tls-protocols TLSv1.2"), "+OK");
+    for name in ["self", "leaf"] {
+        source.check(&format!("CONFIG SET tls-cert-file {0} tls-key-file {0}.key", path(name)), "+OK");
+        let url = poll("Valkey serves TLS", || {
+            let port = free_address().port();
+            let is_set = source.run(&format!("CONFIG SET tls-port {port}")).to_string() == "+OK";
+            is_set.then(|| format!("rediss://127.0.0.1:{port}"))
+        });
+        lab.run(&["import", &url, "--source-ca", &path("other")]).failed(1, "--source-ca");
+        lab.run(&["import", &url, "--source-ca", &path("self")]).ok();
+        assert!(lab.run(&["import", &url, "--source-insecure"]).ok().out.contains("1 unchanged"));
+    }
 }

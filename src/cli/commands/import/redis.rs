@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use starling_bulk::Progress;
-use starling_redis::migration::{Import, Source, Summary, TlsFiles, Url};
+use starling_redis::migration::{Import, Source, Summary, TlsOptions, Url};
 use starling_text::to_line;
 
 use crate::args::connection::ConnectionArgs;
@@ -26,6 +26,12 @@ pub(super) struct RedisArgs {
     /// Client private key (PEM) for a rediss:// server
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     source_key: Option<PathBuf>,
+    /// Name in the certificate of a rediss:// server [default: the URL's host]
+    #[arg(long, value_name = "NAME")]
+    source_sni: Option<String>,
+    /// Do not verify a rediss:// server, so anyone on the path can read the password and change the data
+    #[arg(long)]
+    source_insecure: bool,
 }
 
 impl RedisArgs {
@@ -40,7 +46,12 @@ impl RedisArgs {
         let mut url: Url = url.parse().map_err(Failure::Usage)?;
         let from_environment = std::env::var_os("REDISCLI_AUTH").filter(|password| !password.is_empty());
         url.password = url.password.or(from_environment.map(|password| password.into_vec().into()));
-        let tls = TlsFiles { ca: self.source_ca, identity: self.source_cert.zip(self.source_key) };
+        let tls = TlsOptions {
+            ca: self.source_ca,
+            identity: self.source_cert.zip(self.source_key),
+            server_name: self.source_sni,
+            is_insecure: self.source_insecure,
+        };
         let source = Source::connect(url, &tls).map_err(Failure::Failed)?;
         let session = Session::connect(connection)?;
         let (progress, started) = (JobProgress::spinner_or_log(), Instant::now());
