@@ -14,6 +14,7 @@
 
 mod access;
 mod application;
+mod collection;
 mod commands;
 mod connection;
 mod cursors;

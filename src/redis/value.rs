@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! MAGIC  1  's'  string                 0x00
-//! MAGIC  1  'h'  (field, value)...      0x00      a hash
+//! MAGIC  1  'h'  (field, value)...      0x00      a hash, in insertion order
 //! MAGIC  2  'l'  element...             0x00      a list
 //! MAGIC  2  'u'  member...              0x00      a set, in byte order
 //! MAGIC  2  'z'  (member, score)...     0x00      a sorted set, in rank order; scores are 64-bit floats
@@ -17,10 +17,7 @@
 //! Native leases are recognised by how their value ends, and backups and `FLUSHDB` skip them. The final zero
 //! byte ensures that an envelope never ends like a lease.
 
-use std::collections::{BTreeSet, VecDeque};
-
-use bytes::{Buf, BufMut, Bytes};
-use indexmap::IndexMap;
+use bytes::Bytes;
 use starling_client::AtomicEntry;
 use starling_client::held_lease::before_nonce;
 
@@ -30,17 +27,9 @@ use crate::limits::VALUE_BYTES_MAX;
 /// Not valid UTF-8, so no text starts with it.
 const MAGIC: &[u8] = b"\xff\xc0starling-redis";
 
-const UNREADABLE: Error = Error::fixed(
+pub(crate) const UNREADABLE: Error = Error::fixed(
     "ERR the stored value is corrupt, or was written by a newer gateway; SET or DEL replaces it",
 );
-
-/// Fields stay in insertion order, as they do in a small Redis hash.
-pub(crate) type Hash = IndexMap<Bytes, Bytes>;
-
-pub(crate) type List = VecDeque<Bytes>;
-pub(crate) type Set = BTreeSet<Bytes>;
-/// Members and their scores. Members are read in rank order, and may be written in any order.
-pub(crate) type SortedSet = IndexMap<Bytes, f64>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Type {
@@ -93,7 +82,8 @@ pub(crate) fn type_name(entry: &AtomicEntry) -> Result<&'static str> {
     Ok(type_of(entry)?.map_or("none", Type::name))
 }
 
-fn read(entry: &AtomicEntry, wanted: Type) -> Result<Option<Bytes>> {
+/// The contents without the envelope.
+pub(crate) fn read(entry: &AtomicEntry, wanted: Type) -> Result<Option<Bytes>> {
     let contents = |(kind, contents)| if kind == wanted { Ok(contents) } else { Err(Error::WRONG_TYPE) };
     decode(entry)?.map(contents).transpose()
 }
@@ -102,46 +92,13 @@ pub(crate) fn read_string(entry: &AtomicEntry) -> Result<Option<Bytes>> {
     read(entry, Type::String)
 }
 
-/// An absent key reads as an empty collection.
-pub(crate) fn read_items(entry: &AtomicEntry, wanted: Type) -> Result<Vec<Bytes>> {
-    let (mut rest, mut items) = (read(entry, wanted)?.unwrap_or_default(), Vec::new());
-    while !rest.is_empty() {
-        let length = rest.try_get_u32().ok().filter(|length| *length as usize <= rest.len());
-        items.push(rest.split_to(length.ok_or(UNREADABLE)? as usize));
-    }
-    Ok(items)
-}
-
-fn read_pairs(entry: &AtomicEntry, wanted: Type) -> Result<impl Iterator<Item = (Bytes, Bytes)>> {
-    let mut items = read_items(entry, wanted)?.into_iter();
-    if items.len() % 2 == 1 {
-        return Err(UNREADABLE);
-    }
-    Ok((0..items.len() / 2)
-        .map(move |_| (items.next().unwrap_or_default(), items.next().unwrap_or_default())))
-}
-
-pub(crate) fn read_hash(entry: &AtomicEntry) -> Result<Hash> {
-    read_pairs(entry, Type::Hash).map(Hash::from_iter)
-}
-
-pub(crate) fn read_list(entry: &AtomicEntry) -> Result<List> {
-    read_items(entry, Type::List).map(List::from)
-}
-
-pub(crate) fn read_set(entry: &AtomicEntry) -> Result<Set> {
-    read_items(entry, Type::Set).map(Set::from_iter)
-}
-
-pub(crate) fn read_sorted_set(entry: &AtomicEntry) -> Result<SortedSet> {
-    let score = |bytes: &[u8]| bytes.try_into().ok().map(f64::from_be_bytes).filter(|score| !score.is_nan());
-    let pairs = read_pairs(entry, Type::SortedSet)?;
-    pairs.map(|(member, bytes)| Ok((member, score(&bytes).ok_or(UNREADABLE)?))).collect()
-}
-
 pub(crate) fn encode_string(string: Bytes) -> Result<Bytes> {
     let is_ambiguous = string.starts_with(MAGIC) || before_nonce(&string).is_some();
-    check_size(if is_ambiguous { envelope(Type::String, &string) } else { string })
+    check_size(if is_ambiguous {
+        envelope(Type::String, string.len(), |output| output.extend_from_slice(&string))
+    } else {
+        string
+    })
 }
 
 /// Replaces the value and keeps the expiry, as all writes here do.
@@ -150,37 +107,17 @@ pub(crate) fn write_string(entry: &mut AtomicEntry, string: impl Into<Bytes>) ->
     Ok(())
 }
 
-pub(crate) fn write_hash(entry: &mut AtomicEntry, hash: &Hash) -> Result<()> {
-    write_items(entry, Type::Hash, hash.iter().flat_map(|(field, value)| [&field[..], value]))
-}
-
-pub(crate) fn write_list(entry: &mut AtomicEntry, list: &List) -> Result<()> {
-    write_items(entry, Type::List, list.iter().map(|element| &element[..]))
-}
-
-pub(crate) fn write_set(entry: &mut AtomicEntry, set: &Set) -> Result<()> {
-    write_items(entry, Type::Set, set.iter().map(|member| &member[..]))
-}
-
-pub(crate) fn write_sorted_set(entry: &mut AtomicEntry, set: &SortedSet) -> Result<()> {
-    // Adding zero turns -0 into 0, so that the two sort as equal.
-    let mut ranked = Vec::from_iter(set.iter().map(|(member, score)| (score + 0.0, member)));
-    ranked.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(b.1)));
-    let ranked = Vec::from_iter(ranked.into_iter().map(|(score, member)| (member, score.to_be_bytes())));
-    write_items(entry, Type::SortedSet, ranked.iter().flat_map(|(member, score)| [&member[..], score]))
-}
-
-/// An empty collection deletes the key.
-fn write_items<'a>(entry: &mut AtomicEntry, kind: Type, items: impl Iterator<Item = &'a [u8]>) -> Result<()> {
-    let mut contents = Vec::new();
-    for item in items {
-        contents.put_u32(item.len() as u32);
-        contents.put_slice(item);
-    }
-    if contents.is_empty() {
+/// `fill` appends the contents, which have this length. An empty collection deletes the key.
+pub(crate) fn write_collection(
+    entry: &mut AtomicEntry,
+    kind: Type,
+    length: usize,
+    fill: impl FnOnce(&mut Vec<u8>),
+) -> Result<()> {
+    if length == 0 {
         entry.delete();
     } else {
-        entry.set(check_size(envelope(kind, &contents))?);
+        entry.set(check_size(envelope(kind, length, fill))?);
     }
     Ok(())
 }
@@ -190,8 +127,13 @@ pub(crate) fn may_be_held_lease(entry: &AtomicEntry) -> bool {
     entry.expires().is_some() && entry.value().is_some_and(|value| before_nonce(value).is_some())
 }
 
-fn envelope(kind: Type, contents: &[u8]) -> Bytes {
-    [MAGIC, kind.tag(), contents, &[0]].concat().into()
+fn envelope(kind: Type, length: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut stored = Vec::with_capacity(MAGIC.len() + kind.tag().len() + length + 1);
+    stored.extend_from_slice(MAGIC);
+    stored.extend_from_slice(kind.tag());
+    fill(&mut stored);
+    stored.push(0);
+    stored.into()
 }
 
 fn check_size(stored: Bytes) -> Result<Bytes> {
@@ -203,6 +145,8 @@ mod tests {
     use starling_client::WallTime;
 
     use super::*;
+    use crate::collection::Collection;
+    use crate::commands::add_members;
 
     const STORED_HASH: &[u8] = b"\xff\xc0starling-redis\x01h\0\0\0\x01z\0\0\0\x02hi\0\0\0\x01a\0\0\0\0\0";
     const LEASE: &[u8] = b"n1 (starling-lease) 0123456789abcdef";
@@ -211,34 +155,26 @@ mod tests {
         AtomicEntry::new(Some(Bytes::copy_from_slice(stored)), Some(WallTime(2)), WallTime(1))
     }
 
-    #[test]
-    fn hash_format_is_pinned() {
-        let hash = Hash::from([("z".into(), "hi".into()), ("a".into(), "".into())]);
-        let mut entry = entry(b"");
-        write_hash(&mut entry, &hash).unwrap();
-        assert_eq!(entry.value().unwrap(), STORED_HASH);
-        assert_eq!(read_hash(&entry), Ok(hash));
+    fn written(kind: Type, arguments: impl IntoIterator<Item = impl Into<Bytes>>) -> Bytes {
+        let mut entry = AtomicEntry::new(None, None, WallTime(1));
+        add_members(&mut entry, kind, &Vec::from_iter(arguments.into_iter().map(Into::into))).unwrap();
+        entry.value().unwrap().clone()
     }
 
     #[test]
-    fn formats_of_version_2_are_pinned() {
-        let stored = |rest: &[u8]| entry(&[MAGIC, rest].concat());
-        let mut written = entry(b"");
-
-        let (list, sample) = (List::from(["b".into(), "".into()]), stored(b"\x02l\0\0\0\x01b\0\0\0\0\0"));
-        write_list(&mut written, &list).unwrap();
-        assert_eq!((written.value(), read_list(&sample)), (sample.value(), Ok(list)));
-
-        let (set, sample) = (Set::from(["b".into(), "a".into()]), stored(b"\x02u\0\0\0\x01a\0\0\0\x01b\0"));
-        write_set(&mut written, &set).unwrap();
-        assert_eq!((written.value(), read_set(&sample)), (sample.value(), Ok(set)));
-
-        let sorted = SortedSet::from([("a".into(), 1.5), ("b".into(), -2.0)]);
-        let sample = stored(
-            b"\x02z\0\0\0\x01b\0\0\0\x08\xc0\0\0\0\0\0\0\0\0\0\0\x01a\0\0\0\x08\x3f\xf8\0\0\0\0\0\0\0",
-        );
-        write_sorted_set(&mut written, &sorted).unwrap();
-        assert_eq!((written.value(), read_sorted_set(&sample)), (sample.value(), Ok(sorted)));
+    fn formats_of_collections_are_pinned() {
+        let sorted =
+            b"\x02z\0\0\0\x01b\0\0\0\x08\xc0\0\0\0\0\0\0\0\0\0\0\x01a\0\0\0\x08\x3f\xf8\0\0\0\0\0\0\0";
+        for (kind, arguments, stored, names) in [
+            (Type::Hash, "z,hi,a,", &STORED_HASH[MAGIC.len()..], ["z", "a"]),
+            (Type::List, "b,", b"\x02l\0\0\0\x01b\0\0\0\0\0", ["b", ""]),
+            (Type::Set, "b,a", b"\x02u\0\0\0\x01a\0\0\0\x01b\0", ["a", "b"]),
+            (Type::SortedSet, "1.5,a,-2,b", sorted, ["b", "a"]),
+        ] {
+            let stored = [MAGIC, stored].concat();
+            assert_eq!(written(kind, arguments.split(',')), stored);
+            assert!(Collection::read(&entry(&stored), kind).unwrap().names().eq(names));
+        }
     }
 
     #[test]
@@ -256,16 +192,14 @@ mod tests {
 
     #[test]
     fn last_field_cannot_make_a_hash_look_like_a_lease() {
-        let mut entry = entry(LEASE);
-        assert!(may_be_held_lease(&entry));
-        write_hash(&mut entry, &Hash::from([("field".into(), LEASE.into())])).unwrap();
-        assert!(!may_be_held_lease(&entry));
+        assert!(may_be_held_lease(&entry(LEASE)));
+        assert!(!may_be_held_lease(&entry(&written(Type::Hash, [&b"field"[..], LEASE]))));
     }
 
     #[test]
     fn corrupt_and_newer_envelopes_are_errors() {
         for rest in [&b""[..], b"\x02h\0", b"\x01x\0", b"\x01h\xff\xff\xff\xff\0", b"\x01h\0\0\0\x01a\0"] {
-            assert_eq!(read_hash(&entry(&[MAGIC, rest].concat())), Err(UNREADABLE));
+            assert_eq!(Collection::read(&entry(&[MAGIC, rest].concat()), Type::Hash).err(), Some(UNREADABLE));
         }
     }
 }

@@ -1,16 +1,20 @@
 //! Commands on hashes. A hash is one stored value, so every command reads all of its fields.
 
-use std::collections::HashSet;
-
 use bytes::Bytes;
+use indexmap::IndexMap;
 use starling_client::AtomicEntry;
 
 use super::arguments::{float, groups, integer, scan_collection};
 use super::random::random_members;
 use super::strings::decimal_sum;
+use crate::collection::{Collection, Splice};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, parse_float, parse_integer};
-use crate::value::{read_hash, write_hash};
+use crate::value::Type;
+
+fn read_hash(entry: &AtomicEntry) -> Result<Collection> {
+    Collection::read(entry, Type::Hash)
+}
 
 pub(super) fn hset(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     insert(entry, groups(arguments, 2, "hset")?).map(Reply::from)
@@ -22,36 +26,52 @@ pub(super) fn hmset(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Repl
 
 /// Returns the number of new fields.
 fn insert<'a>(entry: &mut AtomicEntry, pairs: impl Iterator<Item = &'a [Bytes]>) -> Result<usize> {
-    let mut hash = read_hash(entry)?;
-    let before = hash.len();
-    hash.extend(pairs.map(|pair| (pair[0].clone(), pair[1].clone())));
-    write_hash(entry, &hash)?;
-    Ok(hash.len() - before)
+    let hash = read_hash(entry)?;
+    let pairs: IndexMap<&Bytes, &Bytes> = pairs.map(|pair| (&pair[0], &pair[1])).collect();
+    let found = hash.find_all(pairs.keys().copied());
+    hash.write(
+        entry,
+        pairs.into_iter().zip(&found).map(|((field, value), at)| set_field(&hash, *at, field, value.clone())),
+    )?;
+    Ok(found.iter().filter(|at| at.is_none()).count())
+}
+
+/// Replaces the field at a position, or else appends it.
+fn set_field(hash: &Collection, at: Option<usize>, field: &Bytes, value: Bytes) -> Splice {
+    Splice(at.map_or(hash.len()..hash.len(), |at| at..at + 1), vec![field.clone(), value])
+}
+
+fn get_field(entry: &AtomicEntry, field: &[u8]) -> Result<Option<Bytes>> {
+    read_hash(entry).map(|hash| hash.find(field).map(|at| hash.value(at)))
+}
+
+/// Replaces a field with a function of its value, which is 0 if the field is absent.
+fn update_number<T: ToString>(
+    entry: &mut AtomicEntry,
+    field: &Bytes,
+    function: impl Fn(&[u8]) -> Result<T>,
+) -> Result<T> {
+    let hash = read_hash(entry)?;
+    let at = hash.find(field);
+    let new = function(at.map_or(b"0", |at| hash.member(at).1))?;
+    hash.write(entry, [set_field(&hash, at, field, new.to_string().into())]).map(|()| new)
 }
 
 pub(super) fn hsetnx(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    if read_hash(entry)?.contains_key(&arguments[0]) { Ok(false.into()) } else { hset(entry, arguments) }
+    if get_field(entry, &arguments[0])?.is_some() { Ok(false.into()) } else { hset(entry, arguments) }
 }
 
 pub(super) fn hdel(entry: &mut AtomicEntry, fields: &[Bytes]) -> Result<Reply> {
-    let mut hash = read_hash(entry)?;
-    let removed: HashSet<&Bytes> = fields.iter().filter(|field| hash.contains_key(*field)).collect();
-    if !removed.is_empty() {
-        hash.retain(|field, _| !removed.contains(field));
-        write_hash(entry, &hash)?;
-    }
-    Ok(removed.len().into())
+    read_hash(entry)?.remove(entry, fields).map(Reply::from)
 }
 
 pub(super) fn hincrby(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     let amount = integer(&arguments[1])?;
-    let mut hash = read_hash(entry)?;
-    let value = hash.entry(arguments[0].clone()).or_insert("0".into());
-    let old = parse_integer(value).ok_or(Error::fixed("ERR hash value is not an integer"))?;
-    let new = old.checked_add(amount).ok_or(Error::OVERFLOW)?;
-    *value = new.to_string().into();
-    write_hash(entry, &hash)?;
-    Ok(Reply::Integer(new))
+    let add = |value: &[u8]| {
+        let old = parse_integer(value).ok_or(Error::fixed("ERR hash value is not an integer"))?;
+        old.checked_add(amount).ok_or(Error::OVERFLOW)
+    };
+    update_number(entry, &arguments[0], add).map(Reply::Integer)
 }
 
 pub(super) fn hincrbyfloat(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
@@ -59,29 +79,27 @@ pub(super) fn hincrbyfloat(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Resu
     if amount.is_infinite() {
         return Err(Error::generic("value is NaN or Infinity"));
     }
-    let mut hash = read_hash(entry)?;
-    let value = hash.entry(arguments[0].clone()).or_insert("0".into());
-    let new = decimal_sum(parse_float(value).ok_or(Error::fixed("ERR hash value is not a float"))?, amount)?;
-    *value = new.to_string().into();
-    write_hash(entry, &hash)?;
-    Ok(Reply::text(new))
+    let add = |value: &[u8]| {
+        decimal_sum(parse_float(value).ok_or(Error::fixed("ERR hash value is not a float"))?, amount)
+    };
+    update_number(entry, &arguments[0], add).map(Reply::text)
 }
 
 pub(super) fn hget(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    Ok(read_hash(entry)?.get(&arguments[0]).cloned().into())
+    get_field(entry, &arguments[0]).map(Reply::from)
 }
 
 pub(super) fn hmget(entry: &AtomicEntry, fields: &[Bytes]) -> Result<Reply> {
     let hash = read_hash(entry)?;
-    Ok(Reply::array(fields.iter().map(|field| hash.get(field).cloned())))
+    Ok(Reply::array(hash.find_all(fields.iter()).into_iter().map(|at| at.map(|at| hash.value(at)))))
 }
 
 pub(super) fn hgetall(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    Ok(Reply::map(read_hash(entry)?))
+    Ok(Reply::map(read_hash(entry)?.into_pairs(Collection::value)))
 }
 
 pub(super) fn hexists(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    Ok(read_hash(entry)?.contains_key(&arguments[0]).into())
+    Ok(get_field(entry, &arguments[0])?.is_some().into())
 }
 
 pub(super) fn hlen(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
@@ -89,22 +107,22 @@ pub(super) fn hlen(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn hkeys(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    Ok(Reply::array(read_hash(entry)?.into_keys()))
+    Ok(Reply::array(read_hash(entry)?.names()))
 }
 
 pub(super) fn hvals(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    Ok(Reply::array(read_hash(entry)?.into_values()))
+    read_hash(entry).map(|hash| Reply::array((0..hash.len()).map(|at| hash.value(at))))
 }
 
 pub(super) fn hstrlen(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    Ok(read_hash(entry)?.get(&arguments[0]).map_or(0, Bytes::len).into())
+    Ok(get_field(entry, &arguments[0])?.unwrap_or_default().len().into())
 }
 
 pub(super) fn hscan(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let fields = read_hash(entry).map(|hash| hash.into_iter().map(|(field, value)| (field, Some(value))));
-    scan_collection(arguments, fields)
+    scan_collection(arguments, read_hash(entry).map(|hash| hash.into_pairs(|hash, at| Some(hash.value(at)))))
 }
 
 pub(super) fn hrandfield(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    random_members(arguments, Some("WITHVALUES"), read_hash(entry), Reply::Bulk)
+    let fields = read_hash(entry).map(|hash| hash.into_pairs(Collection::value));
+    random_members(arguments, Some("WITHVALUES"), fields, Reply::Bulk)
 }

@@ -1,12 +1,19 @@
 //! Commands on lists. A list is one stored value, so every command reads all of its elements.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
 use super::arguments::{count, integer, keyword, optional_count, positions, signed_count};
+use crate::collection::{Collection, Splice};
 use crate::error::{Error, Result};
 use crate::resp::Reply;
-use crate::value::{List, read_list, write_list};
+use crate::value::Type;
+
+fn read_list(entry: &AtomicEntry) -> Result<Collection> {
+    Collection::read(entry, Type::List)
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
@@ -15,11 +22,12 @@ pub(super) enum End {
 }
 
 pub(super) fn push(entry: &mut AtomicEntry, elements: &[Bytes], end: End) -> Result<Reply> {
-    let mut list = read_list(entry)?;
-    let push = if end == End::Left { List::push_front } else { List::push_back };
-    elements.iter().for_each(|element| push(&mut list, element.clone()));
-    write_list(entry, &list)?;
-    Ok(list.len().into())
+    let list = read_list(entry)?;
+    let splice = match end {
+        End::Left => Splice::insert(0, Vec::from_iter(elements.iter().rev().cloned())),
+        End::Right => Splice::insert(list.len(), elements),
+    };
+    list.write(entry, [splice]).map(|()| (list.len() + elements.len()).into())
 }
 
 pub(super) fn push_if_present(entry: &mut AtomicEntry, elements: &[Bytes], end: End) -> Result<Reply> {
@@ -31,26 +39,24 @@ pub(super) fn pop(entry: &mut AtomicEntry, arguments: &[Bytes], end: End) -> Res
         return Err(Error::arity(if end == End::Left { "lpop" } else { "rpop" }));
     }
     let count = optional_count(arguments)?;
-    let mut list = read_list(entry)?;
+    let list = read_list(entry)?;
     if list.is_empty() {
         return Ok(if count.is_some() { Reply::NullArray } else { Reply::Null });
     }
-    let pop = if end == End::Left { List::pop_front } else { List::pop_back };
-    let mut popped = Vec::from_iter((0..count.unwrap_or(1)).map_while(|_| pop(&mut list)));
-    if !popped.is_empty() {
-        write_list(entry, &list)?;
-    }
-    Ok(if count.is_some() { Reply::array(popped) } else { popped.pop().into() })
+    let (length, taken) = (list.len(), count.unwrap_or(1).min(list.len()));
+    list.remove_range(entry, if end == End::Left { 0..taken } else { length - taken..length })?;
+    let mut popped =
+        (0..taken).map(|step| list.name(if end == End::Left { step } else { length - 1 - step }));
+    Ok(if count.is_some() { Reply::array(popped) } else { popped.next().into() })
 }
 
 pub(super) fn lset(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let mut list = read_list(entry)?;
+    let list = read_list(entry)?;
     if list.is_empty() {
         return Err(Error::generic("no such key"));
     }
     let position = position(&list, &arguments[0])?.ok_or(Error::fixed("ERR index out of range"))?;
-    list[position] = arguments[1].clone();
-    write_list(entry, &list).map(|()| Reply::OK)
+    list.write(entry, [Splice(position..position + 1, vec![arguments[1].clone()])]).map(|()| Reply::OK)
 }
 
 pub(super) fn linsert(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
@@ -59,44 +65,42 @@ pub(super) fn linsert(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Re
         "AFTER" => 1,
         _ => return Err(Error::SYNTAX),
     };
-    let mut list = read_list(entry)?;
-    let Some(pivot) = list.iter().position(|element| *element == arguments[1]) else {
+    let list = read_list(entry)?;
+    let Some(pivot) = list.find(&arguments[1]) else {
         return Ok(Reply::Integer(if list.is_empty() { 0 } else { -1 }));
     };
-    list.insert(pivot + offset, arguments[2].clone());
-    write_list(entry, &list)?;
-    Ok(list.len().into())
+    list.write(entry, [Splice::insert(pivot + offset, &arguments[2..])]).map(|()| (list.len() + 1).into())
 }
 
 /// A negative count removes from the right, and 0 removes all matches.
 pub(super) fn lrem(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     let count = signed_count(&arguments[0])?;
-    let mut list = read_list(entry)?;
-    let matches = list.iter().filter(|element| **element == arguments[1]).count();
-    let removed = if count == 0 { matches } else { matches.min(count.unsigned_abs() as usize) };
-    if removed > 0 {
-        let (doomed, mut numbers) = (if count < 0 { matches - removed..matches } else { 0..removed }, 0..);
-        list.retain(|element| {
-            *element != arguments[1] || numbers.next().is_none_or(|n| !doomed.contains(&n))
-        });
-        write_list(entry, &list)?;
+    let list = read_list(entry)?;
+    let mut matches = Vec::from_iter((0..list.len()).filter(|at| list.member(*at).0 == arguments[1]));
+    if count < 0 {
+        matches.reverse();
     }
-    Ok(removed.into())
+    if count != 0 {
+        matches.truncate(count.unsigned_abs() as usize);
+    }
+    list.write(entry, matches.iter().copied().map(Splice::remove)).map(|()| matches.len().into())
 }
 
 pub(super) fn ltrim(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let kept = slice(entry, arguments)?;
-    write_list(entry, &kept).map(|()| Reply::OK)
+    let (list, kept) = slice(entry, arguments)?;
+    list.write(entry, [0..kept.start, kept.end..list.len()].map(|cut| Splice(cut, Vec::new())))
+        .map(|()| Reply::OK)
 }
 
 pub(super) fn lrange(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    slice(entry, arguments).map(Reply::array)
+    slice(entry, arguments).map(|(list, selected)| Reply::array(selected.map(|at| list.name(at))))
 }
 
-fn slice(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<List> {
+fn slice(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<(Collection, Range<usize>)> {
     let (first, last) = (integer(&arguments[0])?, integer(&arguments[1])?);
-    let mut list = read_list(entry)?;
-    Ok(list.drain(positions(first, last, list.len())).collect())
+    let list = read_list(entry)?;
+    let selected = positions(first, last, list.len());
+    Ok((list, selected))
 }
 
 pub(super) fn llen(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
@@ -108,10 +112,10 @@ pub(super) fn lindex(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> 
     if list.is_empty() {
         return Ok(Reply::Null);
     }
-    Ok(position(&list, &arguments[0])?.map(|position| list[position].clone()).into())
+    Ok(position(&list, &arguments[0])?.map(|position| list.name(position)).into())
 }
 
-fn position(list: &List, index: &[u8]) -> Result<Option<usize>> {
+fn position(list: &Collection, index: &[u8]) -> Result<Option<usize>> {
     let index = integer(index)?;
     Ok(positions(index, index, list.len()).next())
 }
@@ -139,7 +143,7 @@ pub(super) fn lpos(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
     }
     let list = read_list(entry)?;
     let compared = (0..list.len()).map(|step| if rank < 0 { list.len() - 1 - step } else { step });
-    let matches = compared.take(compared_max).filter(|position| list[*position] == arguments[0]);
+    let matches = compared.take(compared_max).filter(|position| list.member(*position).0 == arguments[0]);
     let mut matches = matches.skip(rank.unsigned_abs() as usize - 1);
     Ok(match matches_max {
         Some(most) => Reply::array(matches.take(most)),

@@ -30,6 +30,7 @@ pub(crate) use self::unsupported::Unsupported;
 use crate::error::{Error, Result};
 use crate::resp::{Reply, Request, parse_integer};
 use crate::session::Session;
+use crate::value::{self, Type};
 
 pub(crate) struct Command {
     pub(crate) name: &'static str,
@@ -150,6 +151,18 @@ impl Command {
             Kind::Stateless(_) | Kind::Local(_) | Kind::Keyspace(_) | Kind::Control(_) => (0, 1, 0),
         };
         arguments.iter().skip(skipped).step_by(stride).take(count)
+    }
+}
+
+/// Adds members to a value of this type, given the arguments of `HSET`, `RPUSH`, `SADD` or `ZADD`. A string is replaced.
+pub(crate) fn add_members(entry: &mut AtomicEntry, kind: Type, arguments: &[Bytes]) -> Result<()> {
+    match kind {
+        _ if arguments.is_empty() => Ok(()),
+        Type::String => value::write_string(entry, arguments[0].clone()),
+        Type::Hash => hashes::hset(entry, arguments).map(drop),
+        Type::List => lists::push(entry, arguments, lists::End::Right).map(drop),
+        Type::Set => sets::sadd(entry, arguments).map(drop),
+        Type::SortedSet => sorted_sets::zadd(entry, arguments).map(drop),
     }
 }
 

@@ -1,44 +1,45 @@
 //! Commands on sets. A set is one stored value, so every command reads all of its members.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
 use super::arguments::{optional_count, scan_collection};
 use super::random::random_members;
+use crate::collection::{Collection, Splice};
 use crate::error::Result;
 use crate::resp::Reply;
-use crate::value::{Set, read_set, write_set};
+use crate::value::Type;
+
+fn read_set(entry: &AtomicEntry) -> Result<Collection> {
+    Collection::read(entry, Type::Set)
+}
 
 pub(super) fn sadd(entry: &mut AtomicEntry, members: &[Bytes]) -> Result<Reply> {
-    change(entry, |set| set.extend(members.iter().cloned())).map(Reply::from)
+    let set = read_set(entry)?;
+    let new =
+        BTreeSet::from_iter(members.iter().filter_map(|member| Some((search(&set, member).err()?, member))));
+    set.write(entry, new.iter().map(|&(at, member)| Splice::insert(at, [member.clone()])))
+        .map(|()| new.len().into())
 }
 
 pub(super) fn srem(entry: &mut AtomicEntry, members: &[Bytes]) -> Result<Reply> {
-    change(entry, |set| members.iter().for_each(|member| _ = set.remove(member))).map(Reply::from)
+    read_set(entry)?.remove(entry, members).map(Reply::from)
 }
 
 pub(super) fn spop(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let (count, mut popped) = (optional_count(arguments)?, Vec::new());
-    change(entry, |set| {
-        popped = fastrand::choose_multiple(set.iter().cloned(), count.unwrap_or(1).min(set.len()));
-        popped.iter().for_each(|member| _ = set.remove(member));
-    })?;
-    Ok(if count.is_some() {
-        Reply::Set(popped.into_iter().map(Reply::Bulk).collect())
-    } else {
-        popped.pop().into()
-    })
+    let (count, set) = (optional_count(arguments)?, read_set(entry)?);
+    let chosen = fastrand::choose_multiple(0..set.len(), count.unwrap_or(1).min(set.len()));
+    set.write(entry, chosen.iter().copied().map(Splice::remove))?;
+    let mut popped = chosen.into_iter().map(|at| set.name(at));
+    Ok(if count.is_some() { Reply::Set(popped.map(Reply::Bulk).collect()) } else { popped.next().into() })
 }
 
-/// Applies a function that either adds or removes members, and returns their number.
-fn change(entry: &mut AtomicEntry, function: impl FnOnce(&mut Set)) -> Result<usize> {
-    let mut set = read_set(entry)?;
-    let before = set.len();
-    function(&mut set);
-    if set.len() != before {
-        write_set(entry, &set)?;
-    }
-    Ok(set.len().abs_diff(before))
+/// The member's position, or else the position at which it belongs.
+fn search(set: &Collection, member: &[u8]) -> std::result::Result<usize, usize> {
+    let at = set.partition_point(|at| set.member(at).0 < member);
+    if at < set.len() && set.member(at).0 == member { Ok(at) } else { Err(at) }
 }
 
 pub(super) fn scard(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
@@ -46,23 +47,23 @@ pub(super) fn scard(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn sismember(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    Ok(read_set(entry)?.contains(&arguments[0]).into())
+    Ok(search(&read_set(entry)?, &arguments[0]).is_ok().into())
 }
 
 pub(super) fn smismember(entry: &AtomicEntry, members: &[Bytes]) -> Result<Reply> {
     let set = read_set(entry)?;
-    Ok(Reply::array(members.iter().map(|member| set.contains(member))))
+    Ok(Reply::array(members.iter().map(|member| search(&set, member).is_ok())))
 }
 
 pub(super) fn smembers(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
-    Ok(Reply::Set(read_set(entry)?.into_iter().map(Reply::Bulk).collect()))
+    Ok(Reply::Set(read_set(entry)?.names().map(Reply::Bulk).collect()))
 }
 
 pub(super) fn sscan(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    scan_collection(arguments, read_set(entry).map(|set| set.into_iter().map(|member| (member, None))))
+    scan_collection(arguments, read_set(entry).map(|set| set.into_pairs(|_, _| None)))
 }
 
 pub(super) fn srandmember(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let members = read_set(entry).map(|set| set.into_iter().map(|member| (member, ())));
+    let members = read_set(entry).map(|set| set.into_pairs(|_, _| ()));
     random_members(arguments, None, members, |()| Reply::Null)
 }

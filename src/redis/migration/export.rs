@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use starling_client::{AtomicEntry, Reading, WallTime};
 
 use super::encode_command;
+use crate::collection::Collection;
 use crate::namespace::Namespace;
 use crate::resp::format_float;
 use crate::value::{self, Type};
@@ -64,14 +65,16 @@ impl Export {
 /// The command that writes a value, and its arguments after the key.
 fn contents(entry: &AtomicEntry) -> Option<(&'static str, Vec<Bytes>)> {
     let kind = value::type_of(entry).ok()??;
-    let items = || value::read_items(entry, kind).ok();
+    let members = || Collection::read(entry, kind).ok();
     Some(match kind {
         Type::String => ("SET", vec![value::read_string(entry).ok()??]),
-        Type::Hash => ("HSET", items()?),
-        Type::List => ("RPUSH", items()?),
-        Type::Set => ("SADD", items()?),
+        Type::Hash => {
+            ("HSET", members()?.into_pairs(Collection::value).flat_map(<[Bytes; 2]>::from).collect())
+        }
+        Type::List => ("RPUSH", members()?.names().collect()),
+        Type::Set => ("SADD", members()?.names().collect()),
         Type::SortedSet => {
-            let members = value::read_sorted_set(entry).ok()?.into_iter();
+            let members = members()?.into_pairs(Collection::score);
             ("ZADD", members.flat_map(|(member, score)| [format_float(score).into(), member]).collect())
         }
     })

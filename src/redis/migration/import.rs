@@ -13,11 +13,12 @@ use starling_client::{AtomicEntry, Client, Code, WallTime};
 
 use super::Source;
 use super::survey::Survey;
+use crate::commands::add_members;
 use crate::error::{Error, excerpt};
 use crate::limits::{REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::namespace::Namespace;
-use crate::resp::{Reply, parse_float};
-use crate::value::{self, SortedSet, Type};
+use crate::resp::Reply;
+use crate::value::{self, Type};
 
 const PAGE_KEYS: usize = 500;
 /// The estimated size of the values that one pipeline reads.
@@ -294,26 +295,18 @@ fn read_command(name: &Bytes, kind: Type) -> (&'static str, Vec<Bytes>) {
 
 /// Converts the reply to a [`read_command`] to the stored format.
 fn encode(kind: Type, reply: Reply) -> Result<Bytes, Outcome> {
-    let items = match reply {
+    let mut items = match reply {
         Reply::Bulk(string) => vec![string],
         Reply::Array(_) => strings(reply).ok_or_else(|| failure(Reply::Null))?,
         Reply::Null => Vec::new(),
         other => return Err(failure(other)),
     };
-    let pairs = || items.as_chunks().0.iter().cloned();
+    if kind == Type::SortedSet {
+        // `ZADD` takes the score first.
+        items.chunks_mut(2).for_each(<[Bytes]>::reverse);
+    }
     let entry = &mut AtomicEntry::new(None, None, WallTime(0));
-    let written = match kind {
-        Type::String => items.first().map_or(Ok(()), |string| value::write_string(entry, string.clone())),
-        Type::Hash => value::write_hash(entry, &pairs().map(|[field, value]| (field, value)).collect()),
-        Type::List => value::write_list(entry, &items.into()),
-        Type::Set => value::write_set(entry, &items.into_iter().collect()),
-        Type::SortedSet => {
-            let set: Option<SortedSet> =
-                pairs().map(|[member, score]| Some((member, parse_float(&score)?))).collect();
-            set.ok_or(Error::NOT_A_FLOAT).and_then(|set| value::write_sorted_set(entry, &set))
-        }
-    };
-    written.map_err(|error| failure(Reply::Error(error)))?;
+    add_members(entry, kind, &items).map_err(|error| failure(Reply::Error(error)))?;
     entry.value().cloned().ok_or(Outcome::Vanished)
 }
 

@@ -2,7 +2,8 @@
 
 mod ranges;
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use starling_client::AtomicEntry;
@@ -10,14 +11,25 @@ use starling_client::AtomicEntry;
 pub(super) use self::ranges::{By, count_range, range, remove_range, zrange};
 use super::arguments::{float, keyword, optional_count, scan_collection};
 use super::random::random_members;
+use crate::collection::{Collection, Splice};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, format_float};
-use crate::value::{read_sorted_set, write_sorted_set};
+use crate::value::Type;
+
+fn read_sorted_set(entry: &AtomicEntry) -> Result<Collection> {
+    Collection::read(entry, Type::SortedSet)
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     Ascending,
     Descending,
+}
+
+impl Order {
+    fn traverse(self, Range { start, end }: Range<usize>) -> impl Iterator<Item = usize> {
+        (0..end - start).map(move |step| if self == Order::Ascending { start + step } else { end - 1 - step })
+    }
 }
 
 #[derive(Default)]
@@ -80,48 +92,55 @@ pub(super) fn zincrby(entry: &mut AtomicEntry, arguments: &[Bytes]) -> Result<Re
 
 fn add(entry: &mut AtomicEntry, arguments: &[Bytes], options: AddOptions) -> Result<Reply> {
     let (options, pairs) = options.parse(arguments)?;
-    let mut set = read_sorted_set(entry)?;
-    let (before, mut changes, mut score) = (set.len(), 0_usize, None);
-    for (given, member) in pairs {
-        score = options.new_score(set.get(member).copied(), given)?;
-        changes += usize::from(score.is_some_and(|score| set.insert(member.clone(), score) != Some(score)));
+    let set = read_sorted_set(entry)?;
+    let found = set.find_all(pairs.iter().map(|(_, member)| *member));
+    // The new score and the old position of each member that changes.
+    let mut changed: BTreeMap<&Bytes, (f64, Option<usize>)> = BTreeMap::new();
+    let (mut changes, mut score) = (0_usize, None);
+    for ((given, member), at) in pairs.into_iter().zip(found) {
+        let old = changed.get(member).map(|(score, _)| *score).or(at.map(|at| set.score(at)));
+        score = options.new_score(old, given)?;
+        if let Some(new) = score.filter(|_| score != old) {
+            // Adding zero turns -0 into 0, so that the two sort as equal.
+            changed.insert(member, (new + 0.0, at));
+            changes += 1;
+        }
     }
-    if changes > 0 {
-        write_sorted_set(entry, &set)?;
-    }
+    let mut splices = Vec::from_iter(changed.values().filter_map(|(_, at)| at.map(Splice::remove)));
+    let added = changed.len() - splices.len();
+    let mut ranked = Vec::from_iter(changed.into_iter().map(|(member, (score, _))| (score, member)));
+    ranked.sort_by(|a, b| a.0.total_cmp(&b.0));
+    splices.extend(ranked.into_iter().map(|(score, member)| {
+        let rank = set.partition_point(|at| (set.score(at), set.member(at).0) < (score, &member[..]));
+        Splice::insert(rank, [member.clone(), Bytes::copy_from_slice(&score.to_be_bytes())])
+    }));
+    set.write(entry, splices)?;
     Ok(match options {
         AddOptions { increments: true, .. } => score.map_or(Reply::Null, Reply::double),
         AddOptions { counts_changes: true, .. } => changes.into(),
-        _ => (set.len() - before).into(),
+        _ => added.into(),
     })
 }
 
 pub(super) fn zrem(entry: &mut AtomicEntry, members: &[Bytes]) -> Result<Reply> {
-    let mut set = read_sorted_set(entry)?;
-    let removed: HashSet<&Bytes> = members.iter().filter(|member| set.contains_key(*member)).collect();
-    if !removed.is_empty() {
-        set.retain(|member, _| !removed.contains(member));
-        write_sorted_set(entry, &set)?;
-    }
-    Ok(removed.len().into())
+    read_sorted_set(entry)?.remove(entry, members).map(Reply::from)
 }
 
 pub(super) fn pop(entry: &mut AtomicEntry, arguments: &[Bytes], order: Order) -> Result<Reply> {
-    let count = optional_count(arguments)?;
-    let mut set = read_sorted_set(entry)?;
+    let (count, set) = (optional_count(arguments)?, read_sorted_set(entry)?);
     let taken = count.unwrap_or(1).min(set.len());
-    let popped = match order {
-        Order::Ascending => with_scores(set.drain(..taken)),
-        Order::Descending => with_scores(set.drain(set.len() - taken..).rev()),
-    };
-    if taken > 0 {
-        write_sorted_set(entry, &set)?;
-    }
+    let ranks = if order == Order::Ascending { 0..taken } else { set.len() - taken..set.len() };
+    set.remove_range(entry, ranks.clone())?;
+    let popped = with_scores(&set, order.traverse(ranks));
     Ok(if count.is_some() { Reply::Pairs(popped) } else { Reply::Array(popped) })
 }
 
-fn with_scores(members: impl Iterator<Item = (Bytes, f64)>) -> Vec<Reply> {
-    members.flat_map(|(member, score)| [member.into(), Reply::double(score)]).collect()
+fn with_scores(set: &Collection, ranks: impl Iterator<Item = usize>) -> Vec<Reply> {
+    ranks.flat_map(|at| [set.name(at).into(), Reply::double(set.score(at))]).collect()
+}
+
+fn score_or_null(set: &Collection, at: Option<usize>) -> Reply {
+    at.map_or(Reply::Null, |at| Reply::double(set.score(at)))
 }
 
 pub(super) fn zcard(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
@@ -129,12 +148,12 @@ pub(super) fn zcard(entry: &AtomicEntry, _: &[Bytes]) -> Result<Reply> {
 }
 
 pub(super) fn zscore(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    Ok(read_sorted_set(entry)?.get(&arguments[0]).copied().map_or(Reply::Null, Reply::double))
+    read_sorted_set(entry).map(|set| score_or_null(&set, set.find(&arguments[0])))
 }
 
 pub(super) fn zmscore(entry: &AtomicEntry, members: &[Bytes]) -> Result<Reply> {
     let set = read_sorted_set(entry)?;
-    Ok(Reply::array(members.iter().map(|member| set.get(member).copied().map_or(Reply::Null, Reply::double))))
+    Ok(Reply::array(set.find_all(members.iter()).into_iter().map(|at| score_or_null(&set, at))))
 }
 
 pub(super) fn rank(entry: &AtomicEntry, arguments: &[Bytes], order: Order) -> Result<Reply> {
@@ -145,18 +164,19 @@ pub(super) fn rank(entry: &AtomicEntry, arguments: &[Bytes], order: Order) -> Re
         _ => return Err(Error::arity(if order == Order::Ascending { "zrank" } else { "zrevrank" })),
     };
     let set = read_sorted_set(entry)?;
-    let Some((index, _, score)) = set.get_full(&arguments[0]) else {
+    let Some(index) = set.find(&arguments[0]) else {
         return Ok(if has_score { Reply::NullArray } else { Reply::Null });
     };
     let rank = Reply::from(if order == Order::Ascending { index } else { set.len() - 1 - index });
-    Ok(if has_score { Reply::array([rank, Reply::double(*score)]) } else { rank })
+    Ok(if has_score { Reply::array([rank, Reply::double(set.score(index))]) } else { rank })
 }
 
 pub(super) fn zscan(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    let with_text = |(member, score)| (member, Some(format_float(score).into()));
-    scan_collection(arguments, read_sorted_set(entry).map(|set| set.into_iter().map(with_text)))
+    let as_text = |set: &Collection, at| Some(format_float(set.score(at)).into());
+    scan_collection(arguments, read_sorted_set(entry).map(|set| set.into_pairs(as_text)))
 }
 
 pub(super) fn zrandmember(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
-    random_members(arguments, Some("WITHSCORES"), read_sorted_set(entry), Reply::double)
+    let members = read_sorted_set(entry).map(|set| set.into_pairs(Collection::score));
+    random_members(arguments, Some("WITHSCORES"), members, Reply::double)
 }

@@ -5,11 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use starling_client::AtomicEntry;
 
-use super::{Order, with_scores};
+use super::{Order, read_sorted_set, with_scores};
+use crate::collection::Collection;
 use crate::commands::arguments::{integer, keyword, positions};
 use crate::error::{Error, Result};
 use crate::resp::{Reply, parse_float};
-use crate::value::{SortedSet, read_sorted_set, write_sorted_set};
 
 /// The kind of bounds that a range has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,13 +48,13 @@ impl Bound<'_> {
 
     /// The rank at which the range starts, or before which it ends. Members that equal the bound come before
     /// an inclusive end, and before an exclusive start.
-    fn rank(&self, set: &SortedSet, is_end: bool) -> usize {
-        set.partition_point(|name, member_score| match *self {
+    fn rank(&self, set: &Collection, is_end: bool) -> usize {
+        set.partition_point(|at| match *self {
             Bound::Score { score, is_exclusive } => {
-                *member_score < score || (*member_score == score && is_end != is_exclusive)
+                set.score(at) < score || (set.score(at) == score && is_end != is_exclusive)
             }
             Bound::Member { member, is_exclusive } => {
-                **name < *member || (**name == *member && is_end != is_exclusive)
+                set.member(at).0 < member || (set.member(at).0 == member && is_end != is_exclusive)
             }
             Bound::First => false,
             Bound::Last => true,
@@ -63,7 +63,7 @@ impl Bound<'_> {
 }
 
 /// Returns the sorted set, and the ascending ranks that the first two arguments select.
-fn select(entry: &AtomicEntry, bounds: &[Bytes], by: By, order: Order) -> Result<(SortedSet, Range<usize>)> {
+fn select(entry: &AtomicEntry, bounds: &[Bytes], by: By, order: Order) -> Result<(Collection, Range<usize>)> {
     if by == By::Rank {
         let (first, last) = (integer(&bounds[0])?, integer(&bounds[1])?);
         let set = read_sorted_set(entry)?;
@@ -82,12 +82,8 @@ pub(in crate::commands) fn count_range(entry: &AtomicEntry, bounds: &[Bytes], by
 }
 
 pub(in crate::commands) fn remove_range(entry: &mut AtomicEntry, bounds: &[Bytes], by: By) -> Result<Reply> {
-    let (mut set, ranks) = select(entry, bounds, by, Order::Ascending)?;
-    let removed = set.drain(ranks).count();
-    if removed > 0 {
-        write_sorted_set(entry, &set)?;
-    }
-    Ok(removed.into())
+    let (set, ranks) = select(entry, bounds, by, Order::Ascending)?;
+    set.remove_range(entry, ranks.clone()).map(|()| ranks.len().into())
 }
 
 pub(in crate::commands) fn zrange(entry: &AtomicEntry, arguments: &[Bytes]) -> Result<Reply> {
@@ -133,18 +129,14 @@ fn read_range(
     if by == By::Lex && has_scores {
         return Err(Error::generic("syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
-    let (mut set, ranks) = select(entry, arguments, by, order)?;
-    let mut members = Vec::from_iter(set.drain(ranks));
-    if order == Order::Descending {
-        members.reverse();
-    }
+    let (set, ranks) = select(entry, arguments, by, order)?;
     // A negative offset selects nothing, and a negative count everything.
     let [offset, count] =
         [if by == By::Rank { 0 } else { offset }, count].map(|n| usize::try_from(n).unwrap_or(usize::MAX));
-    let members = members.into_iter().skip(offset).take(count);
+    let ranks = order.traverse(ranks).skip(offset).take(count);
     Ok(if has_scores {
-        Reply::Pairs(with_scores(members))
+        Reply::Pairs(with_scores(&set, ranks))
     } else {
-        Reply::array(members.map(|(member, _)| member))
+        Reply::array(ranks.map(|at| set.name(at)))
     })
 }
