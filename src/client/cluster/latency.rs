@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_core::latency::Latency;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Level, Request};
+use starling_core::wire::client::{Level, Request, Write};
 use starling_core::wire::frame::LARGE_BYTES;
 
 /// An unanswered request stops counting against its node after this long, so that the node is tried again.
@@ -64,10 +64,16 @@ impl RequestKind {
         match request {
             Request::DirectRead(_) => RequestKind::DirectRead,
             Request::Read(read) => RequestKind::Read(read.r),
-            Request::Write(_) if request.field_lengths().1 > LARGE_BYTES => RequestKind::LargeWrite,
-            Request::Write(write) if write.mutation.is_conditional() => RequestKind::ConditionalWrite,
-            Request::Write(write) => RequestKind::Write(write.w),
+            Request::Write(write) => RequestKind::of_write(write),
             _ => RequestKind::Other,
+        }
+    }
+
+    pub(crate) fn of_write(write: &Write) -> RequestKind {
+        match &write.mutation {
+            mutation if mutation.value_bytes() > LARGE_BYTES => RequestKind::LargeWrite,
+            mutation if mutation.is_conditional() => RequestKind::ConditionalWrite,
+            _ => RequestKind::Write(write.w),
         }
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::NodeId;
-use starling_core::wire::client::{Answer, Problem, Request, Topology};
+use starling_core::wire::client::{Problem, Topology};
 
 use super::discovery::ContactedNode;
 use super::node_time::{NodeTime, Trust};
 use super::view::{ClusterView, has_ring};
 use super::{Cluster, lock};
-use crate::operation::outcome::AttemptOutcome;
-use crate::operation::{self, Interpretation, Operation, Success, Target};
+use crate::operation::query::TOPOLOGY;
+use crate::operation::{self, Policy, Success, Target};
 use crate::options::CommonOptions;
 use crate::platform::Platform;
 
@@ -49,8 +49,8 @@ pub(crate) async fn refresh(cluster: &Arc<Cluster>) -> Result<(), Problem> {
     let deadlines = &cluster.options.deadlines;
     let common = CommonOptions { deadline: deadlines.dial * 2, attempts: 4, ..CommonOptions::new(deadlines) };
     let dissenter = lock(&cluster.time).dissenter;
-    let query = GetTopology { avoid: dissenter, ..GetTopology::new(cluster) };
-    match operation::run(cluster, Target::Any, common, None, query).await {
+    let policy = Policy { avoided: dissenter.as_slice(), ..cluster.policy(Target::Any, common) };
+    match operation::run(cluster, policy, TOPOLOGY).await {
         Ok(success) => adopt_response(cluster, success, false).await,
         Err(failure) if cluster.is_closed() => Err(failure.problem),
         Err(failure) => {
@@ -85,7 +85,7 @@ async fn adopt_seed(cluster: &Arc<Cluster>, found: ContactedNode) -> Result<(), 
 pub(crate) async fn resynchronise(cluster: &Arc<Cluster>, node: NodeId) -> bool {
     let deadlines = &cluster.options.deadlines;
     let once = CommonOptions { deadline: deadlines.patience, attempts: 1, ..CommonOptions::new(deadlines) };
-    match operation::run(cluster, Target::Node(node), once, None, GetTopology::new(cluster)).await {
+    match operation::run(cluster, cluster.policy(Target::Node(node), once), TOPOLOGY).await {
         Ok(success) => adopt_response(cluster, success, true).await.is_ok(),
         Err(_) => false,
     }
@@ -120,41 +120,4 @@ async fn adopt(
         cluster.request_refresh();
     }
     Ok(())
-}
-
-/// Asks a node for its topology.
-pub(crate) struct GetTopology {
-    patience: Duration,
-    /// A node to ask only if no other responds.
-    avoid: Option<NodeId>,
-}
-
-impl GetTopology {
-    pub(crate) fn new(cluster: &Cluster) -> GetTopology {
-        GetTopology { patience: cluster.options.deadlines.patience, avoid: None }
-    }
-}
-
-impl Operation for GetTopology {
-    type Output = Topology;
-
-    fn request(&self, _attempt: u32) -> Request {
-        Request::Topology
-    }
-
-    fn interpret(&mut self, answer: Answer) -> Interpretation<Topology> {
-        match answer {
-            Answer::Topology(topology) => Interpretation::Success(topology),
-            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
-            _ => Interpretation::wrong_kind(),
-        }
-    }
-
-    fn patience(&self) -> Duration {
-        self.patience
-    }
-
-    fn slow_nodes(&self) -> &[NodeId] {
-        self.avoid.as_slice()
-    }
 }

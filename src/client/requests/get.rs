@@ -15,10 +15,11 @@ use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer
 use super::direct_read::{self, DirectRequests, DirectResult};
 use super::reading::Reading;
 use crate::cluster::Cluster;
+use crate::cluster::latency::RequestKind;
 use crate::error::ReadError;
 use crate::operation::outcome::AttemptOutcome;
-use crate::operation::throttle::Throttle;
-use crate::operation::{self, Interpretation, Operation, Target};
+use crate::operation::routing::Preference;
+use crate::operation::{self, Interpretation, Operation, Policy, Target};
 use crate::options::{CommonOptions, ReadOptions};
 
 /// A client hedges, and reads directly, once it has timed this many reads.
@@ -164,12 +165,18 @@ impl Get {
         slow_nodes: &[NodeId],
     ) -> ReadResult {
         let Get { cluster, key, options } = self;
-        let via = cluster.via();
-        let read = ReadOperation { key, options: *options, cluster, slow_nodes };
-        let target = via.map_or(Target::Key(key), Target::Node);
-        let success = operation::run_admitted(cluster, target, common, started, None, read)
-            .await
-            .map_err(ReadError::new)?;
+        let read = Read { key: key.clone(), r: options.r, atomic: options.atomic };
+        let policy = Policy {
+            kind: RequestKind::Read(options.r),
+            hedge_min: may_hedge(cluster).then_some(cluster.options.deadlines.hedge_min),
+            // A gateway's reads gain most from sharing a coordinator and its datagrams.
+            preference: options.atomic.then_some(Preference::Together),
+            avoided: slow_nodes,
+            throttle: Some((&cluster.read_throttle, 1)),
+            ..cluster.policy(cluster.via().map_or(Target::Key(key), Target::Node), common)
+        };
+        let success =
+            operation::run_admitted(cluster, policy, started, read).await.map_err(ReadError::new)?;
         if cluster.first_reads.load(Ordering::Relaxed) < READS_BEFORE_HEDGING {
             cluster.first_reads.fetch_add(1, Ordering::Relaxed);
         }
@@ -207,22 +214,11 @@ impl IntoFuture for Get {
     }
 }
 
-struct ReadOperation<'a> {
-    key: &'a Bytes,
-    options: ReadOptions,
-    cluster: &'a Cluster,
-    slow_nodes: &'a [NodeId],
-}
-
-impl Operation for ReadOperation<'_> {
+impl Operation for Read {
     type Output = ReadAnswer;
 
-    fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
-        Some(&cluster.read_throttle)
-    }
-
     fn request(&self, _attempt: u32) -> Request {
-        Request::Read(Read { key: self.key.clone(), r: self.options.r, atomic: self.options.atomic })
+        Request::Read(self.clone())
     }
 
     fn interpret(&mut self, answer: Answer) -> Interpretation<ReadAnswer> {
@@ -236,21 +232,5 @@ impl Operation for ReadOperation<'_> {
             Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
             _ => Interpretation::wrong_kind(),
         }
-    }
-
-    fn patience(&self) -> Duration {
-        self.cluster.options.deadlines.patience
-    }
-
-    fn hedge_after(&self, late_after: Duration) -> Option<Duration> {
-        may_hedge(self.cluster).then(|| hedge_within_limits(late_after, self.cluster))
-    }
-
-    fn is_atomic_read(&self) -> bool {
-        self.options.atomic
-    }
-
-    fn slow_nodes(&self) -> &[NodeId] {
-        self.slow_nodes
     }
 }

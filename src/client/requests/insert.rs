@@ -17,7 +17,7 @@ use crate::cluster::topology_refresh::resynchronise;
 use crate::operation::outcome::OperationOutcome;
 use crate::operation::retry;
 use crate::operation::routing::{self, Preference};
-use crate::operation::{self, Interpretation, Operation, Target};
+use crate::operation::{self, Interpretation, Operation, Policy, Target};
 use crate::options::CommonOptions;
 
 /// Shorter than the usual deadline, since a timeout only means falling back to individual puts.
@@ -80,7 +80,7 @@ async fn run(cluster: &Arc<Cluster>, node: NodeId, insert: Insert) -> Vec<Insert
     let (count, until, mut refusals) = (insert.entries.len(), cluster.now() + DEADLINE, 0);
     let options = CommonOptions { deadline: DEADLINE, attempts: 1, wait_for_owners: Duration::MAX };
     loop {
-        match operation::run(cluster, Target::Node(node), options, None, &insert).await {
+        match operation::run(cluster, Policy::new(Target::Node(node), options, DEADLINE), &insert).await {
             Ok(success) => return success.value,
             Err(failure) if failure.outcome != OperationOutcome::NotApplied => {
                 return vec![Insertion::Unknown; count];
@@ -115,9 +115,5 @@ impl Operation for &Insert {
             Answer::Refused(problem) => Interpretation::refused_write(problem),
             _ => Interpretation::wrong_kind(),
         }
-    }
-
-    fn patience(&self) -> Duration {
-        DEADLINE
     }
 }

@@ -1,7 +1,6 @@
 //! Cluster queries and node administration.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
@@ -11,10 +10,10 @@ use starling_core::wire::client::{
 };
 
 use crate::cluster::Cluster;
-use crate::cluster::topology_refresh::{GetTopology, refresh};
+use crate::cluster::topology_refresh::refresh;
 use crate::error::{AdminError, AskError, ReadError};
-use crate::operation::outcome::AttemptOutcome;
-use crate::operation::{self, Interpretation, Operation, Target};
+use crate::operation::query::{Query, TOPOLOGY};
+use crate::operation::{self, Target};
 use crate::options::CommonOptions;
 use crate::{Client, bytes_of};
 
@@ -35,16 +34,16 @@ impl Client {
     /// [`ConnectOptions::via`](crate::ConnectOptions::via) node if that is set, and any node otherwise.
     pub async fn topology(&self) -> Result<Topology, AskError> {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
-        let query = GetTopology::new(&self.cluster);
-        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        let result =
+            operation::run(&self.cluster, self.cluster.policy(target, self.common()), TOPOLOGY).await;
         result.map(|success| success.value).map_err(AskError::new)
     }
 
     /// Fetches the named node's view of the members and the ring.
     pub async fn topology_of(&self, node: &Name) -> Result<Topology, AskError> {
         let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
-        let query = GetTopology::new(&self.cluster);
-        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        let result =
+            operation::run(&self.cluster, self.cluster.policy(target, self.common()), TOPOLOGY).await;
         result.map(|success| success.value).map_err(AskError::new)
     }
 
@@ -87,13 +86,9 @@ impl Client {
             Answer::LocalRecord(local) => Some(local),
             _ => None,
         };
-        let query = Query {
-            request: Request::ReadLocal(ReadLocal { key: bytes_of(key) }),
-            extract,
-            patience: self.patience(),
-        };
+        let query = Query { request: Request::ReadLocal(ReadLocal { key: bytes_of(key) }), extract };
         let once = CommonOptions { attempts: 1, ..self.common() };
-        let result = operation::run(&self.cluster, target, once, None, query).await;
+        let result = operation::run(&self.cluster, self.cluster.policy(target, once), query).await;
         result.map(|success| success.value).map_err(AskError::new)
     }
 
@@ -104,9 +99,9 @@ impl Client {
             Answer::Changes(page) => Some(page),
             _ => None,
         };
-        let query = Query { request: Request::PollChanges(ask), extract, patience: self.patience() };
+        let query = Query { request: Request::PollChanges(ask), extract };
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
-        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        let result = operation::run(&self.cluster, self.cluster.policy(target, self.common()), query).await;
         result.map(|success| (success.value, success.node)).map_err(ReadError::new)
     }
 
@@ -146,9 +141,9 @@ impl Client {
             Answer::Admin(answer) => Some(answer),
             _ => None,
         };
-        let query = Query { request, extract, patience: self.patience() };
+        let query = Query { request, extract };
         let once = CommonOptions { attempts: 1, ..self.common() };
-        let result = operation::run(&self.cluster, target, once, None, query).await;
+        let result = operation::run(&self.cluster, self.cluster.policy(target, once), query).await;
         result.map(|success| success.value).map_err(AdminError::new)
     }
 
@@ -158,17 +153,13 @@ impl Client {
         request: Request,
         extract: impl Fn(Answer) -> Option<T>,
     ) -> Result<T, AskError> {
-        let query = Query { request, extract, patience: self.patience() };
-        let result = operation::run(&self.cluster, target, self.common(), None, query).await;
+        let query = Query { request, extract };
+        let result = operation::run(&self.cluster, self.cluster.policy(target, self.common()), query).await;
         result.map(|success| success.value).map_err(AskError::new)
     }
 
     fn common(&self) -> CommonOptions {
         CommonOptions::new(&self.cluster.options.deadlines)
-    }
-
-    fn patience(&self) -> Duration {
-        self.cluster.options.deadlines.patience
     }
 
     /// Looks up a node by name, refreshing the topology if the name is unknown.
@@ -186,32 +177,5 @@ impl Cluster {
     pub(crate) fn via(&self) -> Option<NodeId> {
         let name = self.options.via.as_ref()?;
         self.view().node_named(name).or(self.initial_via)
-    }
-}
-
-/// A request that leaves the stored data unchanged. `extract` returns the result in a response, or `None` if
-/// the response has the wrong type.
-struct Query<P> {
-    request: Request,
-    extract: P,
-    patience: Duration,
-}
-
-impl<T, P: Fn(Answer) -> Option<T>> Operation for Query<P> {
-    type Output = T;
-
-    fn request(&self, _attempt: u32) -> Request {
-        self.request.clone()
-    }
-
-    fn interpret(&mut self, answer: Answer) -> Interpretation<T> {
-        match answer {
-            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
-            answer => (self.extract)(answer).map_or_else(Interpretation::wrong_kind, Interpretation::Success),
-        }
-    }
-
-    fn patience(&self) -> Duration {
-        self.patience
     }
 }

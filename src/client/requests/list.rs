@@ -14,8 +14,8 @@ use super::batch;
 use super::get::Get;
 use crate::cluster::Cluster;
 use crate::error::ReadError;
-use crate::operation::outcome::AttemptOutcome;
-use crate::operation::{self, Interpretation, Operation, Target};
+use crate::operation::query::Query;
+use crate::operation::{self, Target};
 use crate::options::CommonOptions;
 
 /// The page size unless [`List::limit`] overrides it.
@@ -126,8 +126,9 @@ impl List {
     #[doc(hidden)]
     pub async fn request(&self, ask: ListKeys) -> Result<ListedKeys, ReadError> {
         let target = self.cluster.via().map_or(Target::Any, Target::Node);
-        let query = Query { ask, patience: self.cluster.options.deadlines.patience };
-        Ok(operation::run(&self.cluster, target, self.options, None, query)
+        let extract = |answer| if let Answer::Keys(listed) = answer { Some(listed) } else { None };
+        let query = Query { request: Request::ListKeys(ask), extract };
+        Ok(operation::run(&self.cluster, self.cluster.policy(target, self.options), query)
             .await
             .map_err(ReadError::new)?
             .value)
@@ -163,31 +164,6 @@ impl IntoFuture for List {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
-    }
-}
-
-struct Query {
-    ask: ListKeys,
-    patience: Duration,
-}
-
-impl Operation for Query {
-    type Output = ListedKeys;
-
-    fn request(&self, _attempt: u32) -> Request {
-        Request::ListKeys(self.ask.clone())
-    }
-
-    fn interpret(&mut self, answer: Answer) -> Interpretation<ListedKeys> {
-        match answer {
-            Answer::Keys(listed) => Interpretation::Success(listed),
-            Answer::Refused(problem) => Interpretation::Failure(AttemptOutcome::NotApplied, problem),
-            _ => Interpretation::wrong_kind(),
-        }
-    }
-
-    fn patience(&self) -> Duration {
-        self.patience
     }
 }
 

@@ -19,13 +19,14 @@ use super::get::Get;
 use super::receipt::Receipt;
 use crate::Client;
 use crate::cluster::Cluster;
+use crate::cluster::latency::RequestKind;
 use crate::cluster::node_time::NodeTime;
 use crate::cluster::topology_refresh::resynchronise;
 use crate::error::{UnknownOutcome, WriteError};
 use crate::operation::outcome::{AttemptOutcome, OperationOutcome};
-use crate::operation::throttle::Throttle;
-use crate::operation::{self, Failure, Interpretation, Operation, Success, Target};
-use crate::options::WriteOptions;
+use crate::operation::routing::Preference;
+use crate::operation::{self, Effect, Failure, Interpretation, Operation, Policy, Success, Target};
+use crate::options::{CommonOptions, WriteOptions};
 
 /// The delay before retrying a write under a new operation id, after a node rejected the old id as expired.
 const RESTART_AFTER: Duration = Duration::from_millis(50);
@@ -33,7 +34,7 @@ const RESTART_AFTER: Duration = Duration::from_millis(50);
 /// After this many restarts, the client adopts the time of the node that keeps finding the write too old.
 const RESTARTS_MAX: u32 = 20;
 
-/// Writes with a longer value count as [large](Operation::is_large).
+/// A longer value costs its coordinator more than the sync, so it gains little from group commit.
 const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// A put, delete, increment or [map edit](crate::Map). Set any options, then await it.
@@ -464,11 +465,13 @@ impl Put {
             cluster: &cluster,
             time: write.depends_on_time().then(|| computed_at.unwrap_or(time)),
             is_synchronised: Cell::new(synchronised_with.is_some()),
-            first_node: synchronised_with.or(read_by),
         };
-        let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
-        let last_start = started + OPERATION_LIFETIME;
-        let result = operation::run(&cluster, target, options.common, Some(last_start), operation).await;
+        let policy = Policy {
+            first_node: synchronised_with.or(read_by),
+            last_start: started + OPERATION_LIFETIME,
+            ..policy(&cluster, &write, options.common)
+        };
+        let result = operation::run(&cluster, policy, operation).await;
         match result {
             Ok(success) => Ok((write.key, success)),
             Err(failure) => {
@@ -485,6 +488,31 @@ impl IntoFuture for Put {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
+    }
+}
+
+fn policy<'a>(cluster: &'a Cluster, write: &'a Write, options: CommonOptions) -> Policy<'a> {
+    let (mutation, bytes) = (&write.mutation, write.mutation.value_bytes());
+    let effect = match () {
+        () if mutation.is_increment() => Effect::Increment,
+        () if write.is_unpinned() => Effect::UnpinnedWrite,
+        () => Effect::Write,
+    };
+    let preference = match mutation.is_conditional() && !mutation.is_overwrite() {
+        true => Some(Preference::First),
+        false => (bytes > SMALL_VALUE_BYTES_MAX).then_some(Preference::LeastBusy),
+    };
+    let throttle = match bytes > LARGE_BYTES {
+        true => Some((&cluster.large_write_throttle, bytes)),
+        false => (!mutation.is_urgent()).then_some((&cluster.write_throttle, 1)),
+    };
+    let target = cluster.via().map_or(Target::Key(&write.key), Target::Node);
+    Policy {
+        kind: RequestKind::of_write(write),
+        effect,
+        preference,
+        throttle,
+        ..cluster.policy(target, options)
     }
 }
 
@@ -552,22 +580,10 @@ struct WriteOperation<'a> {
     /// Whether the next attempt goes to the node whose time the client has just adopted. Only a slow network could
     /// fail that node's check. The other nodes still check, because that node may have lost time.
     is_synchronised: Cell<bool>,
-    first_node: Option<NodeId>,
 }
 
 impl Operation for WriteOperation<'_> {
     type Output = Written;
-
-    fn throttle<'a>(&self, cluster: &'a Cluster) -> Option<&'a Throttle> {
-        if self.weight() > 1 {
-            return Some(&cluster.large_write_throttle);
-        }
-        (!self.write.mutation.is_urgent()).then_some(&cluster.write_throttle)
-    }
-
-    fn weight(&self) -> usize {
-        Some(self.write.mutation.value_bytes()).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(1)
-    }
 
     fn request(&self, attempt: u32) -> Request {
         let is_checked = !self.is_synchronised.take();
@@ -606,33 +622,5 @@ impl Operation for WriteOperation<'_> {
             Answer::Refused(problem) => Interpretation::refused_write(problem),
             _ => Interpretation::wrong_kind(),
         }
-    }
-
-    fn patience(&self) -> Duration {
-        self.cluster.options.deadlines.patience
-    }
-
-    fn first_node(&self) -> Option<NodeId> {
-        self.first_node
-    }
-
-    fn is_provisional(&self, attempt: u32) -> bool {
-        attempt == 1 && self.write.is_unpinned()
-    }
-
-    fn is_write(&self) -> bool {
-        true
-    }
-
-    fn stays_with_node(&self) -> bool {
-        self.write.mutation.is_increment()
-    }
-
-    fn is_large(&self) -> bool {
-        self.write.mutation.value_bytes() > SMALL_VALUE_BYTES_MAX
-    }
-
-    fn prefers_first_replica(&self) -> bool {
-        self.write.mutation.is_conditional() && !self.write.mutation.is_overwrite()
     }
 }
