@@ -228,34 +228,10 @@ impl Cluster {
         let state = self.state();
         let replicas = key.map(|key| state.view.replicas_of(key)).unwrap_or_default();
         let nearest = OnceCell::new();
-        // Nodes in the nearest known zone are worth trying before they have been measured.
-        let guess_distance = |node| {
-            let (zone, distance) = (*nearest.get_or_init(|| state.nearest_zone()))?;
-            (state.view.member(node)?.entry.zone == *zone).then_some(distance)
-        };
-        let candidate = |node: NodeId| {
-            let entry = state.nodes.get(&node);
-            let ConnectionLoad {
-                pending,
-                distance,
-                response_time,
-                late_after,
-                is_stalled,
-                takes_direct_reads,
-            } = entry.map(|entry| entry.connection.load(kind, now)).unwrap_or_default();
-            Candidate {
-                node,
-                is_replica: replicas.contains(&node),
-                reachability: if is_stalled { Reachability::Doubtful } else { state.reachability(node, now) },
-                is_connected: state.connection(node).is_some(),
-                distance: distance.or_else(|| entry?.last_distance).or_else(|| guess_distance(node)),
-                response_time,
-                late_after,
-                takes_direct_reads,
-                pending,
-                refused: entry.map_or(0, |entry| entry.refusals.count(now)),
-                attempts: attempted.iter().filter(|other| **other == node).count() as u32,
-            }
+        let candidate = |node: NodeId| Candidate {
+            is_replica: replicas.contains(&node),
+            attempts: attempted.iter().filter(|other| **other == node).count() as u32,
+            ..state.replica(node, kind, &nearest, now)
         };
         // Ranking every member on each request would be slow in a large cluster. Consider only the key's
         // replicas, as long as one of them is reachable and untried.
@@ -267,6 +243,12 @@ impl Cluster {
             return from_replicas;
         }
         state.view.topology().members.iter().map(|member| candidate(member.entry.id)).collect()
+    }
+
+    /// Like [`candidates`](Cluster::candidates), but never includes other nodes.
+    pub(super) fn replicas(&self, key: &[u8], kind: RequestKind, now: Moment) -> Candidates {
+        let (state, nearest) = (self.state(), OnceCell::new());
+        state.view.replicas_of(key).iter().map(|node| state.replica(*node, kind, &nearest, now)).collect()
     }
 
     /// Whether this client has no reason to doubt that it can reach `node`.
@@ -592,6 +574,37 @@ impl Drop for Cluster {
 }
 
 impl State {
+    /// Describes an untried replica. `nearest` caches the [nearest zone](State::nearest_zone).
+    fn replica<'a>(
+        &'a self,
+        node: NodeId,
+        kind: RequestKind,
+        nearest: &OnceCell<Option<(&'a Zone, Duration)>>,
+        now: Moment,
+    ) -> Candidate {
+        // Nodes in the nearest known zone are worth trying before they have been measured.
+        let guess_distance = || {
+            let (zone, distance) = (*nearest.get_or_init(|| self.nearest_zone()))?;
+            (self.view.member(node)?.entry.zone == *zone).then_some(distance)
+        };
+        let entry = self.nodes.get(&node);
+        let ConnectionLoad { pending, distance, responses, is_stalled, takes_direct_reads } =
+            entry.map(|entry| entry.connection.load(kind, now)).unwrap_or_default();
+        Candidate {
+            node,
+            is_replica: true,
+            reachability: if is_stalled { Reachability::Doubtful } else { self.reachability(node, now) },
+            is_connected: distance.is_some(),
+            distance: distance.or_else(|| entry?.last_distance).or_else(guess_distance),
+            may_be_distant: self.view.has_zones(),
+            responses,
+            takes_direct_reads,
+            pending,
+            refused: entry.map_or(0, |entry| entry.refusals.count(now)),
+            attempts: 0,
+        }
+    }
+
     fn connection(&self, node: NodeId) -> Option<&Connection> {
         match &self.nodes.get(&node)?.connection {
             NodeConnection::Open(connection) => Some(connection),
@@ -617,7 +630,9 @@ impl State {
             // An open connection is better evidence than another node's report.
             NodeConnection::Open(_) => Reachability::Good,
             _ if entry.failures > 0 => Reachability::Down,
-            NodeConnection::Dialling { since, .. } if now.since(*since) > DIAL_DOUBTFUL_AFTER => {
+            NodeConnection::Dialling { since, replaces, .. }
+                if replaces.is_some() || now.since(*since) > DIAL_DOUBTFUL_AFTER =>
+            {
                 Reachability::Doubtful
             }
             NodeConnection::Dialling { .. } | NodeConnection::None => reported_reachability,

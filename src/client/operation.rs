@@ -158,7 +158,7 @@ pub(super) async fn run_admitted<O: Operation>(
     mut operation: O,
 ) -> Result<Success<O::Output>, Failure> {
     let (schedule, replies) = (Schedule::new(policy, started), ReplyReceiver::new());
-    let mut run = Run { cluster, schedule, replies, check_at: Moment::NEVER };
+    let mut run = Run { cluster, schedule, replies, check_at: Moment::NEVER, is_trial: false };
     // A success and its attempt. A provisional one stays here until it counts.
     let mut success = None;
     while let Some(until) = run.send_due_attempts(&operation) {
@@ -199,6 +199,8 @@ struct Run<'a> {
     replies: ReplyReceiver,
     /// When to check whether the latest attempt's node has stalled.
     check_at: Moment,
+    /// Whether routing last chose a node that is known to be slow.
+    is_trial: bool,
 }
 
 impl Run<'_> {
@@ -248,20 +250,31 @@ impl Run<'_> {
         }
     }
 
-    /// Moves on if the latest attempt's node has stalled. Each replica gets only one such early attempt, so a stall of
-    /// the whole cluster adds little load.
+    /// Moves on if the latest attempt's node has stalled or is slow. That needs a replica that is not stalled and has no
+    /// attempt in flight, so a stall of the whole cluster adds little load.
     fn check_progress(&mut self, now: Moment) {
         self.check_at = Moment::NEVER;
-        let Schedule { attempts, started, policy, .. } = &self.schedule;
-        let Some(&(node, sent)) = started.last().filter(|_| attempts.any_pending_of(&[attempts.count()]))
-        else {
+        let (Schedule { attempts, started, policy, .. }, pending) =
+            (&self.schedule, self.schedule.attempts.pending());
+        let Some(&(node, sent)) = started.last().filter(|_| pending.contains(&attempts.count())) else {
             return;
         };
-        let stalled_at = self.cluster.check_progress(node, policy.kind, sent, policy.patience);
-        if now < stalled_at {
-            self.check_at = stalled_at;
-        } else if self.has_untried_replica(now) {
-            self.schedule.on_stall(&self.replies.sent_attempts(), now);
+        let mut moves_at = self.cluster.check_progress(node, policy.kind, sent, policy.patience);
+        if let Target::Key(key) = policy.target {
+            let mut replicas = self.cluster.replicas(key, policy.kind, now);
+            replicas.retain(|replica| replica.reachability == Reachability::Good);
+            moves_at = routing::overtaken_at(&replicas, (node, sent), self.is_trial)
+                .map_or(moves_at, |at| at.min(moves_at));
+            replicas.retain(|replica| {
+                pending.iter().all(|attempt| self.schedule.node_of(*attempt) != replica.node)
+            });
+            if now >= moves_at && !replicas.is_empty() {
+                self.schedule.on_stall(&self.replies.sent_attempts(), now);
+            }
+            self.check_at = now + STALLED_AFTER_MIN;
+        }
+        if now < moves_at {
+            self.check_at = self.check_at.min(moves_at);
         }
     }
 
@@ -307,7 +320,7 @@ impl Run<'_> {
     }
 
     /// The best node, and when its response counts as late.
-    fn choose_node(&self, now: Moment) -> Option<(NodeId, Option<Duration>)> {
+    fn choose_node(&mut self, now: Moment) -> Option<(NodeId, Option<Duration>)> {
         let candidates = self.candidates(self.schedule.policy.avoided, now);
         // While writes are in flight, send reads to the same coordinator too. Callers then get their responses together
         // and issue their next writes together, which keeps the batches large.
@@ -326,10 +339,17 @@ impl Run<'_> {
                 self.cluster.measure_distance(other.node, now);
             }
         }
-        Some((
-            node,
-            chosen.late_after.or_else(|| candidates.iter().filter_map(|other| other.late_after).max()),
-        ))
+        let is_slow = routing::slow_among(&candidates, preference);
+        self.is_trial = chosen.responses.pace.is_due_for_trial && is_slow(chosen);
+        let of_others = || {
+            candidates
+                .iter()
+                .filter(|other| !is_slow(other))
+                .filter_map(|other| other.responses.late_after)
+                .max()
+        };
+        let own = chosen.responses.late_after;
+        Some((node, own.filter(|_| !self.is_trial).or_else(of_others).or(own)))
     }
 
     fn candidates(&self, avoided: &[NodeId], now: Moment) -> Candidates {

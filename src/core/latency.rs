@@ -11,6 +11,30 @@ const SAMPLES: usize = 32;
 /// The number of samples that the usual latency is taken from.
 const RECENT_SAMPLES: usize = 4;
 
+/// A peer is slow, or has recovered, once most of this many samples say so.
+const MEDIAN_SAMPLES: usize = 5;
+
+/// The tail latency assumed for a peer without samples.
+const UNTIMED_TAIL: Duration = Duration::from_millis(10);
+
+/// Keeps fast peers from counting as [slow](is_slow) because of queues and syncs.
+const SLOW_MARGIN: Duration = Duration::from_millis(3);
+
+/// A single request must wait this much longer to make its peer count as slow.
+const HICCUP: Duration = Duration::from_millis(20);
+
+/// The next trial is due after this many times the latency, so trials take about one percent of the time.
+const TRIAL_FACTOR: u32 = 100;
+
+/// The same after a single slow sample.
+const OUTLIER_TRIAL_FACTOR: u32 = 10;
+
+const TRIAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// A distant replica gets this many round trips to respond: one to reach it, three for a conditional write that has to
+/// read first, and one to spare.
+pub const ROUND_TRIPS_MAX: u32 = 5;
+
 /// Differences below this are noise, or the distance between two racks.
 const NEGLIGIBLE: Duration = Duration::from_millis(2);
 
@@ -51,7 +75,7 @@ impl Stall {
         self.until = now + STALL_EXPIRES_AFTER;
     }
 
-    /// Records a response.
+    /// Records a response. If it was late, the peer now counts as [slow](is_slow) instead.
     pub fn end(&mut self) {
         *self = Stall::default();
     }
@@ -62,58 +86,181 @@ impl Stall {
     }
 }
 
-/// A peer's recent response times.
+/// How long a peer takes, for comparing it with others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pace {
+    /// Zero if the peer has not been timed.
+    pub expected: Duration,
+    /// Whether the estimate is old. A slow peer then gets one request, a *trial*, to show whether it has recovered.
+    pub is_due_for_trial: bool,
+}
+
+impl Pace {
+    /// The time that other peers are compared with. A peer that was slow long ago must not excuse one that is slow now.
+    #[must_use]
+    pub fn baseline(self) -> Duration {
+        if self.is_due_for_trial { self.expected.min(UNTIMED_TAIL) } else { self.expected }
+    }
+}
+
+/// Whether a peer is *slow*: it takes over twice as long as the `fastest` one.
+#[must_use]
+pub fn is_slow(expected: Duration, fastest: Duration) -> bool {
+    planted!(SlowNodesUnnoticed => return false);
+    expected > fastest.saturating_mul(2).saturating_add(SLOW_MARGIN)
+}
+
+/// A peer's recent response times for one kind of request.
 ///
-/// Callers time one request at a time, as TCP does. Requests travel in batches, so if all were sampled, a
-/// single batch would fill the window.
+/// One request is timed at a time, as in TCP. Requests travel in batches, so if all were sampled, a single batch would
+/// fill the window.
 #[derive(Clone, Debug, Default)]
 pub struct Latency {
     /// In microseconds, newest first.
     samples: [u32; SAMPLES],
     count: usize,
     tail: u32,
+    /// The median of the last few samples, or the newest one if it is as long as a stall.
+    typical: u32,
+    trial_at: Moment,
+    timed: Option<Timed>,
+    answered_at: Moment,
+}
+
+/// The request that is being timed. Its response counts even if it comes too late to be used.
+#[derive(Clone, Copy, Debug)]
+struct Timed {
+    id: u64,
+    sent: Moment,
+    /// Earlier than `sent` if the request has replaced an unanswered one.
+    waiting_since: Moment,
 }
 
 impl Latency {
+    /// Times a request, unless another is being timed.
+    pub fn on_sent(&mut self, id: u64, now: Moment) {
+        if !self.is_timing(now) {
+            let waiting_since = self.timed.map_or(now, |timed| timed.waiting_since);
+            self.timed = Some(Timed { id, sent: now, waiting_since });
+        }
+    }
+
+    fn is_timing(&self, now: Moment) -> bool {
+        self.timed.is_some_and(|timed| now.since(timed.sent) < STALL_EXPIRES_AFTER)
+    }
+
+    /// Returns whether this request was being timed, and takes a sample if so. A refusal skips most of the work, so it
+    /// does not make a fast peer look faster.
+    pub fn on_response(&mut self, id: u64, is_refusal: bool, now: Moment) -> bool {
+        let Some(Timed { sent, .. }) = self.timed.take_if(|timed| timed.id == id) else { return false };
+        let least = if is_refusal { micros(self.typical).min(UNTIMED_TAIL) } else { Duration::ZERO };
+        self.record(sent.min(now - least), now);
+        true
+    }
+
+    /// Records that the peer has completed a request, so that it is not [stalled](Stall).
+    pub fn on_progress(&mut self, now: Moment) {
+        self.answered_at = now;
+    }
+
     /// Adds a sample.
-    pub fn record(&mut self, took: Duration) {
+    pub fn record(&mut self, sent: Moment, now: Moment) {
+        // A request that has been overtaken may be lost.
+        self.timed.take_if(|timed| timed.sent <= sent);
+        let took = now.since(sent);
         self.samples.rotate_right(1);
         self.samples[0] = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         self.count = SAMPLES.min(self.count + 1);
-        let mut samples = self.samples;
+        let (mut samples, recent) = (self.samples, self.count.min(MEDIAN_SAMPLES));
+        let median = *samples[..recent].select_nth_unstable((recent - 1) / 2).1;
         self.tail = *samples[..self.count].select_nth_unstable(self.count.saturating_sub(2)).1;
+        self.typical = if took > STALLED_AFTER_MIN { median.max(self.samples[0]) } else { median };
+        let pause = (micros(median) * TRIAL_FACTOR).max(took * OUTLIER_TRIAL_FACTOR);
+        self.trial_at = now + pause.min(TRIAL_INTERVAL_MAX);
     }
 
-    /// The fastest of the last few samples. A handshake or a retransmission does not raise it, and one good
-    /// sample is enough to show that a peer has recovered.
+    /// How long the timed request has been waiting.
+    #[must_use]
+    pub fn waited(&self, now: Moment) -> Duration {
+        self.timed.map_or(Duration::ZERO, |timed| now.since(timed.waiting_since))
+    }
+
+    #[must_use]
+    pub fn pace(&self, now: Moment) -> Pace {
+        Pace {
+            expected: micros(self.typical).max(self.waited(now).saturating_sub(HICCUP)),
+            is_due_for_trial: now >= self.trial_at && !self.is_timing(now),
+        }
+    }
+
+    /// The fastest of the last few samples, which a handshake or a retransmission does not raise.
     #[must_use]
     pub fn usual(&self) -> Option<Duration> {
-        let fastest = self.samples[..self.count.min(RECENT_SAMPLES)].iter().min()?;
-        Some(Duration::from_micros(u64::from(*fastest)))
+        self.samples[..self.count.min(RECENT_SAMPLES)].iter().copied().min().map(micros)
     }
 
     /// The second slowest sample, which is about the 95th percentile.
     #[must_use]
-    pub fn tail(&self) -> Option<Duration> {
-        (self.count > 0).then(|| Duration::from_micros(u64::from(self.tail)))
+    pub fn tail(&self) -> Duration {
+        if self.count > 0 { micros(self.tail) } else { UNTIMED_TAIL }
     }
 
     /// When to send a hedged request (Dean and Barroso, *The Tail at Scale*, 2013). Hedging at the tail
     /// latency itself would duplicate one request in twenty, mostly just before its reply arrives.
     #[must_use]
-    pub fn late_after(&self) -> Option<Duration> {
-        self.tail().map(|tail| tail * 2)
+    pub fn late_after(&self) -> Duration {
+        self.tail() * 2
     }
+
+    /// Since when a request that was sent at `sent` has seen no progress.
+    #[must_use]
+    pub fn silent_since(&self, sent: Moment) -> Moment {
+        sent.max(self.answered_at)
+    }
+}
+
+fn micros(sample: u32) -> Duration {
+    Duration::from_micros(sample.into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn estimates(samples: &[u64]) -> Option<(u128, u128)> {
+    const NOW: Moment = Moment(100_000_000);
+
+    fn millis(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn timed(samples: &[u64]) -> Latency {
         let mut latency = Latency::default();
-        samples.iter().for_each(|millis| latency.record(Duration::from_millis(*millis)));
-        Some((latency.usual()?.as_millis(), latency.tail()?.as_millis()))
+        samples.iter().for_each(|sample| latency.record(NOW - millis(*sample), NOW));
+        latency
+    }
+
+    fn estimates(samples: &[u64]) -> Option<(u128, u128)> {
+        Some((timed(samples).usual()?.as_millis(), timed(samples).tail().as_millis()))
+    }
+
+    #[test]
+    fn peer_is_slow_after_three_slow_samples_or_a_stall_and_needs_three_to_recover() {
+        let is_slow = |samples: &[u64]| is_slow(timed(samples).pace(NOW).expected, millis(2));
+        assert!(!is_slow(&[2, 2, 2, 30, 30]) && is_slow(&[2, 2, 30, 30, 30]));
+        assert!(is_slow(&[2, 2, 2, 900]) && !is_slow(&[2, 2, 2, 900, 2]));
+        assert!(is_slow(&[30, 30, 30, 2, 2]) && !is_slow(&[30, 30, 30, 2, 2, 2]));
+    }
+
+    #[test]
+    fn slow_or_silent_peer_gets_one_trial_at_a_time() {
+        let (mut latency, due) = (timed(&[30]), NOW + millis(3_000));
+        assert!(!latency.pace(due - millis(1)).is_due_for_trial);
+        for (id, now) in [(1, due), (2, due + STALL_EXPIRES_AFTER)] {
+            assert!(latency.pace(now).is_due_for_trial);
+            latency.on_sent(id, now);
+            assert!(!latency.pace(now).is_due_for_trial);
+        }
+        assert_eq!(latency.waited(due + STALL_EXPIRES_AFTER), STALL_EXPIRES_AFTER);
     }
 
     #[test]

@@ -179,6 +179,8 @@ bugs! {
     LateIncrementsRepeated,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
+    /// Not in the catalogue: found by the simulator's test of slow nodes.
+    SlowNodesUnnoticed,
     /// Not in the catalogue: found by the record tests.
     ClosedPartialSumsReturn,
     /// Not in the catalogue: found by the `consensus` tests.

@@ -14,6 +14,7 @@ use starling_protocol::node::Node;
 
 use super::clock::Clock;
 use super::disk::Disk;
+use super::slowdown::Slowdown;
 
 /// The maximum slowdown of a disk, in thousandths of the usual time. Equal to the most severe single fault.
 const SLOWNESS_MAX: u64 = 100_000;
@@ -53,6 +54,7 @@ pub(super) struct Host {
     pub(super) sync_fails: bool,
     /// Whether syncs do not return.
     pub(super) has_hung_disk: bool,
+    pub(super) slowdown: Slowdown,
 }
 
 /// Whether a machine runs from a stale copy, and how that can be detected.
@@ -146,6 +148,7 @@ impl Host {
             started_at: Moment::default(),
             sync_fails: false,
             has_hung_disk: false,
+            slowdown: Slowdown::default(),
         }
     }
 

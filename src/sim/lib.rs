@@ -49,6 +49,7 @@ pub mod scale;
 mod scenario_tests;
 mod schedules;
 pub mod shrink;
+mod slowdown;
 mod trace;
 mod workload;
 mod world;

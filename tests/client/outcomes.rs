@@ -205,11 +205,11 @@ fn each_node_is_tried_once_when_not_waiting_for_replicas() {
 #[test]
 fn sent_write_is_awaited_even_if_replicas_are_missing() {
     let cluster = Cluster::start(3, |_, frame| match write_of(frame).attempt {
-        1 => Reaction::Later(Duration::from_millis(2_200), committed(1)),
+        1 => Reaction::Later(Duration::from_millis(500), committed(1)),
         _ => Reaction::Answer(not_applied(Code::Unavailable)),
     });
     let mut options = cluster.options();
-    // After this delay the client tries another node, which reports missing replicas.
+    // The client soon fails over to nodes that report missing replicas, and then waits this long.
     options.deadlines.patience = Duration::from_secs(2);
     let client = block_on(Client::connect(options)).unwrap();
     let put = client.put_blind("k", "v").wait_for_owners(Duration::ZERO);

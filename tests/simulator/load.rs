@@ -147,6 +147,53 @@ fn without_stall_detection_a_killed_node_delays_requests_for_the_whole_patience(
     assert!(worst_request(load, 0, Failure::Killed).took >= Deadlines::default().patience);
 }
 
+#[test]
+fn client_that_has_only_just_connected_fails_over_too() {
+    for (host, failure) in (0..3).flat_map(|host| FAILURES.map(|failure| (host, failure))) {
+        let mut load = Load::new(1, 3);
+        load.start_requests(Duration::from_millis(5));
+        load.cluster.fail(host, failure);
+        load.run_for(3);
+        for sample in load.samples.borrow().iter().filter(|sample| sample.kind != Kind::CounterIncrement) {
+            assert!(sample.error.is_none() && sample.took < UNNOTICED, "{failure:?} of {host}: {sample:?}");
+        }
+    }
+}
+
+/// The p99 of two clients from the third second after the hot key's first replica has failed, or `Duration::MAX` if a
+/// request fails. The exception for counter increments is that of [`worst_request`].
+fn p99_after(failure: Failure, bug: Option<Planted>) -> Duration {
+    let mut load = Load::new(1, 3);
+    let _planted = planted::plant(bug);
+    (0..2).for_each(|_| load.start_requests(Duration::from_millis(2)));
+    load.run_for(1);
+    let (first, failed_at) = (load.cluster.first_replica(b"hot"), load.cluster.now());
+    load.cluster.fail(first, failure);
+    load.run_for(12);
+    let mut samples = load.samples.take();
+    samples.retain(|sample| {
+        sample.kind != Kind::CounterIncrement || sample.started > failed_at + Duration::from_millis(100)
+    });
+    if let Some(failed) = samples.iter().find(|sample| sample.error.is_some()) {
+        println!("{failure:?}: {failed:?}");
+        return Duration::MAX;
+    }
+    samples.retain(|sample| sample.started >= failed_at + Duration::from_secs(2));
+    samples.sort_by_key(|sample| sample.took);
+    let p99 = &samples[samples.len() * 99 / 100];
+    println!("{failure:?}: p99 {p99:?}, slowest {:?}", samples.last());
+    p99.took
+}
+
+#[test]
+fn slow_node_costs_little_more_than_a_dead_one() {
+    let limit = 3 * p99_after(Failure::Killed, None);
+    let failures =
+        [Failure::SlowLink, Failure::SlowDisk, Failure::SlowCpu].map(|slow| [10, 30, 100].map(slow));
+    assert!(failures.as_flattened().iter().map(|failure| p99_after(*failure, None)).max() <= Some(limit));
+    assert!(p99_after(Failure::SlowLink(100), Some(Planted::SlowNodesUnnoticed)) > limit);
+}
+
 /// A way to move values of 1 MiB.
 #[derive(Clone, Copy, Debug)]
 enum Transfer {

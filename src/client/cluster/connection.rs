@@ -6,14 +6,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use starling_core::latency::Stall;
+use starling_core::latency::{Latency, ROUND_TRIPS_MAX, Stall};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
 use starling_core::wire::client_frame::unsupported;
 use starling_core::wire::envelope::ProtocolVersion;
 use starling_core::wire::frame::CLIENT_REQUEST_BYTES_MAX;
 
-use super::latency::{Distance, RequestKind, ResponseTimes};
+use super::latency::{Distance, RequestKind, ResponseTimes, Responses};
 use crate::operation::replies::{AttemptReply, Reply, ReplySender};
 use crate::operation::retry::is_retryable;
 use crate::platform::{AnswerReceiver, Link, Platform, RequestSender};
@@ -71,10 +71,7 @@ pub(crate) struct ConnectionLoad {
     pub(crate) pending: usize,
     /// The shortest network round trip.
     pub(crate) distance: Option<Duration>,
-    /// See [`ResponseTimes::expected`].
-    pub(crate) response_time: Duration,
-    /// See [`ResponseTimes::late_after`].
-    pub(crate) late_after: Option<Duration>,
+    pub(crate) responses: Responses,
     /// See [`Stall`].
     pub(crate) is_stalled: bool,
     /// Whether the protocol version supports direct reads and the node has not declined one recently.
@@ -85,6 +82,7 @@ struct PendingRequest {
     replies: Arc<ReplySender>,
     attempt: u32,
     kind: RequestKind,
+    sent: Moment,
 }
 
 impl PendingRequest {
@@ -183,8 +181,12 @@ impl Connection {
             state.used_at = now;
             let kind = RequestKind::of(&attempt.request);
             state.response_times.on_sent(kind, id, now);
-            let request =
-                PendingRequest { replies: Arc::clone(&attempt.replies), attempt: attempt.number, kind };
+            let request = PendingRequest {
+                replies: Arc::clone(&attempt.replies),
+                attempt: attempt.number,
+                kind,
+                sent: now,
+            };
             state.pending.insert(id, request);
             id
         };
@@ -241,8 +243,7 @@ impl Connection {
         ConnectionLoad {
             pending: state.pending.len(),
             distance: Some(state.distance.get()),
-            response_time: state.response_times.expected(kind, now),
-            late_after: state.response_times.late_after(kind),
+            responses: state.response_times.responses(kind, now),
             is_stalled: state.stall.is_active(now),
             takes_direct_reads,
         }
@@ -258,9 +259,15 @@ impl Connection {
         now: Moment,
     ) -> Moment {
         let mut state = self.state();
-        let late_after = state.response_times.late_after(kind).filter(|_| kind != RequestKind::Other);
-        let limit = late_after.map_or(patience, Stall::limit).min(patience);
-        let stalled_at = sent.max(state.response_times.answered_at(kind)) + limit;
+        let limit = match (kind, state.response_times.responses(kind, now).late_after) {
+            (RequestKind::Other, _) | (RequestKind::LargeWrite, None) => patience,
+            (_, Some(late_after)) => Stall::limit(late_after),
+            // A first request meets cold caches, so it gets twice as long.
+            (_, None) => Stall::limit(Latency::default().late_after())
+                .saturating_mul(2)
+                .max(state.distance.measured * ROUND_TRIPS_MAX),
+        };
+        let stalled_at = state.response_times.silent_since(kind, sent) + limit.min(patience);
         if now >= stalled_at {
             state.stall.begin(now);
         }
@@ -331,8 +338,9 @@ impl Connection {
                 let request = state.pending.remove(&frame.id);
                 // A node that is cut off refuses new requests at once, while its earlier ones still hang.
                 let is_progress = frame.answer.problem().is_none_or(|problem| !is_retryable(problem.code));
-                let kind = request.as_ref().filter(|_| is_progress).map(|request| request.kind);
-                state.response_times.on_response(frame.id, kind, now);
+                let completed =
+                    request.as_ref().filter(|_| is_progress).map(|request| (request.kind, request.sent));
+                state.response_times.on_response(frame.id, completed, frame.answer.is_refusal(), now);
                 let Some(request) = request else { continue };
                 if request.kind == RequestKind::DirectRead && !matches!(frame.answer, Answer::Direct(Some(_)))
                 {

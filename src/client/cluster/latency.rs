@@ -2,19 +2,10 @@
 
 use std::time::Duration;
 
-use starling_core::latency::Latency;
+use starling_core::latency::{Latency, Pace};
 use starling_core::time::Moment;
-use starling_core::wire::client::{Level, Request, Write};
+use starling_core::wire::client::{Level, Mutation, Request, Write};
 use starling_core::wire::frame::LARGE_BYTES;
-
-/// An unanswered request stops counting against its node after this long, so that the node is tried again.
-const UNANSWERED_MAX: Duration = Duration::from_secs(3);
-
-/// A response time counts against its node for this many times its own length. Trying a slow node again
-/// therefore costs about one percent of the client's time.
-const VALID_FOR_FACTOR: u32 = 100;
-
-const VALID_FOR_MAX: Duration = Duration::from_secs(10);
 
 /// How much a handshake on a busy machine can overstate the round trip.
 const HANDSHAKE_ERROR: Duration = Duration::from_millis(25);
@@ -53,6 +44,8 @@ pub(crate) enum RequestKind {
     Read(Level),
     Write(Level),
     ConditionalWrite,
+    /// The read of an atomic update.
+    Fetch,
     /// Its time depends on its size, so other requests say nothing about it.
     LargeWrite,
     /// These requests are not timed.
@@ -72,6 +65,7 @@ impl RequestKind {
     pub(crate) fn of_write(write: &Write) -> RequestKind {
         match &write.mutation {
             mutation if mutation.value_bytes() > LARGE_BYTES => RequestKind::LargeWrite,
+            Mutation::Replace(replace) if replace.is_fetch() => RequestKind::Fetch,
             mutation if mutation.is_conditional() => RequestKind::ConditionalWrite,
             _ => RequestKind::Write(write.w),
         }
@@ -86,71 +80,62 @@ pub(crate) struct ResponseTimes(Vec<Timing>);
 struct Timing {
     kind: RequestKind,
     latency: Latency,
-    /// Until when routing believes the usual latency.
-    valid_until: Moment,
-    /// The request that is being timed, and when it was sent. Its response counts even if a hedged request
-    /// has won by then.
-    timed: Option<(u64, Moment)>,
-    /// When the last response arrived.
-    answered_at: Moment,
+    answered_through: Moment,
 }
 
-impl Timing {
-    fn waited(&self, now: Moment) -> Option<Duration> {
-        self.timed.map(|(_, sent)| now.since(sent)).filter(|waited| *waited < UNANSWERED_MAX)
-    }
+/// How a node responds to one kind of request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Responses {
+    pub(crate) pace: Pace,
+    /// When a response counts as late. A small request of a kind without samples is judged by the slowest kind.
+    pub(crate) late_after: Option<Duration>,
+    /// When the newest request that the node has completed was sent.
+    pub(crate) answered_through: Moment,
 }
 
 impl ResponseTimes {
-    /// Times a request, unless another of its kind is being timed.
     pub(crate) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Moment) {
-        let timed = Some((id, now));
-        match self.0.iter_mut().find(|timing| timing.kind == kind) {
-            Some(timing) if timing.waited(now).is_none() => timing.timed = timed,
-            None if kind != RequestKind::Other => {
-                self.0.push(Timing {
-                    kind,
-                    latency: Latency::default(),
-                    valid_until: now,
-                    timed,
-                    answered_at: now,
-                });
-            }
-            _ => {}
+        if kind != RequestKind::Other && self.of(kind).is_none() {
+            self.0.push(Timing { kind, latency: Latency::default(), answered_through: Moment::default() });
         }
+        self.0
+            .iter_mut()
+            .filter(|timing| timing.kind == kind)
+            .for_each(|timing| timing.latency.on_sent(id, now));
     }
 
-    /// `kind` is `None` if the response is no sign of progress, because the request has failed or was abandoned.
-    pub(crate) fn on_response(&mut self, id: u64, kind: Option<RequestKind>, now: Moment) {
+    /// `completed` has the request's kind and when it was sent, unless it has failed or was abandoned.
+    pub(crate) fn on_response(
+        &mut self,
+        id: u64,
+        completed: Option<(RequestKind, Moment)>,
+        is_refusal: bool,
+        now: Moment,
+    ) {
         for timing in &mut self.0 {
-            if kind == Some(timing.kind) {
-                timing.answered_at = now;
-            }
-            if let Some((_, sent)) = timing.timed.take_if(|(timed, _)| *timed == id) {
-                timing.latency.record(now.since(sent));
-                timing.valid_until = now + VALID_FOR_MAX.min(now.since(sent) * VALID_FOR_FACTOR);
+            timing.latency.on_response(id, is_refusal, now);
+            if let Some((_, sent)) = completed.filter(|(kind, _)| *kind == timing.kind) {
+                timing.latency.on_progress(now);
+                timing.answered_through = timing.answered_through.max(sent);
             }
         }
     }
 
-    /// How long a request will probably take; zero without recent evidence.
-    pub(crate) fn expected(&self, kind: RequestKind, now: Moment) -> Duration {
-        let Some(timing) = self.of(kind) else { return Duration::ZERO };
-        let usual = timing.latency.usual().filter(|_| now < timing.valid_until);
-        usual.max(timing.waited(now)).unwrap_or_default()
-    }
-
-    /// When a response counts as late. A small request of a kind without samples is judged by the slowest kind.
-    pub(crate) fn late_after(&self, kind: RequestKind) -> Option<Duration> {
-        let late_after = |timing: &Timing| timing.latency.late_after();
+    pub(crate) fn responses(&self, kind: RequestKind, now: Moment) -> Responses {
+        let late_after = |timing: &Timing| timing.latency.usual().map(|_| timing.latency.late_after());
         let slowest =
             || self.0.iter().filter_map(late_after).max().filter(|_| kind != RequestKind::LargeWrite);
-        self.of(kind).and_then(late_after).or_else(slowest)
+        let timing = self.of(kind);
+        Responses {
+            pace: timing.map(|timing| timing.latency.pace(now)).unwrap_or_default(),
+            late_after: timing.and_then(late_after).or_else(slowest),
+            answered_through: timing.map(|timing| timing.answered_through).unwrap_or_default(),
+        }
     }
 
-    /// When the node last responded to a request of this kind.
-    pub(crate) fn answered_at(&self, kind: RequestKind) -> Moment {
-        self.of(kind).map_or(Moment::default(), |timing| timing.answered_at)
+    /// See [`Latency::silent_since`].
+    pub(crate) fn silent_since(&self, kind: RequestKind, sent: Moment) -> Moment {
+        self.of(kind).map_or(sent, |timing| timing.latency.silent_since(sent))
     }
 
     fn of(&self, kind: RequestKind) -> Option<&Timing> {
@@ -181,24 +166,13 @@ mod tests {
     #[test]
     fn each_kind_of_request_has_its_own_estimate() {
         let (mut times, start) = (ResponseTimes::default(), Moment(0));
-        assert_eq!(times.late_after(LOCAL), None);
+        assert_eq!(times.responses(LOCAL, start).late_after, None);
         times.on_sent(MAJORITY, 1, start);
         times.on_sent(LOCAL, 2, start);
-        times.on_response(2, None, start + millis(1));
-        times.on_response(1, None, start + millis(40));
-        let late_after = [LOCAL, MAJORITY, RequestKind::DirectRead].map(|kind| times.late_after(kind));
+        times.on_response(2, None, false, start + millis(1));
+        times.on_response(1, None, false, start + millis(40));
+        let late_after =
+            [LOCAL, MAJORITY, RequestKind::DirectRead].map(|kind| times.responses(kind, start).late_after);
         assert_eq!(late_after, [2, 80, 80].map(millis).map(Some));
-    }
-
-    #[test]
-    fn slow_or_missing_response_counts_only_for_a_while() {
-        let (mut times, start) = (ResponseTimes::default(), Moment(0));
-        times.on_sent(MAJORITY, 1, start);
-        times.on_sent(MAJORITY, 2, start + millis(20));
-        assert_eq!(times.expected(MAJORITY, start + millis(30)), millis(30));
-        assert_eq!(times.expected(MAJORITY, start + UNANSWERED_MAX), Duration::ZERO);
-        times.on_response(1, None, start + millis(40));
-        assert_eq!(times.expected(MAJORITY, start + millis(4_000)), millis(40));
-        assert_eq!(times.expected(MAJORITY, start + millis(4_040)), Duration::ZERO);
     }
 }

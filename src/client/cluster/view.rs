@@ -21,6 +21,7 @@ pub(crate) struct ClusterView {
     ring: Arc<Ring>,
     /// Whether the node that sent the topology can reach fewer than half of the ring's members.
     source_is_isolated: bool,
+    has_zones: bool,
 }
 
 /// Whether the node that sent `topology` knows any ring member. A new node learns its cluster first, and the
@@ -48,7 +49,13 @@ impl ClusterView {
         };
         let reached = active().filter(|member| member.entry.id == topology.node || is_alive(member)).count();
         let source_is_isolated = 2 * reached < active().count();
-        ClusterView { ring_members, ring, source_is_isolated, topology }
+        let has_zones = ring_members.windows(2).any(|pair| pair[0].zone != pair[1].zone);
+        ClusterView { ring_members, ring, source_is_isolated, has_zones, topology }
+    }
+
+    /// Whether the ring has more than one zone.
+    pub(crate) fn has_zones(&self) -> bool {
+        self.has_zones
     }
 
     pub(crate) fn topology(&self) -> &Topology {

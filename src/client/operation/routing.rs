@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
-use starling_core::latency::is_as_near;
+use starling_core::latency::{self, ROUND_TRIPS_MAX, Stall, is_as_near};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
+
+use crate::cluster::latency::Responses;
 
 /// How well this client can reach a node, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,10 +36,9 @@ pub(crate) struct Candidate {
     pub(crate) is_connected: bool,
     /// The network round trip to the node, if it is known or can be guessed.
     pub(crate) distance: Option<Duration>,
-    /// How long the node has lately taken for this kind of request; zero if that is unknown.
-    pub(crate) response_time: Duration,
-    /// When the node's response to this kind of request counts as late.
-    pub(crate) late_after: Option<Duration>,
+    /// Whether a long round trip may be normal, because the cluster has several zones.
+    pub(crate) may_be_distant: bool,
+    pub(crate) responses: Responses,
     /// Whether the node is connected and likely to accept a direct read.
     pub(crate) takes_direct_reads: bool,
     /// The number of this client's requests that the node has not responded to yet.
@@ -52,10 +53,6 @@ impl Candidate {
     /// The distance, with unmeasured nodes last.
     fn distance(&self) -> Duration {
         self.distance.unwrap_or(Duration::MAX)
-    }
-
-    fn expected_latency(&self) -> Duration {
-        self.distance().max(self.response_time)
     }
 }
 
@@ -90,16 +87,13 @@ const NON_REPLICA_HANDICAP: u32 = 3;
 /// A node that is [`Down`](Reachability::Down) is chosen only after all others have had this many attempts.
 const DOWN_HANDICAP: u32 = 6;
 
-/// A node is *slow* if it takes twice as long as the fastest candidate, plus this margin for queues and syncs.
-const SLOW_MARGIN: Duration = Duration::from_millis(20);
-
 /// Under [`Preference::Together`], a replica is preferred until it has this many pending requests.
 const TOGETHER_MAX: usize = 64;
 
 /// How to choose between equally good replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Preference {
-    /// The key's first replica, however far away. This is for operations that contend with each other if
+    /// The key's first replica that is not slow, however far away. This is for operations that contend with each other if
     /// different nodes coordinate them for the same key.
     First,
     /// The replica with the fewest pending requests.
@@ -130,10 +124,34 @@ fn lowest(candidates: &[Candidate], latency: impl Fn(&Candidate) -> Duration) ->
     candidates.iter().filter(|candidate| candidate.refused == 0).map(latency).min().unwrap_or(Duration::MAX)
 }
 
-/// Drops the [slow](SLOW_MARGIN) candidates.
-fn drop_slow(candidates: &mut Candidates) {
-    let limit = lowest(candidates, Candidate::expected_latency).saturating_mul(2).saturating_add(SLOW_MARGIN);
-    candidates.retain(|candidate| candidate.expected_latency() <= limit);
+/// Returns a test for whether a node is [slow](latency::is_slow) next to these candidates. For the first replica, the
+/// time that the distances between sites explain does not count.
+pub(crate) fn slow_among(
+    candidates: &[Candidate],
+    preference: Preference,
+) -> impl Fn(&Candidate) -> bool + use<> {
+    let fastest =
+        lowest(candidates, |candidate| candidate.distance().max(candidate.responses.pace.baseline()));
+    let distant =
+        candidates.iter().filter(|candidate| candidate.may_be_distant && preference == Preference::First);
+    let allowance =
+        distant.map(Candidate::distance).max().unwrap_or_default().saturating_mul(ROUND_TRIPS_MAX);
+    move |candidate| latency::is_slow(candidate.responses.pace.expected.saturating_sub(allowance), fastest)
+}
+
+/// When an attempt should move away from a slow `node` that keeps responding: once a fast replica would count as
+/// stalled. Under a rising load, the others may only seem fast because they have been idle. So unless the attempt
+/// `is_trial`, one of them must have completed a later request.
+pub(crate) fn overtaken_at(
+    replicas: &[Candidate],
+    (node, sent): (NodeId, Moment),
+    is_trial: bool,
+) -> Option<Moment> {
+    let is_slow = slow_among(replicas, Preference::First);
+    let is_ahead = |replica: &Candidate| replica.responses.answered_through > sent;
+    replicas.iter().find(|replica| replica.node == node && is_slow(replica) && !is_ahead(replica))?;
+    let rivals = replicas.iter().filter(|replica| !is_slow(replica) && (is_trial || is_ahead(replica)));
+    rivals.filter_map(|rival| Some(sent + Stall::limit(rival.responses.late_after?))).min()
 }
 
 /// Keeps the candidates with about the shortest network round trip.
@@ -156,10 +174,11 @@ pub(crate) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut
     let best = candidates.iter().map(rank).min()?;
     let mut equals: Candidates =
         candidates.iter().copied().filter(|candidate| rank(candidate) == best).collect();
+    let is_slow = slow_among(&equals, preference);
+    equals.retain(|candidate| !is_slow(candidate) || candidate.responses.pace.is_due_for_trial);
     if preference == Preference::First {
         return equals.first().map(|candidate| candidate.node);
     }
-    drop_slow(&mut equals);
     keep_nearest(&mut equals);
     let best = equals.iter().map(|candidate| preference.rank(candidate)).min()?;
     equals.retain(|candidate| preference.rank(candidate) == best);
@@ -180,8 +199,8 @@ mod tests {
             reachability,
             is_connected: false,
             distance: Some(Duration::ZERO),
-            response_time: Duration::ZERO,
-            late_after: None,
+            may_be_distant: true,
+            responses: Responses::default(),
             takes_direct_reads: false,
             pending: 0,
             refused: 0,
@@ -259,7 +278,7 @@ mod tests {
             choose(&all, Preference::Together, &mut Rng::from_number(3)).unwrap().0
         };
         assert_eq!([chosen(busy(1, TOGETHER_MAX - 1)), chosen(busy(1, TOGETHER_MAX))], [1, 2]);
-        assert_eq!(chosen(Candidate { response_time: SLOW_MARGIN * 2, ..busy(1, 9) }), 2);
+        assert_eq!(chosen(Candidate { responses: at(1, 0, 40).responses, ..busy(1, 9) }), 2);
         assert_eq!(chosen(Candidate { refused: 1, ..busy(1, 9) }), 2);
     }
 
@@ -277,7 +296,9 @@ mod tests {
     /// A replica with this distance and response time, in milliseconds.
     fn at(node: u64, distance: u64, response_time: u64) -> Candidate {
         let [distance, response_time] = [distance, response_time].map(Duration::from_millis);
-        Candidate { distance: Some(distance), response_time, ..candidate(node, true, Good, 0) }
+        let pace = latency::Pace { expected: response_time, is_due_for_trial: false };
+        let responses = Responses { pace, late_after: Some(response_time * 2), ..Responses::default() };
+        Candidate { distance: Some(distance), responses, ..candidate(node, true, Good, 0) }
     }
 
     #[test]
@@ -299,9 +320,25 @@ mod tests {
     }
 
     #[test]
-    fn conditional_writes_ignore_latency() {
-        let all = [at(1, 100, 180), at(2, 0, 0)];
-        assert_eq!(choose(&all, Preference::First, &mut Rng::from_number(3)), Some(NodeId(1)));
+    fn first_replica_may_be_distant_but_gets_only_trials_while_it_is_slow() {
+        let chosen =
+            |first| choose(&[first, at(2, 0, 5)], Preference::First, &mut Rng::from_number(3)).unwrap().0;
+        assert_eq!([chosen(at(1, 100, 180)), chosen(at(1, 0, 180))], [1, 2]);
+        let mut slow = Candidate { may_be_distant: false, ..at(1, 100, 180) };
+        assert_eq!(chosen(slow), 2);
+        slow.responses.pace.is_due_for_trial = true;
+        assert_eq!(chosen(slow), 1);
+    }
+
+    #[test]
+    fn attempt_leaves_a_slow_node_if_it_is_a_trial_or_has_been_overtaken() {
+        let (mut replicas, attempt) = ([at(1, 0, 800), at(2, 0, 5)], (NodeId(1), Moment(1)));
+        let soon = Some(attempt.1 + latency::STALLED_AFTER_MIN);
+        assert_eq!([false, true].map(|is_trial| overtaken_at(&replicas, attempt, is_trial)), [None, soon]);
+        replicas[1].responses.answered_through = Moment(2);
+        assert_eq!(overtaken_at(&replicas, attempt, false), soon);
+        replicas[0].responses.answered_through = Moment(2);
+        assert_eq!(overtaken_at(&replicas, attempt, false), None);
     }
 
     #[test]

@@ -53,8 +53,7 @@ pub(crate) fn choose_replicas(
     if writes > reads {
         return None;
     }
-    let mut candidates = cluster.candidates(Some(key), RequestKind::DirectRead, &[], now);
-    candidates.retain(|candidate| candidate.is_replica);
+    let mut candidates = cluster.replicas(key, RequestKind::DirectRead, now);
     let majority = Level::Majority.of(candidates.len());
     // `r` is not capped at the number of replicas here, because that number may have just been raised.
     if majority < 2 || (r != Level::Majority && r.of(usize::MAX) != majority) {
@@ -70,8 +69,13 @@ pub(crate) fn choose_replicas(
         return None;
     }
     candidates.retain(|replica| replica.takes_direct_reads);
-    // The hedged request may need any of these replicas, so the slowest of them sets the limit.
-    let late_after = candidates.iter().filter_map(|replica| replica.late_after).max()?;
+    // The hedged request may need any replica that is not slow.
+    let is_slow = routing::slow_among(&candidates, Preference::LeastBusy);
+    let late_after = candidates
+        .iter()
+        .filter(|replica| !is_slow(replica))
+        .filter_map(|replica| replica.responses.late_after)
+        .max()?;
     cluster.with_rng(|rng| {
         let choose_next = |_| {
             let node = routing::choose(&candidates, Preference::LeastBusy, rng)?;

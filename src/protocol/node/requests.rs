@@ -44,6 +44,7 @@ impl Node {
                 });
                 if let Some((peer, sent)) = self.membership.take_acked_ping() {
                     self.reads.latencies.record(peer, sent, now.monotonic);
+                    self.reads.forwards.on_ping(peer, sent, now.monotonic);
                 }
                 if is_ping {
                     self.notify_removed_node(from, out);

@@ -507,6 +507,11 @@ impl Operation for ConditionalPut {
                 self.read(env)
             }
             (State::Queued | State::Looking(_) | State::Waiting(_), _) => Progress::Pending,
+            // The key's whole queue would wait for a slow local disk.
+            (State::Reading(read), Event::AwaitsSync(_)) => {
+                read.ask_all(env);
+                Progress::Pending
+            }
             (State::Reading(read), event) => {
                 let status = read.on_event(event, env);
                 self.on_read_status(status, env)

@@ -321,6 +321,11 @@ impl Coordinator {
         {
             return env.answer(origin, operation.refusal(problem));
         }
+        if write.is_some_and(|write| write.mutation.is_conditional())
+            && view.read_set().first() != Some(&env.node.id)
+        {
+            env.reads.forwards.compare_replicas(key, &mut env.node);
+        }
         let request = self.next_request();
         let mut turn = None;
         let operation = match (dispatch(&operation, origin, env), operation) {

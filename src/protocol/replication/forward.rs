@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
-use starling_core::latency::STALLED_AFTER_MIN;
+use starling_core::latency::{ROUND_TRIPS_MAX, STALLED_AFTER_MIN};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write};
 use starling_core::wire::frame::LARGE_BYTES;
@@ -14,10 +14,6 @@ use super::env::{Origin, ReplicationEnv};
 use super::increments::Memory;
 use super::key_request::KeyRequest;
 use super::quorum::Quorum;
-
-/// A distant replica gets this many round trips to respond: one for the forwarding, three for a conditional
-/// write that has to read first, and one to spare.
-const ROUND_TRIPS_MAX: u32 = 5;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
@@ -335,7 +331,7 @@ pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
 }
 
 /// Whether the write belongs in another replica's queue. Atomic updates take turns fairly only if they all
-/// meet on the first reachable replica. A retry is exempt, because that replica may be the reason for it.
+/// meet on the first replica that is reachable and not slow. A retry is exempt, because that replica may be the reason for it.
 pub(super) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bool {
     write.mutation.as_replace().is_some_and(|replace| write.attempt == replace.first_attempt())
         && earlier_replicas(write, env)

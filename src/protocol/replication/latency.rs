@@ -20,9 +20,6 @@ use crate::local_node::LocalNode;
 /// delay resends once it is over.
 const SAMPLE_MAX: Duration = Duration::from_millis(600);
 
-/// The tail latency assumed for a peer without samples.
-const UNKNOWN_TAIL: Duration = Duration::from_millis(10);
-
 /// A replica is pinged if a request could use it and its newest sample is older than this.
 const REFRESH_AFTER: Duration = Duration::from_secs(2);
 
@@ -44,9 +41,6 @@ pub struct PeerLatencies {
 struct Peer {
     latency: Latency,
     refresh_at: Moment,
-    /// The read that is being timed, and when it was sent. It is kept here because the reply of a slow
-    /// replica usually arrives after the operation has finished without it.
-    timed: Option<(RequestId, Moment)>,
     /// When a read last chose this peer. All inputs of a batch have the same time.
     chosen_at: Option<Moment>,
 }
@@ -55,8 +49,15 @@ impl Peer {
     /// How long a reply will probably take. An unanswered read counts too, so reads move away from a stalled
     /// peer long before the failure detector reports it.
     fn expected(&self, now: Moment) -> Duration {
-        let waited = self.timed.map(|(_, sent)| now.since(sent));
-        self.latency.usual().max(waited).unwrap_or_default()
+        self.usual().max(self.latency.waited(now))
+    }
+
+    fn usual(&self) -> Duration {
+        self.latency.usual().unwrap_or_default().min(SAMPLE_MAX)
+    }
+
+    fn tail(&self) -> Duration {
+        self.latency.tail().min(SAMPLE_MAX)
     }
 }
 
@@ -64,10 +65,8 @@ impl PeerLatencies {
     /// Records the reply to a message that was sent at `sent`.
     pub fn record(&mut self, from: NodeId, sent: Moment, now: Moment) {
         let peer = self.peers.entry(from).or_default();
-        peer.latency.record(now.since(sent).min(SAMPLE_MAX));
+        peer.latency.record(sent, now);
         peer.refresh_at = now + REFRESH_AFTER;
-        // A read that has been overtaken may be lost.
-        peer.timed.take_if(|(_, timed)| *timed <= sent);
         if now >= self.next_cleanup_at {
             self.next_cleanup_at = now + FORGET_AFTER;
             self.peers.retain(|_, peer| now.since(peer.refresh_at) < FORGET_AFTER);
@@ -76,13 +75,14 @@ impl PeerLatencies {
 
     /// Times a read, unless another read from this peer is being timed.
     pub(super) fn on_read_sent(&mut self, to: NodeId, request: RequestId, now: Moment) {
-        self.peers.entry(to).or_default().timed.get_or_insert((request, now));
+        self.peers.entry(to).or_default().latency.on_sent(request.0, now);
     }
 
     pub(super) fn on_reply(&mut self, from: NodeId, request: RequestId, now: Moment) {
-        let timed = self.peers.get(&from).and_then(|peer| peer.timed);
-        if let Some((_, sent)) = timed.filter(|(timed, _)| *timed == request) {
-            self.record(from, sent, now);
+        if let Some(peer) = self.peers.get_mut(&from)
+            && peer.latency.on_response(request.0, false, now)
+        {
+            peer.refresh_at = now + REFRESH_AFTER;
         }
     }
 
@@ -144,24 +144,26 @@ impl PeerLatencies {
 
     /// How long to wait for these replicas before asking others too.
     pub(super) fn late_after(&self, replicas: &[NodeId], node: &LocalNode<'_>) -> Duration {
-        let late_after = |replica| self.peers.get(replica).and_then(|peer| peer.latency.late_after());
+        let untimed = || Latency::default().late_after();
+        let late_after =
+            |replica| self.peers.get(replica).map_or_else(untimed, |peer| peer.latency.late_after());
         let others = replicas.iter().filter(|replica| **replica != node.id);
-        others.map(|replica| late_after(replica).unwrap_or(UNKNOWN_TAIL * 2)).max().unwrap_or_default()
+        others.map(late_after).max().unwrap_or_default().min(2 * SAMPLE_MAX)
     }
 
     /// The usual round trip to one peer; zero if it is unknown.
     pub(super) fn round_trip_to(&self, peer: NodeId) -> Duration {
-        self.peers.get(&peer).and_then(|peer| peer.latency.usual()).unwrap_or_default()
+        self.peers.get(&peer).map(Peer::usual).unwrap_or_default()
     }
 
     /// The usual round trip to the nearest replicas that make the quorum.
     pub(super) fn round_trip(&mut self, quorum: &Quorum, node: &mut LocalNode<'_>) -> Duration {
-        self.time_to_reach(quorum, node, |latency| latency.usual().unwrap_or_default())
+        self.time_to_reach(quorum, node, Peer::usual)
     }
 
     /// The tail latency of the nearest replicas that make the quorum.
     pub(super) fn tail(&mut self, quorum: &Quorum, node: &mut LocalNode<'_>) -> Duration {
-        self.time_to_reach(quorum, node, |latency| latency.tail().unwrap_or(UNKNOWN_TAIL))
+        self.time_to_reach(quorum, node, Peer::tail)
     }
 
     /// When the quorum would be reached if each peer took as long as its `estimate`; zero if never.
@@ -169,14 +171,14 @@ impl PeerLatencies {
         &mut self,
         quorum: &Quorum,
         node: &mut LocalNode<'_>,
-        estimate: impl Fn(&Latency) -> Duration,
+        estimate: impl Fn(&Peer) -> Duration,
     ) -> Duration {
         let mut replies: SmallVec<[(Duration, NodeId); 4]> = SmallVec::new();
         for replica in quorum.unanswered() {
             if replica == node.id {
                 replies.push((Duration::ZERO, replica));
             } else if node.can_reach(replica) {
-                replies.push((estimate(&self.refreshed(replica, node).latency), replica));
+                replies.push((estimate(self.refreshed(replica, node)), replica));
             }
         }
         replies.sort_unstable();

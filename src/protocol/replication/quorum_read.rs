@@ -392,7 +392,7 @@ impl QuorumRead {
     }
 
     /// Asks every reachable replica that has not been asked yet.
-    fn ask_all(&mut self, env: &mut ReplicationEnv<'_>) {
+    pub(super) fn ask_all(&mut self, env: &mut ReplicationEnv<'_>) {
         let is_next = |replica: &NodeId| !self.was_asked(*replica) && env.node.can_reach(*replica);
         self.deferred = self.quorum.unanswered().filter(is_next).collect();
         self.ask_deferred(None, env);

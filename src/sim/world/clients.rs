@@ -117,7 +117,8 @@ impl Clients {
         } else if is_lost(cluster) {
             return;
         } else {
-            let request = Box::new(request);
+            let (request, now) = (Box::new(request), cluster.now());
+            let delay = delay + cluster.hosts[host].slowdown.inbound(now);
             cluster.queue.push_after(delay, Event::Asked { host, boot, client, id, deadline_ms, request });
         }
         self.sent.insert(id, Sent { connection, id: frame.id, key });
@@ -142,7 +143,7 @@ impl Clients {
         cluster.checkers.responded(&cluster.hosts, from, (session, id), cluster.now(), &answer);
         self.trace_answer(cluster, from, id, &answer);
         if !is_lost(cluster) {
-            let delay = cluster.random_micros(DELAY_MICROS);
+            let delay = cluster.random_micros(DELAY_MICROS) + cluster.hosts[from].slowdown.outbound();
             cluster.queue.push_after(delay, Event::Answered { id, answer: Box::new(answer) });
         }
     }

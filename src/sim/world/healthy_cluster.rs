@@ -15,7 +15,7 @@ use super::{Event, World};
 use crate::options::Options;
 use crate::workload::Plan;
 
-/// A way in which a node stops working, for good.
+/// A way in which a node stops working, or slows down.
 #[derive(Clone, Copy, Debug)]
 pub enum Failure {
     Killed,
@@ -23,6 +23,10 @@ pub enum Failure {
     /// The other nodes cannot reach it, but clients can.
     CutOff,
     DiskHangs,
+    /// Messages to and from the node take this many times as long.
+    SlowLink(u32),
+    SlowDisk(u32),
+    SlowCpu(u32),
 }
 
 /// A serving cluster with three replicas per key. Its hosts are numbered from 0.
@@ -88,6 +92,9 @@ impl HealthyCluster {
                 cluster.network.cut(&links.collect::<Vec<_>>());
             }
             Failure::DiskHangs => cluster.hosts[host].has_hung_disk = true,
+            Failure::SlowLink(factor) => cluster.hosts[host].slowdown.link = factor - 1,
+            Failure::SlowDisk(factor) => cluster.hosts[host].slowness = u64::from(factor - 1) * 1_000,
+            Failure::SlowCpu(factor) => cluster.hosts[host].slowdown.cpu = factor - 1,
         }
     }
 

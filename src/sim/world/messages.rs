@@ -49,6 +49,8 @@ impl Connections {
         let queued = cluster.network.transmit((from, to), now, bytes, message.is_bulk()).since(now);
         // The network's usual delay already includes this much.
         let queued = if queued < QUEUEING_MIN { Duration::ZERO } else { queued };
+        let queued =
+            queued + cluster.hosts[from].slowdown.outbound() + cluster.hosts[to].slowdown.inbound(now);
         let [first, second] = arrivals.0.map(|at| at.filter(|_| !is_dropped).map(|at| at + queued));
         if cluster.counts.messages.is_multiple_of(DECODED_EVERY) {
             let bytes = message_encoding::encode(&message);
