@@ -4,6 +4,7 @@ mod call;
 mod entry;
 mod idempotent;
 mod queue;
+mod recent;
 mod updater;
 
 use std::panic::{self, AssertUnwindSafe};
@@ -96,9 +97,9 @@ impl AtomicKey {
     /// Applies `function` to the key's value and expiry time, and returns its result. The change takes effect
     /// exactly once, even if nodes fail and the client retries.
     ///
-    /// If another client changes the key first, `function` runs again on the new state, and only its last
-    /// run counts. It must therefore have **no side effects**. It runs on a background thread, and should be
-    /// quick. If it panics, its changes are discarded and the panic resumes in the caller.
+    /// If another client has changed the key, `function` may first see an earlier state. It then runs again on the
+    /// new one, and only its last run counts. It must therefore have **no side effects**. It runs on a background
+    /// thread, and should be quick. If it panics, its changes are discarded and the panic resumes in the caller.
     ///
     /// Concurrent calls for one key, through this client or its clones, are applied in order and share one
     /// Paxos round. If none of them changes the entry, nothing is written.

@@ -11,13 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::Boxed;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Mutation, Replace, Written};
 
 use super::AtomicEntry;
 use super::call::{Access, Call, CallResult, Finished};
-use super::updater::Updater;
+use super::recent::RecentWrites;
+use super::updater::{Snapshot, Updater};
 use crate::cluster::node_time::NodeTime;
 use crate::cluster::{Cluster, lock};
+use crate::operation::retry::is_retryable;
 use crate::{Put, WriteError};
 
 /// A batch is closed once its functions have run for this long, so that slow functions do not outlast a
@@ -30,6 +33,7 @@ type Spawner = Box<dyn Fn(Boxed<()>) + Send + Sync>;
 pub(crate) struct Queues {
     /// For each key that has a task, the calls that the task has not picked up yet.
     pending: Mutex<BTreeMap<Bytes, Vec<Call>>>,
+    recent: Mutex<RecentWrites>,
     /// `None` selects the platform's executor.
     spawner: RwLock<Option<Spawner>>,
 }
@@ -50,10 +54,15 @@ pub(super) fn push(cluster: &Arc<Cluster>, key: &Bytes, call: Call) {
         Entry::Occupied(mut queue) => return queue.get_mut().push(call),
         Entry::Vacant(place) => place.insert(Vec::new()),
     };
+    let now = cluster.now();
+    let (guess, age) = lock(&cluster.atomic_queues.recent).take(key, now).unzip();
+    let is_live = |guess: &Snapshot| guess.expires.is_none_or(|at| at > cluster.time().at(now));
     let task = KeyTask {
+        is_busy: age.is_some_and(|age| age < Replace::BUSY_FOR),
+        updated_at: None,
         cluster: Arc::clone(cluster),
         key: key.clone(),
-        updater: Updater::default(),
+        updater: Updater::guessing(guess.flatten().filter(is_live)),
         calls: VecDeque::from([Queued { call, precedes_snapshot: false }]),
         batch_max: usize::MAX,
     };
@@ -71,6 +80,10 @@ struct KeyTask {
     calls: VecDeque<Queued>,
     /// Lowered to single out a call whose value is too large, so that only this call fails.
     batch_max: usize,
+    /// Whether this client has just updated the key, so that other replicas would forward to the first one.
+    is_busy: bool,
+    /// When the last committed update, other than an overwrite, was sent.
+    updated_at: Option<Moment>,
 }
 
 struct Queued {
@@ -97,6 +110,9 @@ impl KeyTask {
             let new = queues.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
             if new.is_empty() {
                 if self.calls.is_empty() {
+                    if let Some((snapshot, at)) = self.updater.snapshot().zip(self.updated_at) {
+                        lock(&self.cluster.atomic_queues.recent).insert(&self.key, snapshot, at);
+                    }
                     queues.remove(&self.key);
                 }
                 return !self.calls.is_empty();
@@ -139,8 +155,13 @@ impl KeyTask {
     }
 
     async fn write(&mut self, size: usize, request: Replace, time: NodeTime) {
+        let (sent, is_update) = (self.cluster.now(), self.calls[0].call.access == Access::Update);
+        let is_unconfirmed = is_update && !self.calls[0].precedes_snapshot;
         match self.send(size, request, Some(time)).await {
             Ok(Some(written)) => {
+                if is_update {
+                    (self.is_busy, self.updated_at) = (true, Some(sent));
+                }
                 self.batch_max = self.batch_max.saturating_mul(2);
                 self.finish_successfully(size, Some(&written));
             }
@@ -148,6 +169,10 @@ impl KeyTask {
             Err(WriteError::NotApplied { problem }) if problem.code == Code::ValueTooLarge && size > 1 => {
                 self.batch_max = size / 2;
                 self.dissolve(size);
+            }
+            // The current state might not cause this error.
+            Err(WriteError::NotApplied { problem }) if is_unconfirmed && !is_retryable(problem.code) => {
+                self.dissolve(size)
             }
             // The functions have used a wrong estimate of node time.
             Err(WriteError::NotApplied { .. }) if !time.agrees_with(self.cluster.time()) => {
@@ -188,6 +213,7 @@ impl KeyTask {
         let deadline = batch.iter().map(|queued| queued.call.deadline.since(now)).max();
         let wait_for_owners = batch.iter().map(|queued| queued.call.wait_for_owners).max();
         let put = Put::new(Arc::clone(&self.cluster), self.key.clone(), Mutation::Replace(request.clone()))
+            .on_busy_key(self.is_busy)
             .deadline(deadline.unwrap_or_default())
             .wait_for_owners(wait_for_owners.unwrap_or_default());
         let put = time.into_iter().fold(put, Put::computed_at);

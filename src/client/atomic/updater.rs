@@ -47,9 +47,15 @@ pub(super) struct Updater {
     snapshot: Option<Snapshot>,
     /// The number of consecutive writes that were refused.
     conflicts: u32,
+    /// Whether the snapshot is a [guess](super::recent), whose refusal is no conflict.
+    is_guess: bool,
 }
 
 impl Updater {
+    pub(super) fn guessing(snapshot: Option<Snapshot>) -> Updater {
+        Updater { snapshot, conflicts: 0, is_guess: true }
+    }
+
     /// The latest known state. Another client may have replaced it since.
     #[must_use]
     pub(super) fn snapshot(&self) -> Option<&Snapshot> {
@@ -74,7 +80,9 @@ impl Updater {
     /// whether the request was applied.
     pub(super) fn on_response(&mut self, request: Replace, response: &Written) -> bool {
         let is_applied = response.dot.is_some();
-        self.conflicts = if is_applied || request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
+        let was_guess = std::mem::take(&mut self.is_guess);
+        self.conflicts =
+            if is_applied || was_guess || request.is_fetch() { 0 } else { self.conflicts.saturating_add(1) };
         self.snapshot = match &response.found {
             Some(found) => {
                 let value = found.values.last().and_then(|newest| newest.value.clone());

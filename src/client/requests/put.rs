@@ -68,6 +68,7 @@ pub struct Put {
     may_reread: bool,
     /// The node that read the context, and so need not catch up with it.
     read_by: Option<NodeId>,
+    is_key_busy: bool,
     options: WriteOptions,
 }
 
@@ -106,6 +107,7 @@ impl Put {
             synchronised_with: None,
             may_reread: false,
             read_by: None,
+            is_key_busy: false,
             options,
         }
     }
@@ -238,6 +240,11 @@ impl Put {
     /// wrong, the write fails with [`Code::OperationExpired`], and the caller must compute it again.
     pub(crate) fn computed_at(self, time: NodeTime) -> Put {
         Put { computed_at: Some(time), ..self }
+    }
+
+    /// Sends a step of an atomic update to the key's first replica, to which the others would forward it.
+    pub(crate) fn on_busy_key(self, is_key_busy: bool) -> Put {
+        Put { is_key_busy, ..self }
     }
 
     pub(crate) fn options(mut self, options: WriteOptions) -> Put {
@@ -428,6 +435,7 @@ impl Put {
             synchronised_with,
             may_reread: _,
             read_by,
+            is_key_busy,
             options,
         } = self;
         let mut reported = ReportedCopies::default();
@@ -469,7 +477,7 @@ impl Put {
         let policy = Policy {
             first_node: synchronised_with.or(read_by),
             last_start: started + OPERATION_LIFETIME,
-            ..policy(&cluster, &write, options.common)
+            ..policy(&cluster, &write, is_key_busy, options.common)
         };
         let result = operation::run(&cluster, policy, operation).await;
         match result {
@@ -491,14 +499,19 @@ impl IntoFuture for Put {
     }
 }
 
-fn policy<'a>(cluster: &'a Cluster, write: &'a Write, options: CommonOptions) -> Policy<'a> {
+fn policy<'a>(
+    cluster: &'a Cluster,
+    write: &'a Write,
+    is_key_busy: bool,
+    options: CommonOptions,
+) -> Policy<'a> {
     let (mutation, bytes) = (&write.mutation, write.mutation.value_bytes());
     let effect = match () {
         () if mutation.is_increment() => Effect::Increment,
         () if write.is_unpinned() => Effect::UnpinnedWrite,
         () => Effect::Write,
     };
-    let preference = match mutation.is_conditional() && !mutation.is_overwrite() {
+    let preference = match is_key_busy || mutation.needs_first_replica() {
         true => Some(Preference::First),
         false => (bytes > SMALL_VALUE_BYTES_MAX).then_some(Preference::LeastBusy),
     };

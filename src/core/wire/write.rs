@@ -178,6 +178,9 @@ impl Replace {
     /// The longest time for which a coordinator reserves a key.
     pub const RESERVATION_MAX: Duration = Duration::from_secs(1);
 
+    /// A key counts as *busy* for this long after the start of a ballot.
+    pub const BUSY_FOR: Duration = Duration::from_millis(250);
+
     /// Only fetches the key's state. Unlike a read, it queues with the writes instead of competing with them.
     pub const FETCH: Replace =
         Replace { expected: Expected::Nothing, value: None, expires: None, reserve: Duration::ZERO };
@@ -372,6 +375,15 @@ impl Mutation {
     #[must_use]
     pub fn is_overwrite(&self) -> bool {
         self.as_replace().is_some_and(|replace| replace.expected == Expected::Anything)
+    }
+
+    /// Whether the write belongs on the key's first replica even if the key does not seem busy. Until it has had a
+    /// conflict, an ordinary atomic update does not.
+    #[must_use]
+    pub fn needs_first_replica(&self) -> bool {
+        self.as_replace().map_or(self.is_conditional(), |replace| {
+            !replace.reserve.is_zero() || replace.first_attempt() > 1
+        })
     }
 
     /// Whether the write bypasses throttling and admission control. Lease renewals are compare-and-sets, and

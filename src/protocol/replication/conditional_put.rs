@@ -8,8 +8,6 @@
 //! The steps of an atomic update are conditional writes too. They accept a counter or a key with concurrent
 //! values, and their writes always turn it into a register. Only an overwrite accepts a map.
 
-use std::time::Duration;
-
 use starling_core::causality::{ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp};
@@ -35,9 +33,6 @@ use crate::local_node::RecordAtEpoch;
 /// How many times to retry repairing replicas that are missing a plain value. Other conditional writes to the
 /// key wait meanwhile.
 const REPAIRS_MAX: u32 = 12;
-
-/// A key counts as busy for this long after the start of a ballot.
-const BUSY_FOR: Duration = Duration::from_millis(250);
 
 /// The precondition of a request that only fetches the state for an atomic update. A fetch queues with the
 /// key's writes, because an ordinary read would have to wait for a pause between ballots, or pre-empt one.
@@ -162,7 +157,9 @@ impl ConditionalPut {
         if self.write.mutation.is_overwrite() && !self.bypasses_queue(env) {
             return self.propose(&Record::default(), env);
         }
-        if self.change.guard == FETCH || !env.node.slots.is_readable(&self.write.key) {
+        if (self.change.guard == FETCH && !self.bypasses_queue(env))
+            || !env.node.slots.is_readable(&self.write.key)
+        {
             return self.read(env);
         }
         let pause = env.majority_latency(&self.write.key).max(env.config.hedge_min);
@@ -190,15 +187,15 @@ impl ConditionalPut {
         }
     }
 
-    /// Whether this is a client's overwrite, which has not been forwarded to the key's queue.
+    /// Whether this is a client's atomic update, which has not been forwarded to the key's queue.
     fn bypasses_queue(&self, env: &ReplicationEnv<'_>) -> bool {
         matches!(self.origin, Origin::Client { .. }) && has_queue_elsewhere(&self.write, env)
     }
 
-    /// Any replica may overwrite an idle key, so that a client's writes share one coordinator and its syncs.
+    /// Any replica may update an idle key, so that a client's writes share one coordinator and its syncs.
     /// On a busy key, the ballot would pre-empt the writes in the first replica's queue.
     fn forward_if_busy(&mut self, record: &Record, env: &mut ReplicationEnv<'_>) -> Option<Progress> {
-        let busy_until = Timestamp(record.promised()?.round).millis().plus(BUSY_FOR);
+        let busy_until = Timestamp(record.promised()?.round).millis().plus(Replace::BUSY_FOR);
         if busy_until < env.node.node_time() || !self.bypasses_queue(env) {
             return None;
         }

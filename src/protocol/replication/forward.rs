@@ -326,8 +326,8 @@ pub(super) fn should_forward(write: &Write, env: &ReplicationEnv<'_>) -> bool {
         return replicas
             .any(|node| *node != env.node.id && env.node.can_reach(*node) && !is_stalled(*node, env));
     }
-    // `ConditionalPut` forwards an overwrite later, and only if the key turns out to be busy.
-    !write.mutation.is_overwrite() && has_queue_elsewhere(write, env)
+    // `ConditionalPut` forwards other atomic updates later, and only if the key turns out to be busy.
+    write.mutation.needs_first_replica() && has_queue_elsewhere(write, env)
 }
 
 /// Whether the write belongs in another replica's queue. Atomic updates take turns fairly only if they all

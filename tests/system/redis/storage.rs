@@ -97,3 +97,21 @@ fn only_a_plain_set_changes_a_map() {
     redis.check("SET cart 1", "+OK");
     redis.check("INCR cart", ":2");
 }
+
+#[test]
+fn no_reply_comes_from_a_state_that_another_gateway_has_replaced() {
+    let lab = TestLab::start(1);
+    let gateways = [(); 2].map(|()| Gateway::start(&lab, &[]));
+    let [mut first, mut second] = gateways.each_ref().map(Gateway::connect);
+    // Judged by the state that the first gateway last wrote, these would write, do nothing, fail, and write.
+    for (change, command, reply) in [
+        ("SET k 5", "INCR k", ":6"),
+        ("DEL k", "SETNX k 7", ":1"),
+        ("DEL k", "SADD k a", ":1"),
+        ("SET k text", "INCR k", "-ERR"),
+    ] {
+        first.check("DEL k; INCR k", ":1");
+        second.run(change);
+        first.check(command, reply);
+    }
+}
