@@ -40,6 +40,7 @@ use super::operation::throttle::Throttle;
 use super::options::Settings;
 use super::platform::{Link, Platform};
 use super::requests::batch::ResponseSizes;
+use super::requests::direct_read::DirectReadCredit;
 
 /// A node whose dial has taken longer than this counts as [`Reachability::Doubtful`].
 const DIAL_DOUBTFUL_AFTER: Duration = Duration::from_millis(100);
@@ -75,6 +76,7 @@ pub(super) struct Cluster {
     rng: Mutex<Rng>,
     /// The number of successful reads, counted only until the client starts to hedge.
     pub(super) first_reads: AtomicU32,
+    pub(super) direct_read_credit: DirectReadCredit,
     /// Whether a topology refresh has been requested. Stays set if the refresh task is busy, so that the
     /// request is not lost.
     refresh_requested: AtomicBool,
@@ -154,6 +156,7 @@ impl Cluster {
             }),
             rng: Mutex::new(rng),
             first_reads: AtomicU32::new(0),
+            direct_read_credit: DirectReadCredit::default(),
             refresh_requested: AtomicBool::new(false),
             refresh_event: Event::new(),
         }

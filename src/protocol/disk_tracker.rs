@@ -185,6 +185,8 @@ pub struct PendingDirectRead {
     pub digest: SlotDigest,
     /// Whether the client has asked for the values.
     pub wants_values: bool,
+    /// Whether no later read may return an older state.
+    pub atomic: bool,
 }
 
 /// Work to resume once the log is synced up to a given position.

@@ -251,7 +251,7 @@ impl Clients {
                 index = Some(self.begin(client, &key, Action::Read { r: *r, atomic: *atomic }, now));
                 match from.is_empty() {
                     true => TargetOperation::Read { key, r: *r, atomic: *atomic },
-                    false => TargetOperation::DirectRead { key, from: from.clone() },
+                    false => TargetOperation::DirectRead { key, atomic: *atomic, from: from.clone() },
                 }
             }
             ClientOperation::Explain { .. } => TargetOperation::Explain { key },

@@ -36,9 +36,9 @@ impl Requests {
                 let get = if atomic { get.atomic() } else { get };
                 get.await.map_or_else(unread, |reading| Answer::Read(reading.into()))
             }
-            TargetOperation::DirectRead { key, from } => {
+            TargetOperation::DirectRead { key, atomic, from } => {
                 let why = "these nodes are not a majority of replicas with the same record";
-                let agreed = client.get_from(&key, &from, deadline).await;
+                let agreed = client.get_from(&key, atomic, &from, deadline).await;
                 agreed.map_or_else(|| Answer::Refused(Problem::new(Code::Unavailable, why)), Answer::Read)
             }
             TargetOperation::Explain { key } => {

@@ -60,6 +60,7 @@ pub enum TargetOperation {
     /// One attempt of a majority read without a coordinator.
     DirectRead {
         key: Bytes,
+        atomic: bool,
         /// The nodes to ask. The first returns the values, the others only a hash.
         from: Vec<String>,
     },

@@ -161,7 +161,7 @@ mod tests {
     const START: Moment = Moment(0);
 
     fn read(id: u64, deadline_ms: u32) -> Input {
-        let request = Request::DirectRead(DirectRead { key: LOAD.0, wants_values: true });
+        let request = Request::DirectRead(DirectRead { key: LOAD.0, wants_values: true, atomic: false });
         Input::Client { session: SessionId(1), id, deadline_ms, request }
     }
 

@@ -91,6 +91,7 @@ fn reply(node: usize, hash: u128, wants_values: bool) -> Answer {
         digest: SlotDigest(1),
         majority: 2,
         hash: RecordHash(hash),
+        time: None,
         shown: wants_values.then(|| Shown { values, ..Shown::default() }),
     }))
 }
@@ -118,16 +119,18 @@ fn one_replica_sends_the_values_and_another_the_hash() {
 }
 
 #[test]
-fn only_plain_majority_reads_are_direct() {
+fn only_majority_reads_are_direct() {
     let setup = Setup::new(NO_HEDGING);
     let get = || setup.get();
-    for get in
-        [get().coordinated(), get().atomic(), get().r(Level::One), get().r(Level::All), get().attempts(1)]
-    {
+    for get in [get().coordinated(), get().r(Level::One), get().r(Level::All), get().attempts(1)] {
         let (_, requests) = setup.watch(get);
         assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
     }
     assert_eq!(read(get().r(Level::Count(2))).values(), ["direct"]);
+    let (_, requests) = setup.watch(get().atomic());
+    assert!(
+        matches!(&requests[..], [(_, Request::DirectRead(a)), (_, Request::DirectRead(b))] if a.atomic && b.atomic)
+    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! sends the requests and collects the responses. See `docs/design/quorums.md`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,28 @@ pub(crate) enum DirectResult {
     Failed,
     /// Some replicas have not responded yet.
     Pending,
+}
+
+/// Whether atomic direct reads succeed often enough to be worth trying. They fail on keys that are being written.
+#[derive(Debug, Default)]
+pub(crate) struct DirectReadCredit(AtomicI32);
+
+impl DirectReadCredit {
+    const SUCCESS: i32 = 16;
+    const FAILURE: i32 = -48;
+    const MAX: i32 = 1_024;
+
+    /// Each read that is denied earns a little credit, so that a few still try.
+    pub(crate) fn allows_read(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= 0 || self.0.fetch_add(1, Ordering::Relaxed) >= 0
+    }
+
+    pub(crate) fn record(&self, has_succeeded: bool) {
+        let change = if has_succeeded { Self::SUCCESS } else { Self::FAILURE };
+        // A lost update does no harm.
+        self.0
+            .store((self.0.load(Ordering::Relaxed) + change).clamp(-Self::MAX, Self::MAX), Ordering::Relaxed);
+    }
 }
 
 /// Picks the least busy majority of the key's nearest replicas, and says when their responses count as late.
@@ -90,13 +113,15 @@ impl DirectRequests {
     pub(crate) fn send(
         cluster: &Arc<Cluster>,
         key: &Bytes,
+        atomic: bool,
         replicas: ReplicaIds,
         now: Moment,
         deadline: Moment,
     ) -> DirectRequests {
         let replies = ReplyReceiver::new();
         for (replica, number) in replicas.iter().zip(1..) {
-            let request = Request::DirectRead(DirectRead { key: key.clone(), wants_values: number == 1 });
+            let request =
+                Request::DirectRead(DirectRead { key: key.clone(), wants_values: number == 1, atomic });
             let replies = Arc::clone(replies.sender());
             cluster.send(*replica, Attempt { number, request, deadline, replies }, now);
         }
@@ -140,13 +165,19 @@ impl Client {
     /// Performs one direct read from the named nodes, whether or not they are replicas of the key. Returns
     /// `None` unless they agree.
     #[doc(hidden)]
-    pub async fn get_from(&self, key: &Bytes, names: &[String], deadline: Duration) -> Option<ReadAnswer> {
+    pub async fn get_from(
+        &self,
+        key: &Bytes,
+        atomic: bool,
+        names: &[String],
+        deadline: Duration,
+    ) -> Option<ReadAnswer> {
         let mut nodes = ReplicaIds::new();
         for name in names {
             nodes.push(self.node(&Name::new(name.clone()).ok()?).await?);
         }
         let now = self.cluster.now();
-        match DirectRequests::send(&self.cluster, key, nodes, now, now + deadline)
+        match DirectRequests::send(&self.cluster, key, atomic, nodes, now, now + deadline)
             .result(&self.cluster, now + deadline)
             .await
         {

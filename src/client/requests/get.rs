@@ -61,7 +61,8 @@ impl Get {
     /// replicas itself, and falls back to a coordinator only if they disagree or are slow. This saves a round
     /// trip and gives the same guarantees. The client still uses a coordinator if:
     ///
-    /// * the read is atomic, uses a consistency level other than a majority, or allows only one attempt;
+    /// * the read uses a consistency level other than a majority, or allows only one attempt;
+    /// * the read is atomic, and over a quarter of such direct reads have lately failed;
     /// * `ConnectOptions::via` is set, or `ConnectOptions::hedge` is false;
     /// * the nearest replicas are not connected yet, or are not a majority, as when each site has one;
     /// * more writes than reads are in flight, because sending them together keeps the batches large;
@@ -112,7 +113,8 @@ impl Get {
     /// back to a coordinator, and the client must have a latency estimate, to decide when to fall back.
     fn start_directly(&self, started: Moment) -> Option<DirectAttempt> {
         let Get { cluster, key, options } = self;
-        if options.atomic || options.coordinated || options.common.attempts <= 1 || !may_hedge(cluster) {
+        let is_futile = options.atomic && !cluster.direct_read_credit.allows_read();
+        if is_futile || options.coordinated || options.common.attempts <= 1 || !may_hedge(cluster) {
             return None;
         }
         let (now, deadline) = (cluster.now(), started + options.common.deadline);
@@ -120,7 +122,7 @@ impl Get {
         // Leave at least half of the time for the coordinator.
         let hedge_at = now + hedge_within_limits(late_after, cluster).min(deadline.since(now) / 2);
         Some(DirectAttempt {
-            requests: DirectRequests::send(cluster, key, replicas, now, deadline),
+            requests: DirectRequests::send(cluster, key, options.atomic, replicas, now, deadline),
             hedge_at,
         })
     }
@@ -131,7 +133,11 @@ impl Get {
         let DirectAttempt { requests, hedge_at } = &direct;
         let succeed = |answer| Ok((answer, requests.first_replica()));
         let options = CommonOptions { attempts: self.options.common.attempts - 1, ..self.options.common };
-        match requests.result(&self.cluster, *hedge_at).await {
+        let result = requests.result(&self.cluster, *hedge_at).await;
+        if self.options.atomic && !matches!(result, DirectResult::Pending) {
+            self.cluster.direct_read_credit.record(matches!(result, DirectResult::Agreed(_)));
+        }
+        match result {
             DirectResult::Agreed(answer) => return succeed(answer),
             DirectResult::Failed => return self.ask_coordinator(started, options, &[]).await,
             DirectResult::Pending => {}

@@ -16,6 +16,9 @@ pub struct DirectRead {
     pub key: Bytes,
     /// Whether to return the values as well as the hash.
     pub wants_values: bool,
+    /// Whether no later read may return an older state. The message's kind carries this.
+    #[serde(skip)]
+    pub atomic: bool,
 }
 
 /// One replica's durable state of a key.
@@ -30,8 +33,11 @@ pub struct DirectReply {
     pub majority: u8,
     /// The hash of the replica's record; [`RecordHash::ABSENT`] if it has none.
     pub hash: RecordHash,
-    /// The values, if requested.
+    /// The values, if they were requested and the key needs no coordinator.
     pub shown: Option<Shown>,
+    /// For an atomic read, the replica's node time, if it knows it. It follows the other fields in a kind of its own.
+    #[serde(skip)]
+    pub time: Option<WallTime>,
 }
 
 /// The client-visible part of a record. The fields match those of [`ReadAnswer`].
@@ -50,12 +56,13 @@ pub struct Shown {
 }
 
 /// Combines the replies on the client. Returns the result if the replies come from a majority and agree on
-/// both the record hash and the slot digest.
+/// both the record hash and the slot digest, and no value has expired by the time of any of them.
 #[must_use]
 pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
     let (mut first, mut values, mut replies) = (None, None, Vec::new());
+    let mut latest = None;
     for answer in answers {
-        let Answer::Direct(Some(DirectReply { node, digest, majority, hash, shown })) = answer else {
+        let Answer::Direct(Some(DirectReply { node, digest, majority, hash, shown, time })) = answer else {
             return None;
         };
         planted!(DirectRepliesNotCompared => let hash = Default::default());
@@ -65,10 +72,11 @@ pub fn agreed(answers: impl IntoIterator<Item = Answer>) -> Option<ReadAnswer> {
             return None;
         }
         replies.push(node);
-        values = values.or(shown);
+        (values, latest) = (values.or(shown), latest.max(time));
     }
     let ((_, _, majority), Shown { values, deleted, context, expires, others_expire }) = (first?, values?);
-    (replies.len() >= usize::from(majority)).then_some(ReadAnswer {
+    let is_live = others_expire.iter().chain([&expires]).flatten().all(|at| Some(*at) > latest);
+    (is_live && replies.len() >= usize::from(majority)).then_some(ReadAnswer {
         available: true,
         values,
         deleted,
@@ -101,7 +109,7 @@ mod tests {
 
     #[test]
     fn request_has_the_pinned_bytes_and_fails_to_decode_when_truncated() {
-        let request = Request::DirectRead(DirectRead { key: "k".into(), wants_values: true });
+        let request = Request::DirectRead(DirectRead { key: "k".into(), wants_values: true, atomic: false });
         assert_eq!(request.since(), V2);
         let (frame, mut bytes) = (ClientFrame { id: 3, deadline_ms: u32::MAX, request }, Vec::new());
         frame.encode(V2, &mut bytes);
@@ -113,7 +121,7 @@ mod tests {
     #[test]
     fn answers_have_the_pinned_bytes_and_fail_to_decode_when_truncated() {
         let (node, digest, hash) = (NodeId(0x11), SlotDigest(0x22), RecordHash(0x33));
-        let of_hash = DirectReply { node, digest, majority: 2, hash, shown: None };
+        let of_hash = DirectReply { node, digest, majority: 2, hash, shown: None, time: None };
         let head = [&[1][..], &words(&[0x11, 0x22]), &[2], &words(&[0x33, 0])].concat();
         let value = Sibling { dot: Dot { actor: Actor(0x44), at: Timestamp(0x55) }, value: Some("v".into()) };
         let shown = Shown {

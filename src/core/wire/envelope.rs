@@ -12,7 +12,7 @@
 //!              expected
 //! ```
 //!
-//! Kinds 13, 14, 16 and 24 have a bincode body. Kind 15 has a bincode body between nodes, but a MessagePack body
+//! Kinds 13, 14, 16, 24 and 26 have a bincode body. Kind 15 has a bincode body between nodes, but a MessagePack body
 //! between a client and a node. Integers are little-endian. To evolve the protocol:
 //!
 //! * Give each new message a new kind. If a receiver does not know a message's kind, it replies "unsupported"
@@ -112,6 +112,8 @@ impl Kind {
     pub const EQUAL_WITH_TIME: Kind = Kind(24);
     /// A [`RunHistory`](super::run_history::RunHistory), which follows the release information.
     pub const RUN_HISTORY: Kind = Kind(25);
+    /// Like [`Kind::DIRECT_READ`], for an atomic read. In a response, the reply is followed by the node time.
+    pub const ATOMIC_DIRECT_READ: Kind = Kind(26);
 }
 
 /// A frame with its envelope parsed.

@@ -196,7 +196,11 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
         ("settings", Request::Settings),
         ("ring", Request::Ring(ring)),
         ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
-        ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true })),
+        ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true, atomic: false })),
+        (
+            "direct-read-atomic",
+            Request::DirectRead(DirectRead { key: key(), wants_values: true, atomic: true }),
+        ),
         ("set-client-faults", Request::SetClientFaults(Some(source))),
     ];
     let frames = |requests: Vec<_>, deadline_ms| {
@@ -315,8 +319,14 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
     };
     let settings = NodeSettings { values: [("a".into(), "1".into())].into(), ..NodeSettings::default() };
     let outcomes = vec![Insertion::Committed(DOT), Insertion::Unknown, Insertion::NotApplied];
-    let direct =
-        DirectReply { node: NODE, digest: SlotDigest(1), majority: 2, hash: RecordHash(3), shown: None };
+    let direct = DirectReply {
+        node: NODE,
+        digest: SlotDigest(1),
+        majority: 2,
+        hash: RecordHash(3),
+        shown: None,
+        time: None,
+    };
     let others = vec![
         ("topology", Answer::Topology(topology)),
         ("status", Answer::Status(status)),
@@ -332,6 +342,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         ("changes", Answer::Changes(page)),
         ("settings", Answer::Settings(settings)),
         ("inserted", Answer::Inserted(Inserted { outcomes })),
+        ("direct-with-time", Answer::Direct(Some(DirectReply { time: Some(WallTime(4)), ..direct.clone() }))),
         ("direct", Answer::Direct(Some(direct))),
     ];
     let frame = |(name, answer)| (name, AnswerFrame { id: 3, answer });

@@ -1,7 +1,9 @@
 //! The state that outlives a single operation.
 
+use std::collections::BTreeMap;
+
 use starling_core::consensus::BallotIssuer;
-use starling_core::id::Actor;
+use starling_core::id::{Actor, Lsn, NodeId};
 use starling_core::time::Now;
 
 use super::dot_issuer::DotIssuer;
@@ -50,4 +52,6 @@ pub struct ReadState {
     pub forwards: ForwardProgress,
     /// Statistics on stale single-replica reads.
     pub staleness: Staleness,
+    /// The log position that was last reported to each peer for an atomic direct read.
+    pub reported: BTreeMap<NodeId, Lsn>,
 }

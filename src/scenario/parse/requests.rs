@@ -122,8 +122,8 @@ fn check_combination(options: &Options) -> Result<(), &'static str> {
     if scenario.is_bulk && (*sloppy == Some(true) || ttl.is_some() || condition.is_some() || has_context) {
         return Err("a bulk put has no context, condition or ttl, and cannot be sloppy");
     }
-    if !scenario.from.is_empty() && (*atomic || via.is_some() || *r != Level::Majority) {
-        return Err("a direct read has no coordinator or consistency level, and cannot be atomic");
+    if !scenario.from.is_empty() && (via.is_some() || *r != Level::Majority) {
+        return Err("a direct read has no coordinator or consistency level");
     }
     if scenario.times.is_some() && scenario.once.is_some() && !atomic {
         return Err("times cannot be combined with once");

@@ -24,18 +24,19 @@ const MISDIRECTED_PER_MILLE: u32 = 200;
 pub(super) async fn run(mut sim: SimClient) {
     while sim.pause(Duration::from_millis(100)).await {
         let Some(key) = draw_key(&mut sim) else { continue };
+        let atomic = sim.rng.chance(300);
         let index = sim.history().operations.len();
         sim.history().operations.push(Operation {
             client: sim.id(),
             key: key.clone(),
-            action: Action::Read { r: Level::Majority, atomic: false },
+            action: Action::Read { r: Level::Majority, atomic },
             invoked: sim.now(),
             ended: Moment::NEVER,
             ending: Ending::Open,
             attempts: 1,
             must_succeed_by: None,
         });
-        let seen = read(&mut sim, &key).await.map(|read| Seen::of(&read.values, read.deleted));
+        let seen = read(&mut sim, &key, atomic).await.map(|read| Seen::of(&read.values, read.deleted));
         let operation = &mut sim.history().operations[index];
         (operation.ended, operation.ending) = (sim.now(), seen.map_or(Ending::Unavailable, Ending::Answered));
     }
@@ -50,7 +51,11 @@ fn draw_key(SimClient { rng, run, .. }: &mut SimClient) -> Option<Bytes> {
 
 /// Reads from a majority of the key's replicas. A misdirected read goes to the same number of arbitrary
 /// members, possibly with duplicates.
-pub(super) async fn read(SimClient { client, rng, .. }: &mut SimClient, key: &Bytes) -> Option<ReadAnswer> {
+pub(super) async fn read(
+    SimClient { client, rng, .. }: &mut SimClient,
+    key: &Bytes,
+    atomic: bool,
+) -> Option<ReadAnswer> {
     let mut nodes = client.owners(key);
     rng.shuffle(&mut nodes);
     nodes.truncate(Level::Majority.of(nodes.len()));
@@ -59,5 +64,5 @@ pub(super) async fn read(SimClient { client, rng, .. }: &mut SimClient, key: &By
         nodes.fill_with(|| members[rng.index(members.len())].entry.id);
     }
     let names = Vec::from_iter(nodes.into_iter().filter_map(|node| Some(client.name_of(node)?.to_string())));
-    client.get_from(key, &names, TIMEOUT).await
+    client.get_from(key, atomic, &names, TIMEOUT).await
 }

@@ -89,8 +89,8 @@ impl Sharer {
                 let answer = self.sim.read(&name, r, atomic).await;
                 self.record_read(key, index, answer)
             }
-            Call::DirectRead => {
-                let answer = direct_reads::read(&mut self.sim, &name).await;
+            Call::DirectRead { atomic } => {
+                let answer = direct_reads::read(&mut self.sim, &name, atomic).await;
                 self.record_read(key, index, answer)
             }
             Call::Insert(value) => {

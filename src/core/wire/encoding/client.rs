@@ -12,6 +12,7 @@ use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
 use crate::wire::client::{Answer, AnswerFrame, ClientFrame, Explanation, ReadAnswer, Request, Written};
 use crate::wire::client_frame::ReceivedRequest;
+use crate::wire::direct_read::{DirectRead, DirectReply};
 use crate::wire::envelope::{Frame, Kind, ProtocolVersion};
 
 /// The deadline of a request whose encoding has none.
@@ -49,6 +50,7 @@ impl<H: Serialize> Encoder<'_, H> {
             Request::ListKeys(request) => self.named_with_deadline(Kind::KEYS, request, deadline_ms),
             Request::PollChanges(request) => self.named_with_deadline(Kind::CHANGES, request, deadline_ms),
             Request::Insert(request) => self.named_with_deadline(Kind::INSERT, request, deadline_ms),
+            Request::DirectRead(request) if request.atomic => self.fixed(Kind::ATOMIC_DIRECT_READ, request),
             Request::DirectRead(request) => self.fixed(Kind::DIRECT_READ, request),
         }
     }
@@ -89,6 +91,9 @@ impl<H: Serialize> Encoder<'_, H> {
             Answer::Keys(keys) => self.named(Kind::KEYS, keys),
             Answer::Changes(page) => self.named(Kind::CHANGES, page),
             Answer::Inserted(inserted) => self.named(Kind::INSERT, inserted),
+            Answer::Direct(Some(reply @ DirectReply { time: Some(time), .. })) => {
+                self.fixed(Kind::ATOMIC_DIRECT_READ, &(reply, time))
+            }
             Answer::Direct(reply) => self.fixed(Kind::DIRECT_READ, reply),
         }
     }
@@ -162,6 +167,9 @@ impl ClientFrame {
             Kind::KEYS => decode_with_deadline(body, Request::ListKeys)?,
             Kind::CHANGES => decode_with_deadline(body, Request::PollChanges)?,
             Kind::INSERT => decode_with_deadline(body, Request::Insert)?,
+            Kind::ATOMIC_DIRECT_READ => {
+                (Request::DirectRead(DirectRead { atomic: true, ..codec::decode(body)? }), NO_DEADLINE)
+            }
             Kind::DIRECT_READ => (Request::DirectRead(codec::decode(body)?), NO_DEADLINE),
             _ => match Extension::split(kind, body)? {
                 Some((message, extension)) => return decode_v1(&message, Some(extension)),
@@ -197,6 +205,10 @@ impl AnswerFrame {
             Kind::KEYS => Answer::Keys(codec::decode_named(body)?),
             Kind::CHANGES => Answer::Changes(codec::decode_named(body)?),
             Kind::INSERT => Answer::Inserted(codec::decode_named(body)?),
+            Kind::ATOMIC_DIRECT_READ => {
+                let (reply, time) = codec::decode(body)?;
+                Answer::Direct(Some(DirectReply { time: Some(time), ..reply }))
+            }
             Kind::DIRECT_READ => Answer::Direct(codec::decode(body)?),
             _ => match Extension::split(kind, body)? {
                 Some((message, extension)) => return decode_v1(&message, Some(extension)),

@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::RecordHash;
 use starling_core::consensus::Ballot;
-use starling_core::id::{GcEpoch, NodeId};
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::client::{Request, Write};
 use starling_core::wire::direct_read::agreed;
@@ -12,8 +12,8 @@ use super::*;
 use crate::replication::harness::*;
 
 fn ask(harness: &mut Harness, key: Bytes, wants_values: bool) -> Vec<Output> {
-    let mut out =
-        harness.with_env(|_, env| on_request(SessionId(1), 7, DirectRead { key, wants_values }, env));
+    let mut out = harness
+        .with_env(|_, env| on_request(SessionId(1), 7, DirectRead { key, wants_values, atomic: false }, env));
     out.extend(harness.run_disk());
     out
 }
@@ -41,6 +41,7 @@ fn replica_sends_the_hash_and_on_request_the_values() {
         majority: 2,
         hash: record.hash(&key()),
         shown: None,
+        time: None,
     };
     assert_eq!(reply_in(ask(&mut harness, key(), false)), Some(of_hash.clone()));
     let shown = Shown {
@@ -109,8 +110,14 @@ fn node_declines_if_its_reply_could_not_count_towards_a_quorum() {
 #[test]
 fn client_accepts_a_majority_with_the_same_record_and_digest() {
     let values = written(5, Some("v1")).siblings().to_vec();
-    let of_hash =
-        DirectReply { node: B, digest: SlotDigest(1), majority: 2, hash: RecordHash(2), shown: None };
+    let of_hash = DirectReply {
+        node: B,
+        digest: SlotDigest(1),
+        majority: 2,
+        hash: RecordHash(2),
+        shown: None,
+        time: None,
+    };
     let shown = Some(Shown { values: values.clone(), ..Shown::default() });
     let of_values = DirectReply { node: C, shown, ..of_hash.clone() };
     let of = |replies: &[Option<DirectReply>]| agreed(replies.iter().cloned().map(Answer::Direct));
@@ -124,4 +131,41 @@ fn client_accepts_a_majority_with_the_same_record_and_digest() {
     assert_eq!(of(&[Some(of_values.clone()), None]), None);
     assert_eq!(of(&[Some(of_hash.clone()), Some(DirectReply { node: NodeId(4), ..of_hash.clone() })]), None);
     assert_eq!(of(&[of_hash, of_values].map(|reply| Some(DirectReply { majority: 3, ..reply }))), None);
+}
+
+#[test]
+fn atomic_read_reports_the_log_position_once_and_shows_no_unsettled_register() {
+    let mut harness = Harness::new();
+    let mut record = written(5, Some("v1"));
+    record.merge(&Record::promise(Ballot { round: 9, actor: Actor(1) }, GcEpoch::default()));
+    harness.records.insert(key(), record);
+    for reports in [2, 0] {
+        let read = DirectRead { key: key(), wants_values: true, atomic: true };
+        harness.with_env(|_, env| on_request(SessionId(1), 7, read, env));
+        let mut out = harness.run_disk();
+        let reply = reply_in(out.split_off(reports)).unwrap();
+        assert_eq!((reply.shown, reply.time), (None, Some(WALL)));
+        assert!(
+            out.iter()
+                .all(|output| matches!(output, Output::Send { message: PeerMessage::Stored { .. }, .. }))
+        );
+    }
+}
+
+#[test]
+fn value_that_has_expired_for_either_replica_needs_a_coordinator() {
+    let shown = Some(Shown { expires: Some(WallTime(10)), ..Shown::default() });
+    let behind = DirectReply {
+        node: B,
+        digest: SlotDigest(1),
+        majority: 2,
+        hash: RecordHash(2),
+        shown,
+        time: Some(WallTime(1)),
+    };
+    let is_agreed = |time| {
+        let other = DirectReply { node: C, shown: None, time: Some(WallTime(time)), ..behind.clone() };
+        agreed([behind.clone(), other].map(|reply| Answer::Direct(Some(reply)))).is_some()
+    };
+    assert!(is_agreed(9) && !is_agreed(10));
 }

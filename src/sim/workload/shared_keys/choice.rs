@@ -60,7 +60,7 @@ pub(super) struct LastRead {
 /// How a client carries out an operation.
 pub(super) enum Call {
     Read { r: Level, atomic: bool },
-    DirectRead,
+    DirectRead { atomic: bool },
     Insert(Bytes),
     Write(Mutation),
 }
@@ -76,8 +76,9 @@ pub(super) fn draw(
     let index = shared.operations.len();
     let Some(feature) = draw_feature(features, shared, rng) else {
         let atomic = rng.chance(300);
-        let is_direct = !atomic && rng.chance(250);
-        let call = if is_direct { Call::DirectRead } else { Call::Read { r: Level::Majority, atomic } };
+        let is_direct = rng.chance(250);
+        let call =
+            if is_direct { Call::DirectRead { atomic } } else { Call::Read { r: Level::Majority, atomic } };
         return (SharedAction::Read { atomic }, call);
     };
     let (condition, context, replaces) = match (feature, last_read) {
