@@ -1,11 +1,13 @@
 //! Drives the protocol's node: passes it inputs and executes its outputs, under one lock.
 
+mod responses;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use async_std::channel::{Receiver, Sender, bounded};
+use async_std::channel::{Receiver, Sender, bounded, unbounded};
 use event_listener::Event;
 use futures_lite::future;
 use prometheus::proto::MetricFamily;
@@ -14,7 +16,7 @@ use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::time::{Moment, Now};
 use starling_core::wire::client::{
-    Answer, AnswerFrame, ClientFault, Code, NodeRelease, NodeSettings, Problem, ReleaseInfo, Releases, Status,
+    Answer, ClientFault, Code, NodeRelease, NodeSettings, Problem, ReleaseInfo, Releases, Status,
 };
 use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{Hello, PeerMessage};
@@ -24,24 +26,21 @@ use starling_protocol::node::Node;
 use starling_protocol::output::{Notice, Output};
 use starling_protocol::storage::op::DiskReply;
 use starling_store::{Disk, DiskOptions, Poisoned};
-use starling_transport::link::{CloseCode, LinkSender, PushError};
+use starling_transport::link::LinkSender;
 
 use super::RunError;
-use super::client_faults::{self, ClientFaults};
+use super::client_faults::ClientFaults;
 use super::clock::Clock;
 use super::lab_tap::LabTap;
 use super::metrics::{self, RequestMetrics};
 use super::peers::Peers;
 use super::process_status;
 use super::program_version;
+use super::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use super::waiting_inputs::WaitingInputs;
 
 /// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.
 const PREFETCH_GROUP: usize = 64;
-
-/// Reads are refused while a connection has this many bytes of unsent responses. At twice this amount, the
-/// send queue is full and the connection is closed.
-const UNSENT_ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// Connects a node to its disk and its connections. A task that has an input takes the lock, handles the
 /// input, and executes all resulting outputs. There is a single executor thread, so only a configuration
@@ -57,7 +56,12 @@ pub(super) struct Driver {
     stopped: (Sender<()>, Receiver<()>),
     /// Receives the first fatal error.
     failed: (Sender<RunError>, Receiver<RunError>),
+    /// The large replies that have been acknowledged or discarded.
+    released: (Sender<Released>, Receiver<Released>),
 }
+
+/// A client, and the size of a reply.
+type Released = (SessionId, usize);
 
 /// The state under the lock.
 struct DriverState {
@@ -73,6 +77,7 @@ struct DriverState {
     /// The number of the latest session.
     last_session: u64,
     waiting: WaitingInputs,
+    reply_budget: ReplyBudget,
     /// Outputs that have not been executed yet.
     outputs: Vec<Output>,
     /// An empty buffer, reused by [`Driver::execute_outputs`].
@@ -104,6 +109,7 @@ impl Driver {
             faulty_replies: BTreeMap::new(),
             last_session: 0,
             waiting: WaitingInputs::default(),
+            reply_budget: ReplyBudget::default(),
             outputs,
             spare_outputs: Vec::new(),
             replies: Vec::new(),
@@ -120,6 +126,7 @@ impl Driver {
             deadline_moved: Arc::default(),
             stopped: bounded(1),
             failed: bounded(1),
+            released: unbounded(),
         };
         let driver = Arc::new(driver);
         driver.peers.set_driver(&driver);
@@ -127,7 +134,8 @@ impl Driver {
         driver
     }
 
-    /// Passes inputs to the node, in order, except that some may [wait for the disk](WaitingInputs).
+    /// Passes inputs to the node, in order, except that some may wait for the [disk](WaitingInputs) or the
+    /// [reply budget](ReplyBudget).
     pub(super) fn handle(&self, inputs: impl IntoIterator<Item = Input>) {
         let Some(mut state) = self.lock_unless_poisoned() else { return };
         let _panic_reporter = PanicReporter(self);
@@ -135,19 +143,27 @@ impl Driver {
         let now = self.clock.now();
         let may_wait = !state.node.was_just_paused(now.monotonic);
         for input in inputs {
-            let DriverState { disk, requests, waiting, .. } = &mut *state;
             if let Input::Client { session, id, request, .. } = &input {
-                requests.begin((*session, *id), request, now.monotonic);
+                state.requests.begin((*session, *id), request, now.monotonic);
             }
-            let admitted = match disk {
-                Some(disk) if may_wait => waiting.admit(input, disk, now.monotonic),
-                _ => Some(input),
-            };
-            if let Some(input) = admitted {
-                self.pass_to_node(&mut state, input, now);
-            }
+            self.admit(&mut state, input, may_wait, now);
         }
         self.process_outputs(&mut state, now);
+    }
+
+    /// Passes an input to the node, unless it has to wait for the disk or the reply budget.
+    fn admit(&self, state: &mut DriverState, input: Input, may_wait_for_disk: bool, now: Now) {
+        let DriverState { disk, waiting, reply_budget, .. } = state;
+        let admitted = match disk {
+            Some(disk) if may_wait_for_disk => waiting.admit(input, disk, now.monotonic),
+            _ => Some(input),
+        };
+        let record_bytes =
+            |key: &_| disk.as_ref().map_or(0, |disk| disk.large_record_bytes(key, SMALL_REPLY_BYTES_MAX));
+        if let Some(input) = admitted.and_then(|input| reply_budget.admit(input, record_bytes, now.monotonic))
+        {
+            self.pass_to_node(state, input, now);
+        }
     }
 
     fn pass_to_node(&self, state: &mut DriverState, input: Input, now: Now) {
@@ -180,6 +196,7 @@ impl Driver {
     pub(super) fn close_session(&self, session: SessionId) {
         let mut state = self.lock();
         state.sessions.remove(&session);
+        state.reply_budget.close_session(session);
         state.faulty_replies.retain(|(owner, _), _| *owner != session);
     }
 
@@ -329,7 +346,7 @@ impl Driver {
                 let (now, space, loaded) = (self.clock.now(), disk.space(), disk.take_loaded());
                 handle_disk_replies(state, now);
                 for input in state.waiting.release(&loaded, now.monotonic) {
-                    self.pass_to_node(state, input, now);
+                    self.admit(state, input, false, now);
                 }
                 // The size of the data changes with every write, so it is passed on only in steps of 1 MiB.
                 let coarse = |space: DiskSpace| DiskSpace { data_bytes: space.data_bytes >> 20, ..space };
@@ -413,11 +430,21 @@ impl Driver {
 
     /// Ends a batch: executes the remaining outputs, dispatches jobs to the disk threads, and sets the timer.
     fn process_outputs(&self, state: &mut DriverState, now: Now) {
-        for input in state.waiting.take_shed(now.monotonic) {
+        self.execute_outputs(state, now);
+        while let Some(input) = state.reply_budget.next(now.monotonic) {
+            self.admit(state, input, true, now);
+            self.execute_outputs(state, now);
+        }
+        for (shed, why) in [
+            (state.waiting.take_shed(now.monotonic), "the node's disk is too slow to read the key"),
+            (state.reply_budget.take_shed(now.monotonic), responses::OVER_BUDGET),
+        ] {
             // A peer resends its request, as after a loss in the network.
-            if let Input::Client { session, id, .. } = input {
-                let problem = Problem::new(Code::Overloaded, "the node's disk is too slow to read the key");
-                state.outputs.push(Output::Respond { session, id, answer: Answer::Refused(problem) });
+            for input in shed {
+                if let Input::Client { session, id, .. } = input {
+                    let answer = Answer::Refused(Problem::new(Code::Overloaded, why));
+                    state.outputs.push(Output::Respond { session, id, answer });
+                }
             }
         }
         self.execute_outputs(state, now);
@@ -454,35 +481,6 @@ impl Driver {
                 }
             }
             Output::Notice(notice) => self.on_notice(state, &notice),
-        }
-    }
-
-    fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
-        if let Answer::Status(status) = &mut answer {
-            process_status::add_to(status, &state.node, state.disk.as_ref(), &self.peers);
-        }
-        let Some(link) = state.sessions.get(&session) else { return };
-        if matches!(answer, Answer::Read(_) | Answer::Direct(_))
-            && link.queued_bytes() >= UNSENT_ANSWER_BYTES_MAX
-        {
-            let why = "too many large values are being read at once on this connection";
-            answer = Answer::Refused(Problem::new(Code::Overloaded, why));
-        }
-        let frame = AnswerFrame { id, answer };
-        if let Some(fault) = state.faulty_replies.remove(&(session, id)) {
-            return client_faults::reply(fault, link, frame);
-        }
-        match link.push(|out| frame.encode(link.version(), out)) {
-            Ok(()) => {}
-            Err(error @ PushError::TooLong { .. }) => {
-                let answer = Answer::Refused(Problem::new(Code::RecordTooLarge, error.to_string()));
-                let _ = link.push(|out| AnswerFrame { id, answer }.encode(link.version(), out));
-            }
-            Err(PushError::Full | PushError::Closed) => {
-                // The client is not reading its responses. Closing its connection affects no other client.
-                link.close(CloseCode::BUSY, "the client is not reading its responses");
-                state.sessions.remove(&session);
-            }
         }
     }
 

@@ -52,6 +52,7 @@ mod metrics;
 mod peer_frames;
 mod peers;
 mod process_status;
+mod reply_budget;
 mod reset_secret;
 mod self_checks;
 mod sessions;
@@ -337,6 +338,7 @@ pub async fn run(
     tracing::info!(%name, id = %node.id(), %address, data = %data.display(), "starting");
     let driver = Driver::new(node, disk, outputs, Peers::new(endpoint.clone(), clock), clock);
     async_std::task::spawn(Driver::run_timer(Arc::downgrade(&driver)));
+    async_std::task::spawn(Driver::run_reply_budget(Arc::downgrade(&driver)));
     async_std::task::spawn(Driver::run_disk(Arc::downgrade(&driver), disk_wakeups));
     async_std::task::spawn(host_names::keep_resolved(Arc::downgrade(&driver), names));
     async_std::task::spawn(self_checks::run(Arc::downgrade(&driver), address));

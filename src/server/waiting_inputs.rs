@@ -104,7 +104,7 @@ impl WaitingInputs {
 }
 
 /// Shortens a request's deadline, and keeps the wait from looking like an error in the client's clock.
-fn account_for_wait(input: &mut Input, waited: Duration) {
+pub(super) fn account_for_wait(input: &mut Input, waited: Duration) {
     if let Input::Client { deadline_ms, request, .. }
     | Input::Peer { message: PeerMessage::Forward { deadline_ms, ask: request, .. }, .. } = input
     {

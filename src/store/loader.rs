@@ -157,6 +157,9 @@ impl Disk {
     pub fn needs_load(&mut self, key: &Bytes, wanted: Wanted) -> bool {
         let Some(slot) = self.slot_if_missed(key) else { return false };
         let store = self.engine.store();
+        if matches!(store.loaded.get(key), Some(Loaded::Record(_))) {
+            return false;
+        }
         let read = || store.load_if_cached(slot, key, wanted);
         let cached = if store.loaded.len() >= BATCH_RECORDS_MAX || !self.is_verified() {
             None
@@ -168,6 +171,17 @@ impl Disk {
         let Some(loaded) = cached else { return true };
         self.engine.store_mut().keep_loaded(key.clone(), loaded);
         false
+    }
+
+    /// The size of a key's record, if it is in memory or loaded. Returns zero without a lookup until some record has
+    /// exceeded `small_bytes_max`.
+    #[must_use]
+    pub fn large_record_bytes(&self, key: &Bytes, small_bytes_max: usize) -> usize {
+        match self.engine.store().loaded.get(key) {
+            Some(Loaded::Record(value)) => value.as_bytes().len(),
+            _ if self.engine.largest_read() <= small_bytes_max => 0,
+            _ => self.engine.bytes_in_memory(Slot::of_key(key), key),
+        }
     }
 
     /// The key's slot, if a request for the key would read the store.

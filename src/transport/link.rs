@@ -270,6 +270,16 @@ impl LinkSender {
         self.shared.outbox.push(encode)
     }
 
+    /// Like [`push`](LinkSender::push), and drops `guard` once the frame has been acknowledged or discarded. That can
+    /// happen under the link's locks.
+    pub fn push_guarded(
+        &self,
+        encode: impl FnOnce(&mut Vec<u8>),
+        guard: impl Send + 'static,
+    ) -> Result<(), PushError> {
+        self.shared.outbox.push_guarded(encode, Some(guard))
+    }
+
     /// Like [`push`](LinkSender::push), but on the lower-priority bulk stream. Only links between nodes have
     /// one; on other links this fails as if the link were closed. Frames still unsent when the link is
     /// finished are lost.

@@ -106,6 +106,15 @@ impl Outbox {
     }
 
     pub(super) fn push(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), PushError> {
+        self.push_guarded(encode, None::<()>)
+    }
+
+    /// A frame with a guard ends its batch, like a large one. The guard lives as long as that buffer.
+    pub(super) fn push_guarded(
+        &self,
+        encode: impl FnOnce(&mut Vec<u8>),
+        guard: Option<impl Send + 'static>,
+    ) -> Result<(), PushError> {
         let mut state = self.state();
         if state.phase != Phase::Open {
             return Err(PushError::Closed);
@@ -122,10 +131,10 @@ impl Outbox {
             guard.commit();
             bytes
         };
-        if bytes > LARGE_BYTES {
+        if bytes > LARGE_BYTES || guard.is_some() {
             let batch = std::mem::take(&mut state.waiting);
             state.large_bytes += batch.len();
-            state.large.push_back(batch.into());
+            state.large.push_back(Bytes::from_owner(Guarded { batch, _guard: guard }));
         }
         let writer = state.writer.take();
         drop(state);
@@ -219,6 +228,17 @@ impl Outbox {
     fn state(&self) -> MutexGuard<'_, State> {
         // A panicking encoder poisons the lock, but [`AppendGuard`] has removed its incomplete frame.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Guarded<G> {
+    batch: Vec<u8>,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for Guarded<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.batch
     }
 }
 

@@ -7,6 +7,7 @@ mod lookup;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -82,6 +83,7 @@ pub struct Engine<S> {
     last: Lsn,
     synced: Lsn,
     flushed: Lsn,
+    largest_read: Cell<usize>,
     recovered: Lsn,
     /// Slots that have been checked against their checksums since startup.
     verified: SlotSet,
@@ -112,6 +114,7 @@ impl<S: Store> Engine<S> {
             last: scan.end,
             synced: scan.end,
             flushed: Lsn(0),
+            largest_read: Cell::new(0),
             recovered: scan.end,
             verified: SlotSet::new(),
             refusing: None,

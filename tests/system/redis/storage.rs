@@ -115,3 +115,13 @@ fn no_reply_comes_from_a_state_that_another_gateway_has_replaced() {
         first.check(command, reply);
     }
 }
+
+#[test]
+fn large_reads_beyond_the_reply_budget_wait_for_their_turn() {
+    let lab = TestLab::start(1);
+    let gateway = Gateway::start(&lab, &[]);
+    gateway.connect().check("SETRANGE page 999999 x", ":1000000");
+    let mut readers = Vec::from_iter((0..80).map(|_| gateway.connect()));
+    readers.iter_mut().for_each(|reader| reader.send("STRLEN page\r\n"));
+    assert!(readers.iter_mut().all(|reader| reader.receive().integer() == Some(1_000_000)));
+}

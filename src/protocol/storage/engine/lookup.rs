@@ -112,6 +112,18 @@ impl<S: Store> Engine<S> {
         self.value_in_memory(slot, key).is_none()
     }
 
+    /// The size of a key's record; zero unless it is in memory.
+    #[must_use]
+    pub fn bytes_in_memory(&self, slot: Slot, key: &[u8]) -> usize {
+        self.value_in_memory(slot, key).and_then(|(_, value)| value).map_or(0, |value| value.bytes().len())
+    }
+
+    /// The size of the largest record that a lookup has found in memory so far.
+    #[must_use]
+    pub fn largest_read(&self) -> usize {
+        self.largest_read.get()
+    }
+
     /// Returns a key's latest record, durable or not, for inspection. Bypasses the cache and does not react
     /// to corruption.
     pub fn peek(&self, slot: Slot, key: &Bytes) -> Result<Option<StoredValue>, StoreError> {
@@ -187,6 +199,8 @@ impl<S: Store> Engine<S> {
     fn value_in_memory(&self, slot: Slot, key: &[u8]) -> Option<(Lsn, Option<Encoded<'_>>)> {
         let cached = || Some((Lsn(0), Some(self.cache.get(slot, key)?)));
         let absent = || (!self.store.may_contain(slot, key)).then_some((Lsn(0), None));
-        self.memtable.get(slot, key).or_else(cached).or_else(absent)
+        let (lsn, value) = self.memtable.get(slot, key).or_else(cached).or_else(absent)?;
+        self.largest_read.update(|largest| largest.max(value.map_or(0, |value| value.bytes().len())));
+        Some((lsn, value))
     }
 }

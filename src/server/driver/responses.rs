@@ -1,0 +1,85 @@
+//! Sends the node's responses to clients, within the [reply budget](crate::reply_budget).
+
+use std::sync::Weak;
+
+use async_std::channel::Sender;
+use starling_core::id::SessionId;
+use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem, Written};
+use starling_transport::link::{CloseCode, PushError};
+
+use super::{Driver, DriverState, Released};
+use crate::reply_budget::SMALL_REPLY_BYTES_MAX;
+use crate::{client_faults, process_status};
+
+/// Even small reads are refused while a connection has this many bytes of unsent responses. At twice this amount, the
+/// send queue is full and the connection is closed.
+const UNSENT_BYTES_MAX: usize = 32 << 20;
+
+pub(super) const OVER_BUDGET: &str =
+    "too many large values are being read from this node at once; send fewer reads";
+
+/// A reply's part of the budget. It is dropped inside QUIC, so it must not take the driver's lock.
+struct Charge {
+    session: SessionId,
+    bytes: usize,
+    released: Sender<Released>,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        let _ = self.released.try_send((self.session, self.bytes));
+    }
+}
+
+impl Driver {
+    pub(super) fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
+        if let Answer::Status(status) = &mut answer {
+            process_status::add_to(status, &state.node, state.disk.as_ref(), &self.peers);
+        }
+        let fits = state.reply_budget.on_reply(session, id) || answer.value_bytes() <= SMALL_REPLY_BYTES_MAX;
+        let Some(link) = state.sessions.get(&session) else { return };
+        let only_reads = matches!(
+            answer,
+            Answer::Read(_) | Answer::Direct(_) | Answer::Written(Written { found: Some(_), dot: None, .. })
+        );
+        if only_reads && (!fits || link.queued_bytes() >= UNSENT_BYTES_MAX) {
+            answer = Answer::Refused(Problem::new(Code::Overloaded, OVER_BUDGET));
+        }
+        let (bytes, frame) = (answer.value_bytes(), AnswerFrame { id, answer });
+        if let Some(fault) = state.faulty_replies.remove(&(session, id)) {
+            return client_faults::reply(fault, link, frame);
+        }
+        let encode = |out: &mut Vec<u8>| frame.encode(link.version(), out);
+        let pushed = if bytes > SMALL_REPLY_BYTES_MAX {
+            state.reply_budget.charge(session, bytes);
+            link.push_guarded(encode, Charge { session, bytes, released: self.released.0.clone() })
+        } else {
+            link.push(encode)
+        };
+        match pushed {
+            Ok(()) => {}
+            Err(error @ PushError::TooLong { .. }) => {
+                let answer = Answer::Refused(Problem::new(Code::RecordTooLarge, error.to_string()));
+                let _ = link.push(|out| AnswerFrame { id, answer }.encode(link.version(), out));
+            }
+            Err(PushError::Full | PushError::Closed) => {
+                // The client is not reading its responses. Closing its connection affects no other client.
+                link.close(CloseCode::BUSY, "the client is not reading its responses");
+                state.sessions.remove(&session);
+            }
+        }
+    }
+
+    /// Starts waiting reads whenever clients acknowledge large replies.
+    pub(crate) async fn run_reply_budget(driver: Weak<Driver>) {
+        let Some(released) = driver.upgrade().map(|driver| driver.released.1.clone()) else { return };
+        while let Ok((session, bytes)) = released.recv().await
+            && let Some(driver) = driver.upgrade()
+        {
+            driver.lock().reply_budget.release(session, bytes);
+            if released.is_empty() {
+                driver.handle([]);
+            }
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Limits the bytes of a node's large replies, from the start of each read until the client has acknowledged its reply.
+//!
+//! A read that does not fit waits here, before the node has seen it, so it takes neither memory nor CPU time. The
+//! client that uses the least of the budget goes next. Small replies are not counted, and never wait.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::id::SessionId;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Replace, Request};
+use starling_protocol::input::Input;
+
+use crate::waiting_inputs::account_for_wait;
+
+pub(super) const SMALL_REPLY_BYTES_MAX: usize = 4 << 10;
+
+/// The second half is only for clients that use none of it.
+const TOTAL_BYTES_MAX: usize = 64 << 20;
+
+/// Twice QUIC's send window, which is enough to keep a connection busy.
+const CLIENT_BYTES_MAX: usize = 8 << 20;
+
+/// Further reads of a client are shed.
+const CLIENT_WAITING_MAX: usize = 4_096;
+
+/// A direct read has no deadline, but its client has asked a coordinator by this time.
+const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How often to look for reads whose deadline has passed.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct ReplyBudget {
+    /// The clients that use some of the budget, or wait for it.
+    clients: BTreeMap<SessionId, Share>,
+    bytes: usize,
+    shed: Vec<Input>,
+    swept_at: Moment,
+}
+
+#[derive(Default)]
+struct Share {
+    bytes: usize,
+    /// The expected size of each read in progress, by request id.
+    reserved: BTreeMap<u64, usize>,
+    waiting: VecDeque<Waiting>,
+}
+
+struct Waiting {
+    input: Input,
+    id: u64,
+    bytes: usize,
+    since: Moment,
+    deadline: Moment,
+}
+
+impl Share {
+    fn has_room(&self, total_bytes: usize) -> bool {
+        let total_max = if self.bytes == 0 { TOTAL_BYTES_MAX } else { TOTAL_BYTES_MAX / 2 };
+        self.bytes < CLIENT_BYTES_MAX && total_bytes < total_max
+    }
+}
+
+impl ReplyBudget {
+    /// Returns the input, unless it is a large read that has yet to come out of [`next`](ReplyBudget::next).
+    pub(super) fn admit(
+        &mut self,
+        input: Input,
+        record_bytes: impl FnOnce(&Bytes) -> usize,
+        now: Moment,
+    ) -> Option<Input> {
+        let Input::Client { session, id, deadline_ms, ref request } = input else { return Some(input) };
+        let timeout = Duration::from_millis(deadline_ms.into());
+        let (bytes, timeout) = match request {
+            Request::Read(read) => (record_bytes(&read.key), timeout),
+            Request::DirectRead(read) if read.wants_values => (record_bytes(&read.key), DIRECT_WAIT_MAX),
+            Request::Write(write) if write.mutation.as_replace().is_some_and(Replace::is_fetch) => {
+                (record_bytes(&write.key), timeout)
+            }
+            _ => return Some(input),
+        };
+        if bytes <= SMALL_REPLY_BYTES_MAX {
+            return Some(input);
+        }
+        let share = self.clients.entry(session).or_default();
+        if share.reserved.contains_key(&id) {
+            return Some(input);
+        }
+        if share.waiting.len() < CLIENT_WAITING_MAX {
+            share.waiting.push_back(Waiting { input, id, bytes, since: now, deadline: now + timeout });
+        } else {
+            self.shed.push(input);
+        }
+        None
+    }
+
+    /// Reserves room for the next read that fits, and returns it.
+    pub(super) fn next(&mut self, now: Moment) -> Option<Input> {
+        loop {
+            let ready = self
+                .clients
+                .values_mut()
+                .filter(|share| !share.waiting.is_empty() && share.has_room(self.bytes));
+            let share = ready.min_by_key(|share| (share.bytes, share.waiting[0].since))?;
+            let Waiting { mut input, id, bytes, since, deadline } = share.waiting.pop_front()?;
+            if now < deadline {
+                *share.reserved.entry(id).or_default() += bytes;
+                (share.bytes, self.bytes) = (share.bytes + bytes, self.bytes + bytes);
+                account_for_wait(&mut input, now.since(since));
+                return Some(input);
+            }
+            self.shed.push(input);
+        }
+    }
+
+    /// Returns the reads that found no room before their deadline. The node must not see them.
+    pub(super) fn take_shed(&mut self, now: Moment) -> Vec<Input> {
+        if now.since(self.swept_at) >= SWEEP_INTERVAL {
+            self.swept_at = now;
+            self.clients.retain(|_, share| {
+                while let Some(late) = share.waiting.pop_front_if(|waiting| now >= waiting.deadline) {
+                    self.shed.push(late.input);
+                }
+                share.bytes > 0 || !share.waiting.is_empty()
+            });
+        }
+        std::mem::take(&mut self.shed)
+    }
+
+    /// Ends a request's reservation, and returns whether there is room for a large reply to it. A read has no
+    /// reservation if its size was unknown, for example because it was forwarded.
+    pub(super) fn on_reply(&mut self, session: SessionId, id: u64) -> bool {
+        let Some(share) = self.clients.get_mut(&session) else { return self.bytes < TOTAL_BYTES_MAX };
+        let Some(bytes) = share.reserved.remove(&id) else { return share.has_room(self.bytes) };
+        self.release(session, bytes);
+        true
+    }
+
+    pub(super) fn charge(&mut self, session: SessionId, bytes: usize) {
+        self.clients.entry(session).or_default().bytes += bytes;
+        self.bytes += bytes;
+    }
+
+    pub(super) fn release(&mut self, session: SessionId, bytes: usize) {
+        let Some(share) = self.clients.get_mut(&session) else { return };
+        let bytes = bytes.min(share.bytes);
+        (share.bytes, self.bytes) = (share.bytes - bytes, self.bytes - bytes);
+    }
+
+    pub(super) fn close_session(&mut self, session: SessionId) {
+        self.bytes -= self.clients.remove(&session).map_or(0, |share| share.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::wire::client::{Level, Read};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+    const START: Moment = Moment(0);
+
+    fn read(session: u64, id: u64) -> Input {
+        let request = Request::Read(Read { key: "k".into(), r: Level::One, atomic: false });
+        Input::Client { session: SessionId(session), id, deadline_ms: 500, request }
+    }
+
+    /// Sends 100 reads of 1 MiB, and returns how many of them start.
+    fn flood(budget: &mut ReplyBudget, session: u64) -> usize {
+        (0..100).for_each(|id| assert_eq!(budget.admit(read(session, id), |_| MIB, START), None));
+        std::iter::from_fn(|| budget.next(START)).count()
+    }
+
+    #[test]
+    fn client_that_uses_the_least_goes_next_and_small_reads_never_wait() {
+        let mut budget = ReplyBudget::default();
+        let started = Vec::from_iter((0..37).map(|session| flood(&mut budget, session)));
+        assert_eq!(started, [&[8; 4][..], &[1; 32], &[0]].concat());
+        assert_eq!(budget.admit(read(0, 100), |_| 100, START), Some(read(0, 100)));
+        assert!(!budget.on_reply(SessionId(0), 100) && budget.on_reply(SessionId(0), 0));
+        budget.charge(SessionId(0), MIB);
+        assert_eq!(budget.next(START), None);
+        budget.release(SessionId(0), MIB);
+        assert_eq!([budget.next(START), budget.next(START)], [Some(read(36, 0)), None]);
+    }
+
+    #[test]
+    fn late_reads_are_shed_and_a_closed_session_frees_its_share() {
+        let mut budget = ReplyBudget::default();
+        flood(&mut budget, 1);
+        assert_eq!(budget.take_shed(START + Duration::from_millis(500)).len(), 92);
+        budget.close_session(SessionId(1));
+        budget.release(SessionId(1), MIB);
+        assert_eq!((budget.bytes, budget.clients.len()), (0, 0));
+    }
+}
