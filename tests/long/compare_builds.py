@@ -7,7 +7,9 @@ large-values: puts of 256 KiB.
 large-data: puts of --keys keys, against the rate for keys that fit in the cache.
 slow-disk: gets of cached keys next to gets of uncached ones, while each disk read takes 2 ms longer. Needs cc.
 restore: a restore of 200,000 keys into an empty cluster, against their import.
-gateway: Redis SET and GET on 64 connections. Needs valkey-benchmark.
+gateway: Redis commands on 64 connections. Needs valkey-benchmark, like the next two.
+collections: 100 changes to a sorted set of 10,000 members, as a pipeline and as one command.
+flush: FLUSHDB, against writing its keys.
 cluster-size: CPU per put on 3 nodes, on 12, and on four clusters of 3 that share the machine.
 """
 
@@ -31,6 +33,13 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 CACHED_KEYS = 100_000
 RESTORED_KEYS = 200_000
 REDIS_KEYS = 20_000
+REDIS_COMMANDS = {
+    "SET": "-d 1024 -t set",
+    "GET": "-t get",
+    "HSET": "HSET hash:__rand_int__ user ada",
+    "Lua rate limiter": f'EVAL "{redis_load.LIMITER}" 1 rate:__rand_int__',
+    "INCR": "-t incr",
+}
 
 
 class Lab:
@@ -168,14 +177,48 @@ def restore(binary, options):
 
 
 def gateway(binary, options):
+    with start_lab(binary, options) as lab, ExitStack() as cleanup, ThreadPoolExecutor() as pool:
+        ports = [lab.start_gateway(cleanup) for _ in range(3)]
+
+        def rate(gateways, command):
+            flags = f"-c {64 // gateways} --duration {options.seconds} {command}"
+            return sum(pool.map(lambda port: redis_load.measure(port, flags)[0], ports[:gateways]))
+
+        figures = {}
+        for name, command in REDIS_COMMANDS.items():
+            redis_load.measure(ports[0], f"-c 64 --sequential -n {REDIS_KEYS} -r {REDIS_KEYS} {command}")
+            figures[f"{name}/s"] = rate(1, f"-r {REDIS_KEYS} {command}")
+        return figures | {
+            "INCR/s, new keys": rate(1, "-r 1000000000 -t incr"),
+            "INCR/s, one key": rate(1, "-t incr"),
+            "INCR/s, three gateways": rate(3, f"-r {REDIS_KEYS} -t incr"),
+            "INCR/s, three gateways, one key": rate(3, "-t incr"),
+        }
+
+
+def collections(binary, options):
     with start_lab(binary, options) as lab, ExitStack() as cleanup:
         port = lab.start_gateway(cleanup)
+        redis_load.fill_sorted_set(port, "board", 10_000)
 
-        def rate(command, flags):
-            return redis_load.measure(port, f"-c 64 -r {REDIS_KEYS} -d 1024 -t {command} {flags}")[0]
+        def milliseconds(commands, members):
+            flags = f"-c 1 -P {commands} -r 10000 --duration {options.seconds} ZADD board"
+            return (
+                1_000
+                * commands
+                / redis_load.measure(port, flags + members * " __rand_int__ m:__rand_int__")[0]
+            )
 
-        rate("set", f"--sequential -n {REDIS_KEYS}")
-        return {f"{name}/s": rate(name, f"--duration {options.seconds}") for name in ["SET", "GET"]}
+        return {"100 ZADDs, ms": milliseconds(100, 1), "a ZADD of 100 members, ms": milliseconds(1, 100)}
+
+
+def flush(binary, options):
+    with start_lab(binary, options) as lab, ExitStack() as cleanup:
+        port, started = lab.start_gateway(cleanup), time.monotonic()
+        redis_load.measure(port, f"-c 64 --sequential -n {REDIS_KEYS} -r {REDIS_KEYS} -d 1024 -t set")
+        written = time.monotonic()
+        assert redis_load.call_each([redis_load.connect(port)], ["FLUSHDB"]) == ["+OK"]
+        return {"time, against the SETs": (time.monotonic() - written) / (written - started)}
 
 
 def cluster_size(binary, options):
@@ -197,7 +240,18 @@ def cluster_size(binary, options):
 
 EXPERIMENTS = {
     f.__name__.replace("_", "-"): f
-    for f in [memory, attempts, large_values, large_data, slow_disk, restore, gateway, cluster_size]
+    for f in [
+        memory,
+        attempts,
+        large_values,
+        large_data,
+        slow_disk,
+        restore,
+        gateway,
+        collections,
+        flush,
+        cluster_size,
+    ]
 }
 
 

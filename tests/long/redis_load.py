@@ -132,14 +132,18 @@ def bench(starling, valkey_port, seconds, rounds):
     print(f"gateway memory with 1,000 busy connections: {resident_mib(starling.gateway.pid)} MiB")
 
 
+def fill_sorted_set(port, key, size):
+    for first in range(0, size, 2_000):
+        members = " ".join(f"{n} m:{n:012}" for n in range(first, min(first + 2_000, size)))
+        [added] = call_each([connect(port)], [f"ZADD {key} {members}"])
+        assert added.startswith(":"), added
+
+
 def sizes(starling, seconds):
     print("| members | ZSCORE | ZADD |")
     for size in [100, 1_000, 10_000, 30_000]:
         add = f"-r {size} ZADD board{size} __rand_int__ m:__rand_int__"
-        for first in range(0, size, 2_000):
-            members = " ".join(f"{n} m:{n:012}" for n in range(first, min(first + 2_000, size)))
-            [added] = call_each([connect(starling.port)], [f"ZADD board{size} {members}"])
-            assert added.startswith(":"), added
+        fill_sorted_set(starling.port, f"board{size}", size)
         read = f"-r {size} ZSCORE board{size} m:__rand_int__"
         latencies = [measure(starling.port, f"-c 1 --duration {seconds} {flags}")[1] for flags in (read, add)]
         print(f"| {size:,} |", " | ".join(f"{latency:.1f} ms" for latency in latencies), "|", flush=True)
