@@ -3,9 +3,11 @@
 
 use std::fs::{self, DirEntry};
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
+use std::time::Instant;
 
 use serde_json::Value;
+use starling::client::{Client, Condition};
 
 use super::print_row;
 use super::steady_load::{self, DATA, Sample, Worker};
@@ -14,20 +16,44 @@ use crate::lab::Lab;
 use crate::load::preload;
 use crate::stores::{Connection, Operation, Starling};
 
-/// Each fault, and the lab's command for it. The lab cannot hang a disk.
-const FAULTS: [(&str, Option<&str>); 4] = [
-    ("killed", Some("kill")),
-    ("paused", Some("pause")),
-    ("cut off", Some("partition")),
-    ("disk hangs", None),
+#[derive(Clone, Copy)]
+pub(super) enum Fault {
+    /// A lab command. `NODE` stands for the failing node, and `OTHERS` for the rest.
+    Lab(&'static str),
+    /// Each sync of the log takes this much longer.
+    SlowSyncs(&'static str),
+    /// The process runs for a millisecond, and is then stopped for this many seconds.
+    SlowCpu(&'static str),
+}
+
+pub(super) const FAILURES: [(&str, Fault); 4] = [
+    ("killed", Fault::Lab("kill NODE")),
+    ("paused", Fault::Lab("pause NODE")),
+    ("cut off", Fault::Lab("partition NODE")),
+    ("disk hangs", Fault::SlowSyncs("60s")),
 ];
 
-pub(super) async fn measure(program: &Path, runs: u32) -> Result<(), Error> {
-    for nodes in [3, 5] {
-        for (name, command) in FAULTS {
+pub(super) const SLOWDOWNS: [(&str, Fault); 7] = [
+    FAILURES[0],
+    ("links take 3 ms", Fault::Lab("delay 3ms NODE <> OTHERS")),
+    ("links take 30 ms", Fault::Lab("delay 30ms NODE <> OTHERS")),
+    ("syncs take 10 ms", Fault::SlowSyncs("10ms")),
+    ("syncs take 100 ms", Fault::SlowSyncs("100ms")),
+    ("runs 1 ms in 10", Fault::SlowCpu("0.009")),
+    ("runs 1 ms in 100", Fault::SlowCpu("0.099")),
+];
+
+pub(super) async fn measure(
+    program: &Path,
+    sizes: &[u32],
+    faults: &[(&str, Fault)],
+    runs: u32,
+) -> Result<(), Error> {
+    for &nodes in sizes {
+        for (name, fault) in faults {
             let mut results = Vec::new();
             for run in 0..runs {
-                results.push(run_once(&Lab::start(program, nodes)?, (run % nodes) as usize, command).await?);
+                results.push(run_once(&Lab::start(program, nodes)?, (run % nodes) as usize, *fault).await?);
             }
             print_row(&format!("{nodes} nodes, {name}"), results);
         }
@@ -35,12 +61,12 @@ pub(super) async fn measure(program: &Path, runs: u32) -> Result<(), Error> {
     Ok(())
 }
 
-async fn run_once(lab: &Lab, victim: usize, command: Option<&str>) -> Result<Vec<Sample>, Error> {
+async fn run_once(lab: &Lab, victim: usize, fault: Fault) -> Result<Vec<Sample>, Error> {
     let nodes =
         lab.command("--json status")?.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
     let port = |node: &Value| node["address"].as_str()?.rsplit(':').next()?.parse().ok();
-    let store =
-        Connection::Starling(Starling::open(&Vec::from_iter(nodes.iter().filter_map(port)), DATA).await?);
+    let ports = Vec::from_iter(nodes.iter().filter_map(port));
+    let store = Connection::Starling(Starling::open(&ports, DATA).await?);
     preload(&store, DATA).await?;
     let redis = lab.command("redis")?;
     let url = redis.lines().next().unwrap_or_default();
@@ -54,28 +80,54 @@ async fn run_once(lab: &Lab, victim: usize, command: Option<&str>) -> Result<Vec
             _ => Worker::redis(url, "INCR hot".to_owned()).await?,
         });
     }
-    let mut tracer = None;
+    let (mut helper, pid) = (None, nodes[victim]["pid"].to_string());
+    let mut others = Vec::from_iter((1..=nodes.len()).map(|number| format!("n{number}")));
+    let name = others.remove(victim);
+    let (newcomer, mut first) = (Starling::connect(&ports[victim..=victim]).await?, None);
     let samples = steady_load::run(workers, || {
-        match command {
-            Some(command) => drop(lab.command(&format!("{command} n{}", victim + 1))?),
-            None => tracer = Some(hang_syncs(&nodes[victim]["pid"].to_string())?),
+        match fault {
+            Fault::Lab(command) => {
+                drop(lab.command(&command.replace("NODE", &name).replace("OTHERS", &others.join(",")))?)
+            }
+            Fault::SlowSyncs(delay) => helper = Some(delay_syncs(&pid, delay)?),
+            Fault::SlowCpu(seconds) => helper = Some(throttle(&pid, seconds)?),
         }
+        first = Some(tokio::spawn(first_requests(newcomer)));
         Ok(())
     })
     .await;
-    if let Some(mut tracer) = tracer {
-        if tracer.try_wait()?.is_some() {
-            return Err("strace could not attach to the node".into());
+    if let Some(mut helper) = helper {
+        if helper.try_wait()?.is_some() {
+            return Err("could not slow down the node; strace may be unable to attach".into());
         }
-        tracer.kill()?;
-        tracer.wait()?;
+        helper.kill()?;
+        helper.wait()?;
+        Command::new("kill").args(["-CONT", &pid]).status()?;
     }
-    samples
+    let mut samples = samples?;
+    samples.push(first.ok_or("the fault was not injected")?.await?);
+    Ok(samples)
 }
 
-/// Delays every sync of a node's log by a minute. Only the log's thread is traced, because tracing slows down every
-/// system call.
-fn hang_syncs(pid: &str) -> Result<Child, Error> {
+/// The slowest of the first requests of a client that is connected only to the failing node.
+async fn first_requests(client: Client) -> Sample {
+    let started = Instant::now();
+    let writes =
+        Vec::from_iter((0..16).map(|key| client.put_if(format!("new{key}"), Condition::Absent, "v")));
+    let error = client.batch(writes).await.into_iter().find_map(Result::err).map(|error| error.to_string());
+    Sample { due: steady_load::BEFORE, latency: started.elapsed(), error }
+}
+
+/// Waits with `read`, because `sleep` would start a process each time.
+fn throttle(pid: &str, seconds: &str) -> Result<Child, Error> {
+    let script = format!(
+        "while kill -STOP {pid}; do read -t {seconds}; kill -CONT {pid}; read -t 0.001; (($? > 128)) || exit; done"
+    );
+    Ok(Command::new("bash").args(["-c", &script]).stdin(Stdio::piped()).spawn()?)
+}
+
+/// Only the log's thread is traced, because tracing slows down every system call.
+fn delay_syncs(pid: &str, delay: &str) -> Result<Child, Error> {
     let is_log = |task: &DirEntry| {
         fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.trim() == "starling-log")
     };
@@ -84,6 +136,13 @@ fn hang_syncs(pid: &str) -> Result<Child, Error> {
         .find(is_log)
         .ok_or("the node has no log thread")?;
     let mut strace = Command::new("strace");
-    strace.args(["-qq", "-o", "/dev/null", "-e", "inject=fsync,fdatasync:delay_enter=60s", "-p"]);
+    strace.args([
+        "-qq",
+        "-o",
+        "/dev/null",
+        "-e",
+        &format!("inject=fsync,fdatasync:delay_enter={delay}"),
+        "-p",
+    ]);
     Ok(strace.arg(thread.file_name()).spawn()?)
 }

@@ -22,6 +22,9 @@ pub(crate) struct Arguments {
     /// Instead of comparing with etcd, kill, pause or cut off each node in turn, or hang its disk. Needs strace
     #[arg(long, conflicts_with = "plot")]
     all_faults: bool,
+    /// Instead of comparing with etcd, slow down each node's links, disk or CPU in turn. Needs strace
+    #[arg(long, conflicts_with_all = ["plot", "all_faults"])]
+    slow: bool,
     /// Draw the median run of each store to this SVG file
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
@@ -29,9 +32,14 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(&self, starling: &Path) -> Result<(), Error> {
-        println!("| | slowest request, median | range | failed |\n| --- | ---: | ---: | ---: |");
+        println!(
+            "| | slowest request, median | range | p99 from 2 s on | failed |\n| --- | ---: | ---: | ---: | ---: |"
+        );
         if self.all_faults {
-            return faults::measure(starling, self.runs).await;
+            return faults::measure(starling, &[3, 5], &faults::FAILURES, self.runs).await;
+        }
+        if self.slow {
+            return faults::measure(starling, &[3], &faults::SLOWDOWNS, self.runs).await;
         }
         let etcd = Program::Etcd.find()?.ok_or("etcd is not on the PATH")?;
         let stores =
@@ -81,7 +89,12 @@ fn print_row(name: &str, mut runs: Vec<Vec<Sample>>) -> Vec<Sample> {
     let middle = runs.len() / 2;
     let [least, median, most] = [0, middle, runs.len() - 1].map(|run| slowest(&runs[run]).as_millis());
     let errors: Vec<&String> = runs.iter().flatten().filter_map(|sample| sample.error.as_ref()).collect();
-    println!("| {name} | {median} ms | {least} to {most} ms | {} |", errors.len());
+    let settled =
+        runs.iter().flatten().filter(|sample| sample.due >= steady_load::BEFORE + Duration::from_secs(2));
+    let mut latencies = Vec::from_iter(settled.map(|sample| sample.latency));
+    latencies.sort();
+    let p99 = latencies[latencies.len() * 99 / 100].as_secs_f64() * 1e3;
+    println!("| {name} | {median} ms | {least} to {most} ms | {p99:.1} ms | {} |", errors.len());
     if let Some(first) = errors.first() {
         eprintln!("{name}: the first failure was: {first}");
     }

@@ -32,12 +32,16 @@ struct Latest {
 }
 
 impl Starling {
-    pub(crate) async fn open(ports: &[u16], data: Dataset) -> Result<Starling, Error> {
+    pub(crate) async fn connect(ports: &[u16]) -> Result<Client, Error> {
         let issued = Authority::load_or_create_development()?.issue_client("peers", Role::Writer)?;
         let nodes = ports.iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, *port)));
         let mut options = ConnectOptions::new(Vec::from_iter(nodes), issued.credentials()?);
         options.deadlines.request = DEADLINE;
-        let client = Client::connect(options).await?;
+        Ok(Client::connect(options).await?)
+    }
+
+    pub(crate) async fn open(ports: &[u16], data: Dataset) -> Result<Starling, Error> {
+        let client = Starling::connect(ports).await?;
         client.put_blind("ready", "yes").w(Level::All).await?;
         Ok(Starling { client, data, latest: (0..data.keys).map(|_| Mutex::default()).collect() })
     }
