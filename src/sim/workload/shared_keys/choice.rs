@@ -131,12 +131,18 @@ fn draw_feature(features: &[Feature], shared: &SharedKey, rng: &mut Rng) -> Opti
     let starts_plain = match shared.operations.first() {
         _ if !features.contains(&Feature::CompareAndSet) => false,
         None => rng.chance(800),
-        Some(first) => matches!(first.action, SharedAction::Put { replaces: Replaces::Nothing, .. }),
+        Some(first) => {
+            matches!(first.action, SharedAction::Put { replaces: Replaces::Nothing | Replaces::IfNew, .. })
+        }
     };
     // Match on the number of operations per client so far.
     match shared.operations.len() / CLIENTS {
         _ if starts_plain && shared.operations.is_empty() => {
-            Some(if features.contains(&Feature::Expiry) { Feature::Expiry } else { Feature::Put })
+            // An insert can succeed only as the first write.
+            [Feature::Expiry, Feature::Insert]
+                .into_iter()
+                .find(|first| features.contains(first))
+                .or(Some(Feature::Put))
         }
         0 | 1 if starts_plain => None,
         2 if starts_plain => rng.pick(features).copied(),
