@@ -1,5 +1,7 @@
 //! Drives the protocol's node: passes it inputs and executes its outputs, under one lock.
 
+mod notices;
+mod reports;
 mod responses;
 
 use std::collections::BTreeMap;
@@ -10,20 +12,16 @@ use std::time::Duration;
 use async_std::channel::{Receiver, Sender, bounded, unbounded};
 use event_listener::Event;
 use futures_lite::future;
-use prometheus::proto::MetricFamily;
 use starling_core::id::{Incarnation, NodeId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
-use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::time::{Moment, Now};
-use starling_core::wire::client::{
-    Answer, ClientFault, Code, NodeRelease, NodeSettings, Problem, ReleaseInfo, Releases, Status,
-};
+use starling_core::wire::client::{Answer, ClientFault, Code, NodeSettings, Problem};
 use starling_core::wire::feature::Release;
 use starling_core::wire::peer::{Hello, PeerMessage};
 use starling_core::wire::run_history::RunHistory;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
-use starling_protocol::output::{Notice, Output};
+use starling_protocol::output::Output;
 use starling_protocol::storage::op::DiskReply;
 use starling_store::{Disk, DiskOptions, Poisoned};
 use starling_transport::link::LinkSender;
@@ -32,10 +30,8 @@ use super::RunError;
 use super::client_faults::ClientFaults;
 use super::clock::Clock;
 use super::lab_tap::LabTap;
-use super::metrics::{self, RequestMetrics};
+use super::metrics::RequestMetrics;
 use super::peers::Peers;
-use super::process_status;
-use super::program_version;
 use super::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use super::waiting_inputs::WaitingInputs;
 
@@ -245,41 +241,6 @@ impl Driver {
         state.and_then(|state| state.node.ring().map(Release::required_by)).unwrap_or(Release::V0_1)
     }
 
-    /// The Starling version of this node and of each peer that it has connected to.
-    pub(super) fn releases(&self) -> Releases {
-        let own = ReleaseInfo { version: program_version().to_owned() };
-        let own = self.hello().map(|hello| (hello.node, own));
-        let all = own.into_iter().chain(self.peers.releases());
-        Releases { nodes: all.map(|(node, release_info)| NodeRelease { node, release_info }).collect() }
-    }
-
-    /// The status of the node and its process.
-    pub(super) fn status(&self) -> Option<Status> {
-        let state = self.lock_unless_poisoned()?;
-        let mut status = state.node.status(self.clock.now());
-        process_status::add_to(&mut status, &state.node, state.disk.as_ref(), &self.peers);
-        Some(status)
-    }
-
-    /// Why clients should prefer another node; `None` if this one is ready.
-    pub(super) fn why_unready(&self) -> Option<String> {
-        let Some(state) = self.lock_unless_poisoned() else { return Some("the node has failed".to_owned()) };
-        process_status::why_unready(&state.node, state.disk.as_ref())
-    }
-
-    /// All metrics of the node.
-    pub(super) fn metrics(&self) -> Vec<MetricFamily> {
-        let Some(status) = self.status() else { return Vec::new() };
-        let mut families = metrics::of_status(&status, &self.settings(), self.peers.endpoint().lifetime());
-        families.extend(self.lock().requests.collect());
-        families
-    }
-
-    /// The settings as reported to clients.
-    pub(super) fn settings(&self) -> NodeSettings {
-        self.lock().settings.clone()
-    }
-
     /// Applies new disk options and updates the settings reported to clients.
     pub(super) fn reconfigure(&self, options: &DiskOptions, settings: NodeSettings) {
         let mut state = self.lock();
@@ -484,68 +445,6 @@ impl Driver {
         }
     }
 
-    fn on_notice(&self, state: &DriverState, notice: &Notice) {
-        let name =
-            |id: NodeId| state.node.membership().name(id).map_or_else(|| id.to_string(), |n| n.to_string());
-        match notice {
-            Notice::Started => tracing::info!(incarnation = state.node.incarnation().0, "started"),
-            Notice::Serving => {
-                let cluster = state.node.cluster().map(|id| id.to_string()).unwrap_or_default();
-                tracing::info!(cluster, "serving");
-            }
-            Notice::Issued(_) | Notice::DeletesExpired(..) => {}
-            Notice::Health { member, health } => {
-                tracing::info!(member = name(*member), ?health, "health changed")
-            }
-            Notice::Ring(ring) => log_ring(ring, name),
-            Notice::Amnesia => {
-                tracing::warn!(
-                    "switching to a new actor id: the clock jumped back, or another replica has a write of this \
-                     node that is missing here. This can happen without data loss if GC has just removed the record"
-                );
-            }
-            Notice::CorruptionFound { slots, why } => {
-                tracing::error!(
-                    slots,
-                    ?why,
-                    "corrupt or missing records in some slots; rebuilding them from other replicas. If there are none \
-                     (replicas = 1), restart the node with --accept-loss to serve the remaining records"
-                );
-            }
-            Notice::Rebuilding { slots_left, records, per_second, left_for } => {
-                let seconds_left = left_for.map(|span| span.as_secs());
-                tracing::info!(slots_left, records, per_second, seconds_left, "rebuilding slots");
-            }
-            Notice::Rebuilt { records, took } => {
-                tracing::info!(
-                    records,
-                    ms = took.as_millis() as u64,
-                    "rebuild complete: the node counts towards read quorums for all of its slots"
-                );
-            }
-            Notice::Fenced { generation } => {
-                let _ = self.failed.0.try_send(RunError::Fenced { generation: *generation });
-            }
-            Notice::Denied { by, remembers, claim } => {
-                let error =
-                    RunError::StaleDirectory { by: name(*by), remembers: *remembers, claim: claim.clone() };
-                let _ = self.failed.0.try_send(error);
-            }
-            Notice::NameTaken { member } => {
-                let name = state.node.membership().own().name.clone();
-                let _ = self.failed.0.try_send(RunError::NameTaken { name, member: *member });
-            }
-            Notice::Retired { has_handed_over } => {
-                let name = state.node.membership().own().name.clone();
-                let _ = self.failed.0.try_send(RunError::Retired { name, has_handed_over: *has_handed_over });
-            }
-            Notice::Trouble(trouble) => tracing::warn!("{trouble}"),
-            Notice::Stopped => {
-                let _ = self.stopped.0.try_send(());
-            }
-        }
-    }
-
     /// Reports that the disk has failed, which makes the process exit.
     fn poison(&self, poisoned: Poisoned) {
         let _ = self.failed.0.try_send(poisoned.into());
@@ -599,16 +498,3 @@ impl Drop for PanicReporter<'_> {
 
 #[cfg(test)]
 mod tests;
-
-/// Logs a new ring version, with the members that are joining and leaving.
-fn log_ring(ring: &VersionedRing, name: impl Fn(NodeId) -> String) {
-    let version = ring.version().0;
-    if *ring.stage() == RingStage::Stable {
-        let members = ring.members().as_slice().len();
-        return tracing::info!(version, members, "the ring is stable");
-    }
-    let joining = ring.joining().map(&name).collect::<Vec<_>>().join(", ");
-    let leaving = ring.leaving().map(&name).collect::<Vec<_>>().join(", ");
-    let replicas = ring.replica_change().map(|change| change.to.get());
-    tracing::info!(version, stage = ring.stage().name(), joining, leaving, replicas, "the ring is changing");
-}
