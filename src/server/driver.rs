@@ -1,5 +1,6 @@
 //! Drives the protocol's node: passes it inputs and executes its outputs, under one lock.
 
+mod disk_health;
 mod notices;
 mod reports;
 mod responses;
@@ -26,6 +27,7 @@ use starling_protocol::storage::op::DiskReply;
 use starling_store::{Disk, DiskOptions, Poisoned};
 use starling_transport::link::LinkSender;
 
+use self::disk_health::SlowDisks;
 use super::RunError;
 use super::client_faults::ClientFaults;
 use super::clock::Clock;
@@ -66,6 +68,7 @@ struct DriverState {
     disk: Option<Disk>,
     /// The disk space that the node was last told about.
     disk_space: DiskSpace,
+    slow_disks: SlowDisks,
     /// Client connections.
     sessions: BTreeMap<SessionId, LinkSender>,
     /// The requests in flight whose replies the lab wants lost or delayed.
@@ -101,6 +104,7 @@ impl Driver {
             node,
             disk: Some(disk),
             disk_space: DiskSpace::UNKNOWN,
+            slow_disks: SlowDisks::default(),
             sessions: BTreeMap::new(),
             faulty_replies: BTreeMap::new(),
             last_session: 0,

@@ -340,6 +340,7 @@ pub async fn run(
     async_std::task::spawn(Driver::run_timer(Arc::downgrade(&driver)));
     async_std::task::spawn(Driver::run_reply_budget(Arc::downgrade(&driver)));
     async_std::task::spawn(Driver::run_disk(Arc::downgrade(&driver), disk_wakeups));
+    async_std::task::spawn(Driver::run_disk_health(Arc::downgrade(&driver)));
     async_std::task::spawn(host_names::keep_resolved(Arc::downgrade(&driver), names));
     async_std::task::spawn(self_checks::run(Arc::downgrade(&driver), address));
 

@@ -46,6 +46,7 @@ pub(super) fn handle(driver: &Driver, peer: NodeId, sender: &LinkSender, frames:
                     break;
                 }
             }
+            Ok(ReceivedMessage::SlowDisk) => driver.on_slow_disk_of(peer),
             // This node does not yet send any message to which a peer could reply `UNSUPPORTED`.
             Ok(ReceivedMessage::Unsupported) => {}
             // It was checked when the link was opened.

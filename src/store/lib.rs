@@ -39,6 +39,7 @@ mod records;
 mod sled;
 mod startup;
 mod store_thread;
+mod sync_timer;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,6 +74,8 @@ use self::store_thread::compaction::schedule::CompactionSchedule;
 use self::store_thread::compaction::{Progress, Target};
 use self::store_thread::scrub::Scrub;
 use self::store_thread::{Comparison, JobResult, StoreJob};
+use self::sync_timer::SyncTimer;
+pub use self::sync_timer::SyncTimes;
 use self::worker::{Event, Worker, WriterJob};
 
 /// How long closing waits for the memtable flush. Service managers kill a process that takes much longer.
@@ -101,6 +104,7 @@ pub struct Disk {
     engine: Engine<SledStore>,
     events: Receiver<Event>,
     directory: Directory,
+    sync_timer: SyncTimer,
     options: DiskOptions,
     /// When the log thread got its current job; `None` while it is idle. `store_busy_since` is the equivalent
     /// for the store thread.
@@ -388,6 +392,11 @@ impl Disk {
             floor_bytes: self.options.free_space_floor,
             data_bytes: self.store_size.live + self.engine.unflushed_bytes(),
         }
+    }
+
+    #[must_use]
+    pub fn sync_times(&self) -> SyncTimes {
+        self.sync_timer.times()
     }
 
     /// The disk's metrics: sizes in bytes, and counts since the process started.

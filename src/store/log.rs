@@ -182,6 +182,15 @@ impl SegmentedLog {
         Ok(())
     }
 
+    /// Writes and syncs a block beyond the log's end. A sync alone might not reach the device.
+    pub(super) fn probe(&mut self) -> io::Result<()> {
+        match self.current.file.zero_next_block() {
+            // A copy-on-write file system needs space even for this.
+            Err(error) if is_out_of_space(&error) => Ok(()),
+            written => written.and_then(|()| self.current.file.file().sync_data()),
+        }
+    }
+
     /// Writes one step of zeros, to the current segment if it is running low and otherwise to a new spare.
     /// Returns whether there was anything to do.
     pub(super) fn fill_ahead(&mut self) -> io::Result<bool> {

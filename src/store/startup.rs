@@ -27,6 +27,7 @@ use super::store_thread::checkpoint_schedule::{CheckpointSchedule, QUIET_SPAN};
 use super::store_thread::compaction::database::DatabaseCompactor;
 use super::store_thread::compaction::schedule::CompactionSchedule;
 use super::store_thread::scrub::Scrub;
+use super::sync_timer::SyncTimer;
 use super::worker::{self, Reporter};
 use super::{Disk, DiskOptions, store_thread};
 
@@ -93,7 +94,8 @@ impl Disk {
         let (sender, events) = channel();
         let reporter = Reporter { events: sender, wake: Arc::new(wake) };
         let no_thread = |source| OpenError::io("start a thread for", path, source);
-        let writer = worker::writer(log, reporter.clone()).map_err(no_thread)?;
+        let sync_timer = SyncTimer::default();
+        let writer = worker::writer(log, sync_timer.clone(), reporter.clone()).map_err(no_thread)?;
         let now = Instant::now();
         let entry = if must_replay { Lsn(0) } else { engine.last() };
         // If the log is empty, the store has never had a record, so there is nothing to verify, count or index.
@@ -110,6 +112,7 @@ impl Disk {
             store_thread::start(opened.store, usage, compactor, idle, reporter).map_err(no_thread)?;
         let mut disk = Disk {
             writer,
+            sync_timer,
             store_thread,
             loader,
             engine,

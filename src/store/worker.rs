@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use starling_core::id::Lsn;
 use starling_protocol::storage::log::Group;
@@ -19,9 +19,13 @@ use super::log::SegmentedLog;
 use super::records::usage::StoreSize;
 use super::sled::panic_message;
 use super::store_thread::JobResult;
+use super::sync_timer::SyncTimer;
 
 /// A log that has been idle for this long deletes its surplus spare files.
 const LOG_IDLE_AFTER: Duration = Duration::from_secs(30);
+
+/// An idle log is synced this often, which shows whether the disk has hung or recovered.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A job for the log writer.
 pub(super) enum WriterJob {
@@ -113,30 +117,39 @@ impl<J> Drop for Worker<J> {
 }
 
 /// Starts the thread that writes and syncs the log.
-pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Worker<WriterJob>> {
+pub(super) fn writer(
+    mut log: SegmentedLog,
+    timer: SyncTimer,
+    reporter: Reporter,
+) -> io::Result<Worker<WriterJob>> {
     Worker::spawn("starling-log", reporter, move |jobs, reporter| {
+        let mut idle_since = Instant::now();
         loop {
             let job = match jobs.try_recv() {
                 Ok(job) => job,
                 Err(TryRecvError::Disconnected) => return Ok(()),
                 Err(TryRecvError::Empty) => {
-                    if log.fill_ahead().map_err(log_failed)? {
+                    if timer.watch(|| log.fill_ahead()).map_err(log_failed)? {
                         continue;
                     }
-                    match jobs.recv_timeout(LOG_IDLE_AFTER) {
+                    match jobs.recv_timeout(PROBE_INTERVAL) {
                         Ok(job) => job,
                         Err(RecvTimeoutError::Timeout) => {
-                            log.release_spares().map_err(log_failed)?;
+                            timer.time(|| log.probe()).map_err(log_failed)?;
+                            if idle_since.elapsed() >= LOG_IDLE_AFTER {
+                                log.release_spares().map_err(log_failed)?;
+                            }
                             continue;
                         }
                         Err(RecvTimeoutError::Disconnected) => return Ok(()),
                     }
                 }
             };
+            idle_since = Instant::now();
             match job {
                 WriterJob::Write(group) => {
                     let through = group.through();
-                    log.append(group).map_err(log_failed)?;
+                    timer.time(|| log.append(group)).map_err(log_failed)?;
                     reporter.report(Event::Synced(through));
                 }
                 WriterJob::WriteEndMarker(group) => {
@@ -145,7 +158,7 @@ pub(super) fn writer(mut log: SegmentedLog, reporter: Reporter) -> io::Result<Wo
                     reporter.report(Event::EndMarkerSynced);
                 }
                 WriterJob::Free { low_water, history_floor } => {
-                    log.free(low_water, history_floor).map_err(log_failed)?
+                    timer.watch(|| log.free(low_water, history_floor)).map_err(log_failed)?
                 }
             }
         }

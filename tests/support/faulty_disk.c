@@ -4,6 +4,7 @@
    FAILED_SYNC_TRIGGER   once this file exists, writing back BAD_FILE fails once
    SLOW_READS_FILE       while this file exists, each pread takes the number of microseconds in it longer, and
                          then evicts its file from the page cache
+   SLOW_SYNCS_FILE       each sync takes the number of microseconds in this file longer
    FREE_INODES_FILE      the file system reports the number in this file as its free inodes
    FREE_BYTES_FILE       the same for its free bytes */
 #define _GNU_SOURCE
@@ -68,6 +69,8 @@ static int sync_or_fail(int file, long call) {
     enum { DESCRIPTORS = 1024 };
     static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
     static char is_unreported[DESCRIPTORS];
+    unsigned long micros;
+    if (read_number("SLOW_SYNCS_FILE", &micros)) usleep(micros);
     const char *trigger = getenv("FAILED_SYNC_TRIGGER");
     if (!trigger || file >= DESCRIPTORS || !is_bad_file(file)) return syscall(call, file);
     pthread_mutex_lock(&mutex);

@@ -2,6 +2,7 @@
 //! client for it.
 
 use std::fs;
+use std::process::Command;
 
 use serde_json::Value;
 use starling::client::{Client, ConnectOptions, Credentials};
@@ -22,6 +23,23 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts nodes under the CA named `old`, and waits until all are ready.
     pub(crate) fn start(size: usize, settings: &str) -> Cluster {
+        Cluster::start_with(size, settings, |_, _, _| {})
+    }
+
+    /// Like `start`, but each node's syncs take the microseconds in `NAME.sync` longer.
+    pub(crate) fn with_slow_disks(size: usize) -> Cluster {
+        let mut library = None;
+        Cluster::start_with(size, "", |place, name, command| {
+            command.env("LD_PRELOAD", library.get_or_insert_with(|| place.preload_library("faulty_disk")));
+            command.env("SLOW_SYNCS_FILE", place.path(&format!("{name}.sync")));
+        })
+    }
+
+    fn start_with(
+        size: usize,
+        settings: &str,
+        mut prepare: impl FnMut(&Place, &str, &mut Command),
+    ) -> Cluster {
         let addresses: Vec<String> = (0..size).map(|_| free_address().to_string()).collect();
         let mut cluster = Cluster { nodes: Vec::new(), addresses, token: String::new(), place: Place::new() };
         cluster.local("cert authority --dir @old");
@@ -35,11 +53,13 @@ impl Cluster {
             cluster.write(&format!("{name}.toml"), settings);
             cluster.write(&format!("{name}.secrets"), "founding");
             let line = format!(
-                "--name {name} --data @{name} --listen {address} --found {size} --seed {} --config @{name}.toml --ca @{name}.ca \
+                "node --name {name} --data @{name} --listen {address} --found {size} --seed {} --config @{name}.toml --ca @{name}.ca \
                  --cert @{name}.pem --key @{name}.key --secrets @{name}.secrets --tokens @tokens --http 127.0.0.1:0 --https 127.0.0.1:0",
                 cluster.addresses.join(",")
             );
-            cluster.nodes.push(cluster.with_words(&line, |words| cluster.place.node(words)));
+            let mut command = cluster.with_words(&line, |words| cluster.place.command(words));
+            prepare(&cluster.place, &name, &mut command);
+            cluster.nodes.push(Node::spawn(command));
         }
         eventually("all nodes are ready", || {
             (0..size).all(|node| cluster.http(node).get("/ready").status == 200)

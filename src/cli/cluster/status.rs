@@ -9,6 +9,7 @@ use starling_core::ring::disk_space::DiskSpace;
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
 use crate::failure::Failure;
+use crate::output::duration_text;
 use crate::output::node_names::natural_order;
 use crate::requests::session::ask_problem;
 
@@ -53,7 +54,7 @@ pub(crate) fn state(status: &Status) -> String {
         (None, _) if has_lost_ring_vote(status) => "restoring its ring vote".to_owned(),
         (None, _) => "serving".to_owned(),
     };
-    let note = disk_full_note(status).or_else(|| space_wait_note(status));
+    let note = disk_full_note(status).or_else(|| slow_disk_note(status)).or_else(|| space_wait_note(status));
     note.map_or(state.clone(), |note| format!("{state}, {note}"))
 }
 
@@ -95,6 +96,12 @@ pub(crate) fn disk_full_note(status: &Status) -> Option<String> {
     ))
 }
 
+fn slow_disk_note(status: &Status) -> Option<String> {
+    let micros =
+        counter(status, "log_sync_latest_micros").filter(|_| counter(status, "disk_slow") == Some(1))?;
+    Some(format!("slow disk: a sync takes {}", duration_text(micros / 1_000)))
+}
+
 fn has_lost_ring_vote(status: &Status) -> bool {
     counter(status, "ring_vote_lost") > Some(0)
 }
@@ -102,7 +109,9 @@ fn has_lost_ring_vote(status: &Status) -> bool {
 pub(crate) fn is_well(status: &Status) -> bool {
     let is_rebuilding = counter(status, "slots_refilling").is_some_and(|slots| slots > 0);
     let is_recovering = is_rebuilding || has_lost_ring_vote(status);
-    status.waiting_for.is_none() && !is_recovering && disk_full_note(status).is_none()
+    status.waiting_for.is_none()
+        && !is_recovering
+        && disk_full_note(status).or_else(|| slow_disk_note(status)).is_none()
 }
 
 /// Looks up a metric by name.

@@ -114,6 +114,8 @@ impl Kind {
     pub const RUN_HISTORY: Kind = Kind(25);
     /// Like [`Kind::DIRECT_READ`], for an atomic read. In a response, the reply is followed by the node time.
     pub const ATOMIC_DIRECT_READ: Kind = Kind(26);
+    /// The sender's disk is slow. The body is nil.
+    pub const SLOW_DISK: Kind = Kind(27);
 }
 
 /// A frame with its envelope parsed.

@@ -246,6 +246,8 @@ pub enum ReceivedMessage {
     ReleaseInfo(ReleaseInfo),
     /// The sender's past, which the receiver checks before it uses the link.
     RunHistory(RunHistory),
+    /// The peer's disk is slow.
+    SlowDisk,
     /// The peer did not recognise a message from this node.
     Unsupported,
     /// A message from a newer release. Unless `number` is zero, the peer expects a reply.

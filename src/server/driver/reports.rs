@@ -2,8 +2,10 @@
 
 use prometheus::proto::MetricFamily;
 use starling_core::wire::client::{NodeRelease, NodeSettings, ReleaseInfo, Releases, Status};
+use starling_store::{Disk, SyncTimes};
 
-use super::Driver;
+use super::disk_health::SLOW_SYNC;
+use super::{Driver, DriverState};
 use crate::{metrics, process_status, program_version};
 
 impl Driver {
@@ -19,14 +21,44 @@ impl Driver {
     pub(crate) fn status(&self) -> Option<Status> {
         let state = self.lock_unless_poisoned()?;
         let mut status = state.node.status(self.clock.now());
-        process_status::add_to(&mut status, &state.node, state.disk.as_ref(), &self.peers);
+        self.complete_status(&mut status, &state);
         Some(status)
+    }
+
+    /// Adds what the protocol does not know, and sorts the counts by name.
+    pub(super) fn complete_status(&self, status: &mut Status, state: &DriverState) {
+        let syncs = state.sync_times();
+        let mut counts = vec![
+            (
+                "certificate_days_left",
+                u64::try_from(self.peers.endpoint().lifetime().days_left()).unwrap_or(0),
+            ),
+            ("disk_slow", u64::from(syncs.latest >= SLOW_SYNC)),
+            ("log_sync_latest_micros", syncs.latest.as_micros() as u64),
+            ("log_sync_micros", syncs.total.as_micros() as u64),
+            ("log_syncs", syncs.count),
+            ("peer_links", self.peers.links() as u64),
+            ("ready", u64::from(state.why_unready().is_none())),
+        ];
+        counts.extend(process_status::cpu_micros().map(|micros| ("cpu_micros", micros)));
+        counts.extend(process_status::resident_bytes().map(|bytes| ("memory_bytes", bytes)));
+        if let Some(disk) = &state.disk {
+            counts.extend([
+                ("keys", disk.sums().records()),
+                ("log_position", disk.durable().0),
+                ("untrusted_slots", disk.untrusted_slots().len() as u64),
+            ]);
+            counts.extend(disk.counts());
+            status.add_dirty(disk.untrusted_slots().iter().copied());
+        }
+        status.counts.extend(counts.into_iter().map(|(name, count)| (name.to_owned(), count)));
+        status.counts.sort();
     }
 
     /// Why clients should prefer another node; `None` if this one is ready.
     pub(crate) fn why_unready(&self) -> Option<String> {
         let Some(state) = self.lock_unless_poisoned() else { return Some("the node has failed".to_owned()) };
-        process_status::why_unready(&state.node, state.disk.as_ref())
+        state.why_unready()
     }
 
     /// All metrics of the node.
@@ -40,5 +72,22 @@ impl Driver {
     /// The settings as reported to clients.
     pub(crate) fn settings(&self) -> NodeSettings {
         self.lock().settings.clone()
+    }
+}
+
+impl DriverState {
+    pub(super) fn sync_times(&self) -> SyncTimes {
+        self.disk.as_ref().map(Disk::sync_times).unwrap_or_default()
+    }
+
+    fn why_unready(&self) -> Option<String> {
+        let is_verifying = self.disk.as_ref().is_some_and(|disk| !disk.is_verified());
+        let members = self.node.ring_view().map_or(0, |view| view.ring().members().len());
+        let sync = self.sync_times().latest;
+        let is_slow = sync >= SLOW_SYNC && self.slow_disks.are_a_minority(members);
+        self.node
+            .why_unready()
+            .or_else(|| is_verifying.then(|| "the node is verifying its store against its log".to_owned()))
+            .or_else(|| is_slow.then(|| format!("the node's disk is too slow: a sync takes {sync:.1?}")))
     }
 }

@@ -8,8 +8,8 @@ use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem, Written};
 use starling_transport::link::{CloseCode, PushError};
 
 use super::{Driver, DriverState, Released};
+use crate::client_faults;
 use crate::reply_budget::SMALL_REPLY_BYTES_MAX;
-use crate::{client_faults, process_status};
 
 /// Even small reads are refused while a connection has this many bytes of unsent responses. At twice this amount, the
 /// send queue is full and the connection is closed.
@@ -34,7 +34,7 @@ impl Drop for Charge {
 impl Driver {
     pub(super) fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
         if let Answer::Status(status) = &mut answer {
-            process_status::add_to(status, &state.node, state.disk.as_ref(), &self.peers);
+            self.complete_status(status, state);
         }
         let fits = state.reply_budget.on_reply(session, id) || answer.value_bytes() <= SMALL_REPLY_BYTES_MAX;
         let Some(link) = state.sessions.get(&session) else { return };

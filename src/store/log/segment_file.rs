@@ -85,6 +85,13 @@ impl SegmentFile {
         Ok(())
     }
 
+    /// Zeroes the first block that holds no appended bytes, if it is allocated.
+    pub(crate) fn zero_next_block(&mut self) -> io::Result<()> {
+        let offset = self.position.next_multiple_of(BLOCK_BYTES as u64);
+        let zeros = &ZEROS[before_first_block(&ZEROS)..][..BLOCK_BYTES];
+        if offset < self.filled { write(&self.file, &mut self.is_direct, zeros, offset) } else { Ok(()) }
+    }
+
     /// Writes one step of zeros, unless the next `bytes` are already allocated. Returns whether it wrote
     /// anything. `step` must be a whole number of blocks and at most [`FILL_BYTES`].
     pub(crate) fn fill_ahead(&mut self, bytes: u64, step: u64) -> io::Result<bool> {
@@ -142,6 +149,7 @@ mod tests {
             let length = *rng.pick(&[1, 8, 4_095, 4_096, 9_000]).unwrap();
             let piece: Vec<u8> = (0..file.room().min(length)).map(|_| rng.bits() as u8).collect();
             file.append(piece.len(), |bytes| bytes.copy_from_slice(&piece)).unwrap();
+            file.zero_next_block().unwrap();
             expected.extend(piece);
             assert!(std::fs::read(&recycled).unwrap().starts_with(&expected));
         }

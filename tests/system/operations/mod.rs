@@ -3,6 +3,7 @@
 
 mod backup;
 mod delete_prefix;
+mod health;
 mod monitoring;
 mod reload;
 mod scopes;

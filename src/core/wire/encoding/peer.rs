@@ -162,6 +162,7 @@ fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage
     Ok(ReceivedMessage::Known(match kind {
         Kind::UNSUPPORTED => return Ok(ReceivedMessage::Unsupported),
         Kind::RELEASE_INFO => return codec::decode_named(body).map(ReceivedMessage::ReleaseInfo),
+        Kind::SLOW_DISK => return Ok(ReceivedMessage::SlowDisk),
         Kind::RUN_HISTORY => return codec::decode_named(body).map(ReceivedMessage::RunHistory),
         Kind::RING | Kind::RING_WITH_REPLICAS | Kind::RING_WITH_MAPS | Kind::RING_WITH_FORMAT_12 => {
             PeerMessage::Ring(codec::decode_named(body)?)

@@ -1,0 +1,52 @@
+//! Times the log's syncs. It runs on the log's thread, so a busy node does not look like a slow disk.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The log's syncs since the process started. Each includes the write before it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncTimes {
+    pub count: u64,
+    pub total: Duration,
+    /// The time of the last sync, or of the I/O in progress if that has already taken longer.
+    pub latest: Duration,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct SyncTimer(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    finished: SyncTimes,
+    busy_since: Option<Instant>,
+}
+
+impl SyncTimer {
+    pub(crate) fn time<T>(&self, sync: impl FnOnce() -> T) -> T {
+        let started = Instant::now();
+        self.watch(|| {
+            let result = sync();
+            let (latest, times) = (started.elapsed(), &mut self.lock().finished);
+            *times = SyncTimes { count: times.count + 1, total: times.total + latest, latest };
+            result
+        })
+    }
+
+    /// Runs other I/O that a sync would have to wait for.
+    pub(crate) fn watch<T>(&self, io: impl FnOnce() -> T) -> T {
+        self.lock().busy_since = Some(Instant::now());
+        let result = io();
+        self.lock().busy_since = None;
+        result
+    }
+
+    pub(crate) fn times(&self) -> SyncTimes {
+        let State { finished, busy_since } = *self.lock();
+        let busy = busy_since.map(|since| since.elapsed()).unwrap_or_default();
+        SyncTimes { latest: finished.latest.max(busy), ..finished }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
