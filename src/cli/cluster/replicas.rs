@@ -1,6 +1,7 @@
 //! Health checks of the replicas: the members that store slots. Other members are ignored,
 //! because they hold no data and may be gone for good.
 
+use futures_lite::future::block_on;
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
 
 use super::status::{Answers, ask_nodes, counter, is_well, state};
@@ -14,6 +15,8 @@ pub(crate) struct ReplicaState {
     pub(crate) name: Name,
     /// `None` if the node did not reply.
     pub(crate) status: Option<Status>,
+    /// Why the node could not start again, if it was asked.
+    reload_error: Option<String>,
 }
 
 fn replicas_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
@@ -21,16 +24,23 @@ fn replicas_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
 }
 
 impl ReplicaStates {
-    /// Queries every replica for its status.
+    /// Queries every replica for its status, and for files that it has rejected.
     pub(crate) fn ask(client: &Client, topology: &Topology) -> ReplicaStates {
         let names = replicas_in(topology).map(|member| member.entry.name.clone()).collect();
-        ReplicaStates::of(topology, &ask_nodes(client, names))
+        let mut replicas = ReplicaStates::of(topology, &ask_nodes(client, names));
+        let responding = Vec::from_iter(replicas.0.iter_mut().filter(|replica| replica.status.is_some()));
+        let replies = block_on(client.batch(responding.iter().map(|replica| client.settings(&replica.name))));
+        for (replica, reply) in responding.into_iter().zip(replies) {
+            replica.reload_error = reply.ok().and_then(|mut settings| settings.reload_errors.pop());
+        }
+        replicas
     }
 
     pub(crate) fn of(topology: &Topology, answers: &Answers) -> ReplicaStates {
         let statuses = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let replicas = replicas_in(topology).map(|MemberView { entry, .. }| ReplicaState {
             id: entry.id,
+            reload_error: None,
             name: entry.name.clone(),
             status: statuses().find(|status| status.node == entry.id).cloned(),
         });
@@ -39,12 +49,17 @@ impl ReplicaStates {
         ReplicaStates(replicas)
     }
 
-    /// Checks that all replicas are ready, reach each other, and have caught up.
+    /// Checks that all replicas are ready, reach each other, have caught up, and could be restarted.
     pub(crate) fn check_caught_up(&self) -> Result<(), String> {
         if self.0.is_empty() {
             return Err("the cluster has not been bootstrapped".to_owned());
         }
-        first(self.outages(&[]).into_iter().chain(self.pending_work()))
+        first(
+            self.outages(&[])
+                .into_iter()
+                .chain(self.0.iter().filter_map(restart_problem))
+                .chain(self.pending_work()),
+        )
     }
 
     /// Checks that the other replicas are ready to serve without these nodes. Nodes that are down or isolated
@@ -68,6 +83,7 @@ impl ReplicaStates {
         if stopping.iter().all(is_out_of_service) {
             return Ok(());
         }
+        first(stopping.iter().copied().filter_map(restart_problem))?;
         first(self.outages(nodes))?;
         // If the nodes to stop are themselves faulty, do not wait for anti-entropy, which may never finish with
         // them.
@@ -126,6 +142,10 @@ impl ReplicaStates {
     }
 }
 
+fn restart_problem(replica: &ReplicaState) -> Option<String> {
+    Some(format!("{} would fail to restart: {}", replica.name, replica.reload_error.as_ref()?.trim_end()))
+}
+
 fn first(problems: impl IntoIterator<Item = String>) -> Result<(), String> {
     problems.into_iter().next().map_or(Ok(()), Err)
 }
@@ -159,7 +179,12 @@ pub(crate) mod tests {
         };
         ReplicaStates(
             (1..=count)
-                .map(|id| ReplicaState { id: NodeId(id), name: name(id), status: Some(status(id)) })
+                .map(|id| ReplicaState {
+                    id: NodeId(id),
+                    name: name(id),
+                    status: Some(status(id)),
+                    reload_error: None,
+                })
                 .collect(),
         )
     }

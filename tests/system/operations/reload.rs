@@ -34,6 +34,9 @@ fn reload_applies_valid_files_and_ignores_invalid_files() {
     cluster.issue_for(8, "old", "n1");
     signal(cluster.nodes[0].child.id().into(), "-HUP");
     status_says(&cluster, &[in_force[0], in_force[1], "value_byts_max"]);
+    for check in ["status --wait 1s", "members ok-to-stop n1"] {
+        eventually(check, || cluster.run(check).err.contains("n1 would fail to restart"));
+    }
     eventually("status warns that the certificate expires soon", || {
         cluster.run("status").out.contains("certificates: days left: 7 on n1")
     });

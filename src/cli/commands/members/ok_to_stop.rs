@@ -21,7 +21,8 @@ use crate::output::node_names::find_member;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exits with code 0 if all other members respond at their advertised addresses, are ready, can reach each \
-other and have caught up, and with code 1 otherwise. A node that is already down or isolated may always be \
+other and have caught up, and if the node has no invalid files that would keep it from starting again. \
+Otherwise it exits with code 1. A node that is already down or isolated may always be \
 stopped. For a host or several nodes, every key must also keep a majority of its replicas. The command \
 stops nothing and takes no lock, so run one check at a time.
 
