@@ -49,3 +49,16 @@ tests:
       - { series: 'starling_node_info{job="starling", instance="b", node="n2", version="2"}', values: _x23 1x25 }
     promql_expr_test:
       - { eval_time: 12m, expr: 'count_over_time(ALERTS{alertname!="StarlingNotScraped"}[12m])' }
+
+  - name: nodes respond, but have a slow disk, a slow link, a GC backlog or no time
+    interval: 1m
+    input_series:
+      - { series: 'starling_log_sync_seconds_total{instance="a"}', values: 0+30x40 }
+      - { series: 'starling_log_syncs_total{instance="a"}', values: 0+100x40 }
+      - { series: 'starling_peer_round_trip_seconds{instance="a", peer="n2"}', values: 0.5x40 }
+      - { series: 'starling_gc_lag_seconds{instance="a"}', values: 1000x40 }
+      - { series: 'starling_time_unknown{instance="a"}', values: 1x40 }
+    promql_expr_test:
+      - eval_time: 35m
+        expr: count(ALERTS{alertstate="firing", alertname=~"Starling(SlowDisk|SlowLink|GcBehind|TimeUnknown)"})
+        exp_samples: [{ value: 4 }]

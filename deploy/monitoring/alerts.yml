@@ -64,6 +64,26 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a p99 latency above 250 ms for {{ $labels.operation }} requests."
+      - alert: StarlingSlowDisk
+        expr: >-
+          starling_disk_slow == 1
+          or rate(starling_log_sync_seconds_total[5m]) / rate(starling_log_syncs_total[5m]) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes more than 100 ms to sync its log. Check its disk."
+      - alert: StarlingSlowLink
+        expr: starling_peer_round_trip_seconds > 0.4
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has round trips of more than 400 ms to {{ $labels.peer }}. Check the network."
+      - alert: StarlingGcBehind
+        expr: starling_gc_lag_seconds > 900 or starling_tombstones_blocked > 1e6
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not removing deleted and expired keys in time. Run `starling status`."
       - alert: StarlingRepairStalled
         expr: starling_repair_debt_keys > 0 and delta(starling_repair_debt_keys[15m]) >= 0
         for: 30m
@@ -101,6 +121,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a clock offset of more than 500 ms. Check NTP."
+      - alert: StarlingTimeUnknown
+        expr: starling_time_unknown == 1 or starling_time_disputes > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses values with a TTL, because the clocks disagree. Check NTP."
       - alert: StarlingCertificateEnding
         expr: starling_certificate_remaining_seconds < 30 * 86400
         labels: { severity: warning }

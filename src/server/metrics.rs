@@ -5,7 +5,7 @@ mod requests;
 
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
-use prometheus::{Counter, Gauge, Opts};
+use prometheus::{Counter, Gauge, GaugeVec, Opts};
 use starling_core::wire::client::{NodeSettings, Status};
 use starling_transport::validity::Lifetime;
 
@@ -33,6 +33,7 @@ pub(super) fn of_status(
             "The node's clock minus node time, on which a majority of the clocks agree.",
             status.clock_offset_ms as f64 / 1e3,
         ),
+        ("log_sync_seconds_total", "Time spent writing and syncing the log.", count("log_sync_micros") / 1e6),
         ("members_unreachable", "Members that this node cannot reach.", status.unreachable.len() as f64),
         ("ready", "1 if /ready returns 200.", count("ready")),
         ("reload_errors", "Changed files that could not be reloaded.", settings.reload_errors.len() as f64),
@@ -62,6 +63,16 @@ pub(super) fn of_status(
     let own = COUNTS.iter().map(|(source, name, help)| (*name, *help, count(source))).chain(derived);
     let own = own.map(|(name, help, value)| (Opts::new(name, help).namespace("starling"), value));
     own.chain(process).flat_map(|(about, value)| sample(about, value).expect("the names are valid")).collect()
+}
+
+/// The round trip to each of these peers, given in microseconds.
+pub(super) fn of_round_trips(peers: &[(String, u64)]) -> Vec<MetricFamily> {
+    let about =
+        Opts::new("starling_peer_round_trip_seconds", "Smoothed round trip to each of the slowest peers.");
+    let gauges = GaugeVec::new(about, &["peer"]).expect("the names are valid");
+    peers.iter().for_each(|(peer, micros)| gauges.with_label_values(&[peer]).set(*micros as f64 / 1e6));
+    // A metric without a series cannot be encoded.
+    if peers.is_empty() { Vec::new() } else { gauges.collect() }
 }
 
 /// Builds a counter if the name ends in `_total`, and a gauge otherwise.

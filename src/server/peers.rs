@@ -182,6 +182,11 @@ impl Peers {
         self.lock().links.values().map(|link| link.sender.clone()).collect()
     }
 
+    /// QUIC's smoothed round trip on each link.
+    pub(super) fn round_trips(&self) -> Vec<(NodeId, Duration)> {
+        self.lock().links.iter().map(|(peer, link)| (*peer, link.sender.round_trip())).collect()
+    }
+
     /// The endpoint, for dialling.
     pub(super) fn endpoint(&self) -> &Endpoint {
         &self.endpoint

@@ -223,6 +223,16 @@ impl Collector {
         self.counts
     }
 
+    /// How long the most overdue of this node's rounds has been waiting to start.
+    #[must_use]
+    pub fn lag(&self, now: Moment, view: &RingView, peers: &dyn Peers) -> Duration {
+        let overdue = self
+            .candidates
+            .iter()
+            .filter(|(slot, candidate)| candidate.due < now && self.is_driver(**slot, view, peers));
+        overdue.map(|(_, candidate)| now.since(candidate.due)).max().unwrap_or_default()
+    }
+
     /// How many slots are waiting for this node to drive a round.
     #[must_use]
     pub fn waiting(&self, view: &RingView, peers: &dyn Peers) -> usize {

@@ -127,6 +127,7 @@ impl Node {
         let slots = self.recovery.slots();
         let slots_to_collect =
             self.view.as_ref().map_or(0, |view| self.collector.waiting(view, &self.membership));
+        let gc_lag = self.view.as_ref().map(|view| self.collector.lag(now.monotonic, view, &self.membership));
         let incarnation_of = |peer| self.membership.entry(peer).map(|entry| entry.incarnation);
         let pending =
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
@@ -156,6 +157,7 @@ impl Node {
             ("reap_rounds_agreed", gc.agreed),
             ("records_compacted", gc.compacted),
             ("slots_to_reap", slots_to_collect as u64),
+            ("gc_lag_seconds", gc_lag.unwrap_or_default().as_secs()),
             ("expired_deletes", self.counts.expired_deletes),
             ("tombstones_blocked", self.collector.blocked_tombstones()),
             ("tombstones_reaped", gc.collected),

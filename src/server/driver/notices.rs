@@ -9,8 +9,7 @@ use crate::RunError;
 
 impl Driver {
     pub(super) fn on_notice(&self, state: &DriverState, notice: &Notice) {
-        let name =
-            |id: NodeId| state.node.membership().name(id).map_or_else(|| id.to_string(), |n| n.to_string());
+        let name = |node| state.name_of(node);
         match notice {
             Notice::Started => tracing::info!(incarnation = state.node.incarnation().0, "started"),
             Notice::Serving => {

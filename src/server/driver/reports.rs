@@ -1,12 +1,18 @@
 //! What a node reports about itself: its status, readiness, settings and metrics.
 
+use std::cmp::Reverse;
+
 use prometheus::proto::MetricFamily;
+use starling_core::id::NodeId;
 use starling_core::wire::client::{NodeRelease, NodeSettings, ReleaseInfo, Releases, Status};
 use starling_store::{Disk, SyncTimes};
 
 use super::disk_health::SLOW_SYNC;
 use super::{Driver, DriverState};
 use crate::{metrics, process_status, program_version};
+
+/// Keeps the number of time series from growing with the square of the cluster's size.
+const REPORTED_PEERS_MAX: usize = 8;
 
 impl Driver {
     /// The Starling version of this node and of each peer that it has connected to.
@@ -66,7 +72,19 @@ impl Driver {
         let Some(status) = self.status() else { return Vec::new() };
         let mut families = metrics::of_status(&status, &self.settings(), self.peers.endpoint().lifetime());
         families.extend(self.lock().requests.collect());
+        families.extend(metrics::of_round_trips(&self.slowest_round_trips(&self.lock())));
         families
+    }
+
+    /// Peers by name, each with its round trip in microseconds.
+    fn slowest_round_trips(&self, state: &DriverState) -> Vec<(String, u64)> {
+        let mut peers = self.peers.round_trips();
+        peers.sort_unstable_by_key(|(_, round_trip)| Reverse(*round_trip));
+        peers
+            .iter()
+            .take(REPORTED_PEERS_MAX)
+            .map(|(peer, time)| (state.name_of(*peer), time.as_micros() as u64))
+            .collect()
     }
 
     /// The settings as reported to clients.
@@ -76,6 +94,10 @@ impl Driver {
 }
 
 impl DriverState {
+    pub(super) fn name_of(&self, node: NodeId) -> String {
+        self.node.membership().name(node).map_or_else(|| node.to_string(), |name| name.to_string())
+    }
+
     pub(super) fn sync_times(&self) -> SyncTimes {
         self.disk.as_ref().map(Disk::sync_times).unwrap_or_default()
     }

@@ -21,6 +21,7 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
     ("disk_refuses_writes", "disk_refuses_writes", "1 if free space or free inodes are too low for writes."),
     ("disk_scrub_passes", "disk_scrub_passes_total", "Completed scrub passes over the store."),
     ("disk_scrubbed_bytes", "disk_scrubbed_bytes_total", "Bytes read by the scrub."),
+    ("disk_slow", "disk_slow", "1 if the latest sync of the log has taken a second or more."),
     ("exchange_bytes_received", "exchange_received_bytes_total", "Bytes received by anti-entropy."),
     ("exchange_bytes_sent", "exchange_sent_bytes_total", "Bytes sent by anti-entropy."),
     ("exchange_keys_received", "exchange_keys_received_total", "Records received by anti-entropy."),
@@ -41,6 +42,11 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
          stays above 0 while no records are sent, one side has a corrupt record or slot.",
     ),
     ("expired_deletes", "expired_deletes_total", "Deletes of expired values, while GC was blocked."),
+    (
+        "gc_lag_seconds",
+        "gc_lag_seconds",
+        "How long the most overdue tombstone GC round has been waiting to start.",
+    ),
     ("hint_bytes", "hint_bytes", "Size of the hints held by this node, including their memory overhead."),
     (
         "hint_holders_registered",
@@ -68,6 +74,7 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
         "Size of the keys and records in the store. After a start, it climbs as the store is verified.",
     ),
     ("log_position", "log_position", "Position of the last synced log entry."),
+    ("log_syncs", "log_syncs_total", "Syncs of the log. An idle node makes one every five seconds."),
     (
         "memtable_bytes",
         "memtable_bytes",
