@@ -6,6 +6,12 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: starling
+    # The nodes of `starling init` serve HTTPS on their own ports. Copy the CA from prod/admin/ca.pem.
+    scheme: https
+    tls_config: { ca_file: ca.pem }
     static_configs:
-      # Each node's `http.listen` address.
-      - targets: ["192.0.2.1:7480", "192.0.2.2:7480", "192.0.2.3:7480"]
+      - targets: ["192.0.2.1:7400", "192.0.2.2:7400", "192.0.2.3:7400"]
+  - job_name: starling-gateway
+    static_configs:
+      # Each gateway's --metrics address, such as "app1:7481".
+      - targets: []

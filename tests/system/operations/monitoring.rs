@@ -16,9 +16,9 @@ const DASHBOARD: &str = include_str!("../../../deploy/monitoring/grafana.json");
 fn start_prometheus(cluster: &Cluster) -> (Process, Http) {
     let config = include_str!("../../../deploy/monitoring/prometheus.yml").replace("15s", "1s");
     let config = (0..3).fold(config, |config, node| {
-        config.replace(&format!("192.0.2.{}:7480", node + 1), &cluster.address(node, "http"))
+        config.replace(&format!("192.0.2.{}:7400", node + 1), &cluster.address(node, "https"))
     });
-    cluster.write("prometheus.yml", &config);
+    cluster.write("prometheus.yml", &config.replace("ca.pem", "ops.ca"));
     cluster.write("alerts.yml", ALERTS);
     let log = cluster.place.path("prometheus.log");
     let mut command = Command::new("prometheus");
