@@ -1,6 +1,5 @@
 //! The macros that declare a table of the configuration file.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 /// Declares a table's struct, in which every setting is optional.
@@ -69,20 +68,30 @@ pub(super) trait Field<S> {
     fn as_setting(&self) -> String;
 }
 
-impl<S: Display> Field<S> for S {
-    fn from_setting(value: S) -> S {
-        value
-    }
+/// Operators write the largest integer for "unlimited". It is lowered to a ceiling that means the same, but leaves
+/// room for arithmetic.
+macro_rules! number_field {
+    ($($type:ty: $ceiling:expr),+) => {$(
+        impl Field<$type> for $type {
+            fn from_setting(value: $type) -> $type {
+                value.min($ceiling)
+            }
 
-    fn as_setting(&self) -> String {
-        self.to_string()
-    }
+            fn as_setting(&self) -> String {
+                self.to_string()
+            }
+        }
+    )+};
 }
+
+number_field!(u64: 1 << 50, usize: 1 << 28, u32: 1 << 28);
+
+const DURATION_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Durations are configured in milliseconds.
 impl Field<u64> for Duration {
     fn from_setting(value: u64) -> Duration {
-        Duration::from_millis(value)
+        Duration::from_millis(value).min(DURATION_MAX)
     }
 
     fn as_setting(&self) -> String {

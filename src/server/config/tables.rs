@@ -275,10 +275,11 @@ impl HintSettings {
             ));
         }
         let config @ HintConfig { bytes_max, .. } = self.with_defaults();
-        if self.bytes_per_target_max.is_some_and(|bytes| bytes > bytes_max) {
+        let per_target = self.bytes_per_target_max.map(|_| config.bytes_per_target_max);
+        if per_target > Some(bytes_max) {
             return Err(wrong("bytes_per_target_max must be at most bytes_max"));
         }
-        Ok(HintConfig { bytes_per_target_max: self.bytes_per_target_max.unwrap_or(bytes_max / 2), ..config })
+        Ok(HintConfig { bytes_per_target_max: per_target.unwrap_or(bytes_max / 2), ..config })
     }
 }
 

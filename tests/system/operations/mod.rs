@@ -3,6 +3,7 @@
 
 mod backup;
 mod delete_prefix;
+mod extreme_settings;
 mod health;
 mod monitoring;
 mod reload;

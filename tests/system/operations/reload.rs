@@ -51,7 +51,7 @@ fn reload_applies_valid_files_and_ignores_invalid_files() {
     status_says(&cluster, &["does not match the certificate"]);
     eventually("the node accepts writes again", || put().code == Some(0));
     assert!(
-        !cluster.nodes[0].log().contains("999999999999999999\""),
+        !cluster.nodes[0].log().contains(&format!("{}\"", 1_u64 << 50)),
         "the setting must not be logged while log.level is 'error'"
     );
 }
