@@ -233,6 +233,10 @@ fn replacement_that_has_joined_by_itself_is_accepted() {
     let status = cluster.place.run(&["status", "--connect", &cluster.addresses[0]]).out;
     assert!(!status.contains("upgrade"), "{status}");
     all_are_there(&client, &keys);
+
+    cluster.add();
+    eventually("n5 has joined", || cluster.members(&["replace", "n4=n2", "--dry-run"]).code == Some(0));
+    cluster.members(&["replace", "n4=n2"]).failed(1, "pass --yes");
 }
 
 #[test]

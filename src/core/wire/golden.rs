@@ -333,7 +333,15 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         ("admin-done", Answer::Admin(AdminAnswer::Done)),
         ("faults", Answer::Admin(AdminAnswer::Faults(vec![rule]))),
         ("programs", Answer::Releases(Releases { nodes: vec![release_info] })),
-        ("ring", Answer::Ring(RingAnswer { ring, leader: Some(NODE), waits_for: None })),
+        (
+            "ring",
+            Answer::Ring(RingAnswer {
+                ring,
+                leader: Some(NODE),
+                waits_for: None,
+                initial_members: Vec::new(),
+            }),
+        ),
         ("keys", Answer::Keys(ListedKeys { keys: vec![key()], undecided: vec![0], through: Some(key()) })),
         (
             "local-record",

@@ -52,4 +52,7 @@ pub struct RingAnswer {
     /// The reason why the next step has not started, if the sender is the leader.
     #[serde(default)]
     pub waits_for: Option<RingWait>,
+    /// The nodes that bootstrapped the cluster. Releases before 0.5.0 omit them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub initial_members: Vec<NodeId>,
 }

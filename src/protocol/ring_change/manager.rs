@@ -300,7 +300,9 @@ impl RingManager {
                 self.propose(next, env, out);
             }
         }
-        Ok(RingAnswer { ring, leader, waits_for: self.leader.waits_for().cloned() })
+        let initial_members =
+            env.membership.cluster().iter().flat_map(|cluster| cluster.initial_members.ids()).collect();
+        Ok(RingAnswer { ring, leader, waits_for: self.leader.waits_for().cloned(), initial_members })
     }
 
     fn accept_edits(

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Write, stdin};
 
 use futures_lite::future::block_on;
+use starling_core::id::NodeId;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::entry::{Entry, Name};
 use starling_core::ring::member::{RingMember, Weight, Zone};
@@ -62,7 +63,8 @@ Examples:
     /// Replace a member with a new node
     #[command(after_help = "\
 Start the new node with `--join manual`, so that it gets exactly the slots of the old node. If it has \
-already joined by itself, the old node is simply removed. If the old node is still running, it hands over \
+already joined by itself, the old node is simply removed, which needs --yes if NEW is an initial member. \
+If the old node is still running, it hands over \
 its data.
 
 Examples:
@@ -177,9 +179,10 @@ impl Change {
             Change::Remove { members: Nodes { nodes, .. }, data_lost } => {
                 nodes.iter().map(|name| members.remove(name, *data_lost)).collect()
             }
-            Change::Replace { pairs, .. } => {
-                pairs.iter().map(|pair| members.replace(pair, pairs.len())).collect()
-            }
+            Change::Replace { pairs, options } => pairs
+                .iter()
+                .map(|pair| members.replace(pair, pairs.len(), options.yes || options.dry_run))
+                .collect(),
             Change::Set { .. } | Change::Cancel { .. } => Ok(Vec::new()),
         }
     }
@@ -226,6 +229,7 @@ impl Settings {
 pub(super) struct Members<'a> {
     pub(super) topology: &'a Topology,
     pub(super) ring: &'a VersionedRing,
+    pub(super) initial_members: &'a [NodeId],
 }
 
 impl Members<'_> {
@@ -278,7 +282,12 @@ impl Members<'_> {
     }
 
     /// `pairs` is the number of replacements in the command.
-    fn replace(&self, (old_name, new_name): &(Name, Name), pairs: usize) -> Result<RingEdit, String> {
+    fn replace(
+        &self,
+        (old_name, new_name): &(Name, Name),
+        pairs: usize,
+        is_confirmed: bool,
+    ) -> Result<RingEdit, String> {
         self.add(new_name)?;
         let (old, new, members) = (self.find(old_name)?, self.find(new_name)?, self.ring.members());
         let is_lost = !old.reachable;
@@ -293,6 +302,12 @@ impl Members<'_> {
                 "{new_name} is already a member, so it cannot replace {old_name}; start a new node, or use \
                  `starling members {} {old_name}`",
                 if is_lost { "remove" } else { "leave" }
+            ));
+        }
+        if self.initial_members.contains(&new.entry.id) && !is_confirmed {
+            return Err(format!(
+                "{new_name} has been a member since the cluster began, so this would only remove {old_name}, and \
+                 add no node. Check the name, or pass --yes"
             ));
         }
         eprintln!("{new_name} has already joined, so the change only removes {old_name}");
@@ -326,14 +341,14 @@ fn change(
     let session = Session::connect(&options.connection)?;
     let client = session.client();
     let mut leader = options.connection.via.clone();
-    let RingAnswer { ring, .. } = ask_leader(client, &mut leader)?;
+    let RingAnswer { ring, initial_members, .. } = ask_leader(client, &mut leader)?;
     // Use the leader's view of the members, since the leader decides.
     let topology = match &leader {
         Some(leader) => block_on(client.topology_of(leader)),
         None => block_on(client.topology()),
     };
     let topology = topology.map_err(Failure::failed)?;
-    let members = Members { topology: &topology, ring: &ring };
+    let members = Members { topology: &topology, ring: &ring, initial_members: &initial_members };
     let edits = edits(&members).map_err(Failure::failed)?;
     let gives_up = edits.iter().any(|edit| edit.given_up().is_some());
     // A change that depends on lost members can never finish, so `--data-lost` cancels and supersedes it.
@@ -344,7 +359,7 @@ fn change(
              cancel`",
         ));
     }
-    let members = Members { topology: &topology, ring: cancelled.as_ref().unwrap_or(&ring) };
+    let members = Members { ring: cancelled.as_ref().unwrap_or(&ring), ..members };
     let Some(next) = members.next(&edits).map_err(Failure::failed)? else {
         output::line("nothing to change: the ring is already in the requested state");
         return Ok(());

@@ -99,7 +99,8 @@ pub(super) fn follow(
         match ask(client, &mut leader, &request) {
             Ok(answer) => {
                 answered_at = Instant::now();
-                let members = Members { topology, ring: &answer.ring };
+                let members =
+                    Members { topology, ring: &answer.ring, initial_members: &answer.initial_members };
                 let leaving = request.edits.iter().filter_map(RingEdit::leaving);
                 let has_handed_over = leaving.clone().all(|node| !answer.ring.handing_over().contains(&node));
                 if *answer.ring.stage() == RingStage::Stable
