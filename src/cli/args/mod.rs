@@ -6,4 +6,5 @@ pub(crate) mod connection;
 pub(crate) mod connection_settings;
 pub(crate) mod connector;
 pub(crate) mod entry;
+pub(crate) mod local_path;
 pub(crate) mod quorum;

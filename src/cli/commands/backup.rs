@@ -10,6 +10,7 @@ use starling_text::to_line;
 use starling_transport::validity::format_utc;
 
 use crate::args::connection::ConnectionArgs;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::session::Session;
@@ -32,6 +33,7 @@ Examples:
   starling backup ./backups --check")]
 pub(crate) struct BackupArgs {
     /// Backup directory; created if it does not exist
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     /// Back up only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]

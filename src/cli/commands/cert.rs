@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use starling_transport::authority::{Authority, Issued};
 
 use crate::args::access::AccessArgs;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 
@@ -34,7 +35,7 @@ enum CertCommand {
     /// Create a new certificate authority (CA)
     Authority {
         /// New directory in which to store the CA
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = local_path())]
         dir: PathBuf,
         /// Display name of the CA
         #[arg(long, default_value = "starling")]
@@ -55,7 +56,7 @@ enum CertCommand {
         #[arg(long = "host", value_name = "HOST,..", value_delimiter = ',', value_parser = parse_host)]
         hosts: Vec<String>,
         /// Output directory for ca.pem, NAME.pem and NAME.key
-        #[arg(long, value_name = "DIR", default_value = ".")]
+        #[arg(long, value_name = "DIR", default_value = ".", value_parser = local_path())]
         out: PathBuf,
         /// Validity period, in days [default: 730]
         #[arg(long, value_parser = clap::value_parser!(i64).range(1..=36_500))]
@@ -72,7 +73,7 @@ enum CertCommand {
         #[command(flatten)]
         access: AccessArgs,
         /// Output directory for ca.pem, NAME.pem and NAME.key
-        #[arg(long, value_name = "DIR", default_value = ".")]
+        #[arg(long, value_name = "DIR", default_value = ".", value_parser = local_path())]
         out: PathBuf,
         /// Validity period, in days [default: 730]
         #[arg(long, value_parser = clap::value_parser!(i64).range(1..=36_500))]

@@ -9,6 +9,7 @@ use starling_bulk::export::{self, Exporter, Summary};
 use starling_redis::migration::Export;
 
 use crate::args::connection::ConnectionArgs;
+use crate::args::local_path::local_path_or_dash;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress, escape};
 use crate::requests::session::Session;
@@ -41,6 +42,7 @@ Examples:
   starling export all.jsonl --siblings --connect 10.0.0.1:7400")]
 pub(crate) struct ExportArgs {
     /// Output file, or - for stdout
+    #[arg(value_parser = local_path_or_dash())]
     file: PathBuf,
     /// Output format
     #[arg(long, default_value = "jsonl")]

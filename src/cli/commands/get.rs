@@ -7,6 +7,7 @@ use starling_text::parse_level;
 use starling_text::request::{Action, Options};
 
 use crate::args::connection::ConnectionArgs;
+use crate::args::local_path::local_path;
 use crate::failure::CommandResult;
 use crate::output::OutputOptions;
 use crate::requests::oneshot;
@@ -55,7 +56,7 @@ pub(crate) struct GetArgs {
     #[arg(long)]
     latest: bool,
     /// Write the value to this file, byte for byte
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["more", "json"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["more", "json"], value_parser = local_path())]
     file: Option<PathBuf>,
     #[command(flatten)]
     shown: OutputOptions,

@@ -9,6 +9,7 @@ use starling_text::to_line;
 
 use super::backup::title;
 use crate::args::connection::ConnectionArgs;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::session::Session;
@@ -34,6 +35,7 @@ Examples:
   starling restore ./backups --overwrite --prune --lab ./lab")]
 pub(crate) struct RestoreArgs {
     /// Backup directory
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     /// Number of the backup to restore [default: the newest]
     #[arg(long)]

@@ -18,6 +18,7 @@ use starling_lab::soak::report::SoakReport;
 use starling_text::to_line;
 
 use super::lab::{TemporaryDirectory, catch_signals};
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
@@ -80,7 +81,7 @@ pub(crate) struct SoakArgs {
     #[arg(long)]
     redis: bool,
     /// Directory for the cluster; the history and node logs are kept there
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = local_path())]
     dir: Option<PathBuf>,
     /// Check the history saved in this directory again, instead of running a soak
     #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "minutes", "seconds", "faults", "redis", "dir"])]

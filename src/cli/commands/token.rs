@@ -11,6 +11,7 @@ use starling_transport::Identity;
 use starling_transport::validity::format_utc;
 
 use crate::args::access::AccessArgs;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
@@ -29,7 +30,7 @@ pub(crate) struct TokenArgs {
     #[command(subcommand)]
     what: TokenCommand,
     /// Token file
-    #[arg(long, global = true, value_name = "FILE", default_value = "tokens")]
+    #[arg(long, global = true, value_name = "FILE", default_value = "tokens", value_parser = local_path())]
     file: PathBuf,
 }
 

@@ -10,6 +10,7 @@ use starling_http::json::EventJson;
 use starling_text::{self as text, to_line};
 
 use crate::args::connection::ConnectionArgs;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
 use crate::requests::session::Session;
@@ -37,7 +38,7 @@ pub(crate) struct WatchArgs {
     #[arg(long, alias = "cursor", value_name = "CURSOR")]
     after: Option<Cursor>,
     /// Save the cursor in this file, and resume from it if it exists
-    #[arg(long, value_name = "FILE", conflicts_with = "after")]
+    #[arg(long, value_name = "FILE", conflicts_with = "after", value_parser = local_path())]
     cursor_file: Option<PathBuf>,
     /// Print the existing keys first, unless resuming
     #[arg(long)]

@@ -17,6 +17,7 @@ use starling_text::to_line;
 
 use self::redis::RedisArgs;
 use crate::args::connection::ConnectionArgs;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, JobProgress};
 use crate::requests::session::Session;
@@ -71,7 +72,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = starling_text::parse_duration)]
     patience: Duration,
     /// Save progress in this file, and resume from it if it exists
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
     resume: Option<PathBuf>,
     /// Print the summary as a JSON object
     #[arg(long)]

@@ -15,6 +15,7 @@ use starling_transport::{Identity, Role, Scope};
 use self::bundles::{Directory, failure};
 use self::layout::{HostArg, HostSize, Layout, parse_address};
 use self::rehearsal::Rehearsal;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
@@ -46,7 +47,7 @@ Examples:
   starling init prod --rehearse")]
 pub(crate) struct InitArgs {
     /// The cluster's directory
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = local_path())]
     directory: PathBuf,
     /// IP addresses or host names of the machines, each with an optional zone
     #[arg(value_name = "HOST[=ZONE]", value_delimiter = ',', value_parser = HostArg::parse)]

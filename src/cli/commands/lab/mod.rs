@@ -14,6 +14,7 @@ use starling_lab::record::LabRecord;
 use starling_lab::web;
 use starling_scenario::zones::ZoneList;
 
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
 use crate::prompt::completion::Completion;
@@ -89,7 +90,7 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "NAMES", value_parser = ZoneList::parse)]
     zones: Option<ZoneList>,
     /// Directory for the lab's data and logs [default: a temporary directory]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = local_path())]
     dir: Option<PathBuf>,
     /// Leave the lab running in the background
     #[arg(long, requires = "dir", conflicts_with = "command")]

@@ -18,6 +18,7 @@ use starling_server::{LabTap, NodeHandle, Observer, Recovery, ServerOptions};
 use self::loading::{Loaded, Sources};
 use self::redis::RedisService;
 use self::reload::Reloader;
+use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files};
 
@@ -52,7 +53,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Data directory; only one process can use it at a time
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = local_path())]
     data: Option<PathBuf>,
     /// Address to listen on; port 0 picks a free port [default: 127.0.0.1:7400]
     #[arg(long, value_name = "HOST:PORT")]

@@ -22,6 +22,7 @@ use starling_sim::shrink::{self, Shrunk};
 use starling_sim::{Options, Recording, Report};
 use starling_text::to_line;
 
+use crate::args::local_path::{self, local_path};
 use crate::failure::{CommandResult, Failure};
 use progress::Progress;
 use summary::{Pace, ReportJson};
@@ -106,7 +107,7 @@ pub(crate) struct SimArgs {
     ])]
     scale: Vec<u16>,
     /// Plot the results of --scale in this SVG file
-    #[arg(long, value_name = "FILE", requires = "scale")]
+    #[arg(long, value_name = "FILE", requires = "scale", value_parser = local_path())]
     plot: Option<PathBuf>,
     /// Print a trace, where WHAT is faults, all or key=KEY. Pass FILE to write the full trace to a file, or
     /// WHAT:FILE to write a filtered one
@@ -181,12 +182,12 @@ fn parse_trace(text: &str) -> Result<Trace, String> {
         && let Some(recording) = what(before)
         && !file.is_empty()
     {
-        return Ok(Trace { recording, file: Some(file.into()) });
+        return Ok(Trace { recording, file: Some(local_path::check(file.into())?) });
     }
     match what(text) {
         Some(recording) => Ok(Trace { recording, file: None }),
         None if text.is_empty() => Err("expected faults, all, key=KEY or a file name".to_owned()),
-        None => Ok(Trace { recording: Recording::Everything, file: Some(text.into()) }),
+        None => Ok(Trace { recording: Recording::Everything, file: Some(local_path::check(text.into())?) }),
     }
 }
 
