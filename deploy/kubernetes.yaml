@@ -6,15 +6,16 @@ metadata:
 data:
   node.toml: |
     data = "/var/lib/starling/data"
-    listen = "0.0.0.0:7400"
+    # [::] serves IPv4 too. On a kernel without IPv6, use 0.0.0.0.
+    listen = "[::]:7400"
     seeds = ["starling-0.starling-nodes:7400", "starling-1.starling-nodes:7400", "starling-2.starling-nodes:7400"]
     found = 3
     ca = "/etc/starling/ca.pem"
 
     [http]
     # For probes and metrics. This port also serves keys without TLS, so no Service exposes it.
-    listen = "0.0.0.0:7480"
-    listen_tls = "0.0.0.0:7443"
+    listen = "[::]:7480"
+    listen_tls = "[::]:7443"
     tokens = "/etc/starling/tokens"
 
     [log]
@@ -88,7 +89,7 @@ spec:
             - --config=/etc/starling/node.toml
             - --name=$(POD)
             # Not the pod's DNS name: after a restart, caches return the previous pod's address for it.
-            - --advertise=$(POD_IP):7400
+            - --advertise=[$(POD_IP)]:7400
             - --cert=/etc/starling/$(POD).pem
             - --key=/etc/starling/$(POD).key
           env:

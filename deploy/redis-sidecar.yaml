@@ -29,7 +29,7 @@ spec:
           imagePullPolicy: IfNotPresent
           # Concurrent pipelines keep the order of a connection's commands on each key, but not across keys: wait
           # for your writes before you unlock.
-          args: [gateway, --prefix=shop/, --pipelines=concurrent, --wait, "--metrics=0.0.0.0:7481", --log-format=json]
+          args: [gateway, --prefix=shop/, --pipelines=concurrent, --wait, "--metrics=[::]:7481", --log-format=json]
           ports:
             - { name: metrics, containerPort: 7481 }
           env:

@@ -198,6 +198,9 @@ impl HostName {
         resolver: &Resolver,
     ) -> Result<HostName, ConfigError> {
         let wrong = |reason| ConfigError::Setting { setting, reason };
+        // A template such as `[$(POD_IP)]:7400` has to fit both address families.
+        let unbracketed = text.replace(['[', ']'], "");
+        let text = if unbracketed.parse::<SocketAddr>().is_ok() { &unbracketed } else { text };
         let is_host_name = is_host_name(text)
             .map_err(|reason| wrong(format!("{text:?} is not a valid HOST:PORT: {reason}")))?;
         let mut name = HostName { text: text.to_owned(), addresses: Vec::new(), problem: None };

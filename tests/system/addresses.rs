@@ -238,7 +238,7 @@ fn diallers_of_a_stopping_node_get_the_reason() {
 #[test]
 fn pre_stop_hook_holds_a_rollout_while_a_pod_is_down_or_advertises_a_stale_address() {
     let manifest = include_str!("../../deploy/kubernetes.yaml");
-    assert!(manifest.contains("--advertise=$(POD_IP):7400"));
+    assert!(manifest.contains("--advertise=[$(POD_IP)]:7400"));
     let hook =
         manifest.split_once("command: [/usr/local/bin/starling, ").unwrap().1.split_once(']').unwrap().0;
     let mut cluster = Cluster::found();

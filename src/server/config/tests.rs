@@ -206,3 +206,12 @@ fn memory_limit_lowers_the_defaults_but_no_explicit_setting() {
     );
     assert_eq!(fitted("cache_bytes = 314572800", 512), (300, 131));
 }
+
+#[test]
+fn advertised_address_of_either_family_may_have_brackets() {
+    for ip in ["10.0.0.1", "fd00::1"] {
+        let config =
+            resolved(&format!("data = '/d'\nlisten = '[::]:7400'\nadvertise = ['[{ip}]:7400']")).unwrap();
+        assert_eq!(config.node.addresses, [SocketAddr::new(ip.parse().unwrap(), 7_400)]);
+    }
+}
