@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::http::uri::Authority;
+use starling_transport::Role;
 use starling_transport::certificate::PeerCertificate;
 use starling_transport::latch::Latch;
+use starling_transport::meter::Meter;
 use starling_transport::validity::Lifetime;
-use starling_transport::{Identity, Role};
 
 use super::backend::Backend;
 use super::error::HttpError;
@@ -31,6 +32,9 @@ pub(super) enum Carrier {
     Quic,
 }
 
+/// The permissions of a token or certificate, and the meter for its requests.
+type Holder = (Grant, Arc<Meter>);
+
 type Callback = Box<dyn FnOnce() + Send>;
 
 /// The client at the other end of a connection.
@@ -50,7 +54,7 @@ struct Verified {
     /// The configuration whose CAs were used.
     config: Weak<GatewayConfig>,
     /// `None` if the certificate was rejected.
-    grant: Option<(Grant, Lifetime)>,
+    grant: Option<(Holder, Lifetime)>,
 }
 
 impl Peer {
@@ -80,13 +84,18 @@ impl Peer {
     }
 
     /// The client certificate's permissions. The certificate is verified again after a reload and on expiry.
-    fn grant(&self, config: &Arc<GatewayConfig>) -> Option<Grant> {
+    fn grant(&self, config: &Arc<GatewayConfig>) -> Option<Holder> {
         let (certificate, credentials) = (self.certificate.as_ref()?, config.credentials.as_ref()?);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let has_expired = verified.grant.as_ref().is_some_and(|(_, lifetime)| lifetime.time_left().is_zero());
         if has_expired || verified.config.as_ptr() != Arc::as_ptr(config) {
-            let role = credentials.identify(certificate).as_ref().map(Identity::role);
-            let grant = role.zip(certificate.scope()).map(|(role, scope)| Grant::new(role, scope, None));
+            let grant =
+                credentials.identify(certificate).zip(certificate.scope()).map(|(identity, scope)| {
+                    (
+                        Grant::new(identity.role(), scope, None),
+                        Meter::named(format!("{} over HTTPS", identity.name())),
+                    )
+                });
             let grant = grant.zip(credentials.lifetime_of(certificate));
             if verified.grant.is_some() && grant.is_none() {
                 // A client can present a renewed certificate only on a new connection.
@@ -121,19 +130,21 @@ impl Caller {
     }
 
     /// Checks that the caller has the `needed` role under the current tokens and CAs, and may use `key`, which
-    /// can also be the prefix of a range of keys.
+    /// can also be the prefix of a range of keys. Sets `meter` once the caller is known.
     pub(super) async fn authorize(
         &self,
         needed: Role,
         key: Option<&[u8]>,
         gateway: &Gateway,
+        meter: &mut Option<Arc<Meter>>,
     ) -> Result<(), HttpError> {
         let mut grant = self.grant(gateway);
         if grant.is_err() && self.token.as_ref().is_some_and(|token| token.starts_with(tokens::PREFIX)) {
             async_io::Timer::after(NEW_TOKEN_WAIT).await;
             grant = self.grant(gateway);
         }
-        let Grant { role, scope, .. } = grant.map_err(unauthorized)?;
+        let (Grant { role, scope, .. }, holder) = grant.map_err(unauthorized)?;
+        *meter = Some(holder);
         self.peer.set_authenticated();
         if role < needed {
             return Err(forbidden(format!(
@@ -146,10 +157,10 @@ impl Caller {
         Ok(())
     }
 
-    fn grant(&self, gateway: &Gateway) -> Result<Grant, &'static str> {
+    fn grant(&self, gateway: &Gateway) -> Result<Holder, &'static str> {
         if gateway.is_open() {
             return match self.token {
-                None => Ok(Role::Writer.into()),
+                None => Ok((Role::Writer.into(), Arc::default())),
                 // Ignoring the token would let its holder believe that its role and scope are enforced.
                 Some(_) => Err("this gateway has no tokens: omit the token, or start it with --tokens FILE"),
             };
@@ -159,7 +170,7 @@ impl Caller {
             (Some(_), _) if config.http.tokens.is_none() => Err(
                 "this node has no tokens configured: start it with --tokens FILE (see `starling token add`)",
             ),
-            (Some(token), _) => config.tokens.grant_of(token).cloned(),
+            (Some(token), _) => config.tokens.holder_of(token).map(|(name, grant)| (grant.clone(), Meter::of_token(name))),
             (None, Some(_)) => self
                 .peer
                 .grant(config)

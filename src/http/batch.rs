@@ -84,7 +84,7 @@ impl Operation {
         }
         let (head, ()) = request.body(()).map_err(|error| error.to_string())?.into_parts();
         let value = self.value.map(Text::into_bytes).transpose()?;
-        Ok((key, Request { head, body: stream::iter(value.map(Ok)).boxed() }))
+        Ok((key, Request::new(head, stream::iter(value.map(Ok)).boxed())))
     }
 }
 

@@ -173,7 +173,7 @@ impl Connection {
         let (head, body) = request.into_parts();
         let has_body = !body.is_end_stream();
         let body = StreamExt::map(body.into_data_stream(), |chunk| chunk.map_err(|error| error.to_string()));
-        let mut request = Request { head, body: body.fuse().boxed() };
+        let mut request = Request::new(head, body.fuse().boxed());
         let response = faults::respond(&self.gateway, peer, &mut request, self.is_overflow).await;
         // An error makes hyper close the connection.
         let mut response = response.ok_or(io::ErrorKind::ConnectionAborted)?;

@@ -115,7 +115,7 @@ async fn answer(
     let (head, stream) = timeout(READ_TIMEOUT, resolver.resolve_request()).await.ok()?.ok()?;
     let (mut sending, receiving) = stream.split();
     let body = stream::try_unfold((receiving, budget), next_chunk).fuse().boxed();
-    let mut request = Request { head: head.into_parts().0, body };
+    let mut request = Request::new(head.into_parts().0, body);
     let response = faults::respond(&gateway, &peer, &mut request, false).await;
     let Some(response) = response else {
         sending.stop_stream(Code::H3_REQUEST_CANCELLED);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use std::sync::Arc;
+
 use async_std::future::timeout;
 use bytes::Bytes;
 use futures_lite::stream::{Boxed, StreamExt};
@@ -10,6 +12,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use serde::Serialize;
 use starling_client::{Code, Problem};
+use starling_transport::meter::Meter;
 
 use super::error::HttpError;
 use super::limits::BODY_TIMEOUT;
@@ -27,6 +30,10 @@ pub(super) struct Request {
     pub(super) head: Parts,
     /// The chunks of the body. An `Err` item says why the body is incomplete.
     pub(super) body: Boxed<Result<Bytes, String>>,
+    /// How much of the body has been read.
+    pub(super) body_bytes: usize,
+    /// Set once the caller has authenticated.
+    pub(super) meter: Option<Arc<Meter>>,
 }
 
 pub(super) type Response = hyper::Response<Body>;
@@ -37,6 +44,10 @@ pub(super) enum Body {
 }
 
 impl Request {
+    pub(super) fn new(head: Parts, body: Boxed<Result<Bytes, String>>) -> Request {
+        Request { head, body, body_bytes: 0, meter: None }
+    }
+
     /// Returns a header that must not appear more than once.
     pub(super) fn header(&self, name: &str) -> Result<Option<&str>, HttpError> {
         let mut values = self.head.headers.get_all(name).iter();
@@ -72,6 +83,7 @@ impl Request {
                     return Err(too_large());
                 }
                 body.extend_from_slice(&chunk);
+                self.body_bytes = body.len();
             }
             match announced.filter(|announced| *announced != body.len()) {
                 Some(announced) => Err(incomplete(format!("received {} of {announced} bytes", body.len()))),

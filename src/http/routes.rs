@@ -170,6 +170,11 @@ pub(super) async fn respond(
     let mut response = result.unwrap_or_else(HttpError::into_response);
     monitoring::count_response(peer.carrier, response.status());
     let length = if let Body::Whole(content) = response.body() { Some(content.len()) } else { None };
+    if let Some(meter) = &request.meter {
+        // A missing key, a conflict and a failed precondition are normal results.
+        let has_failed = !matches!(response.status().as_u16(), ..400 | 404 | 409 | 412);
+        meter.count(request.body_bytes, length.unwrap_or(0), has_failed);
+    }
     set_header(&mut response, "content-length", length);
     set_header(&mut response, "cache-control", Some("no-store"));
     // Browsers must never interpret a stored value as HTML or script.
@@ -211,7 +216,9 @@ pub(super) async fn dispatch(
         && peer.carrier != Carrier::Quic
         && gateway.config().http.public_metrics;
     if let Some(role) = route.role.filter(|_| !is_public) {
-        Caller::of(peer, request, query)?.authorize(role, key.as_deref(), gateway).await?;
+        Caller::of(peer, request, query)?
+            .authorize(role, key.as_deref(), gateway, &mut request.meter)
+            .await?;
     }
     if key.is_none() && route.parameters.contains(&"key") {
         return Err(HttpError::bad_request("the key is missing: add ?key=KEY"));

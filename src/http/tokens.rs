@@ -94,15 +94,20 @@ impl Tokens {
         Ok(Tokens(tokens))
     }
 
-    /// Looks up a token. The lookup time depends only on the token's hash, so it reveals nothing about
-    /// valid tokens.
+    /// The permissions of a token.
     pub fn grant_of(&self, token: &str) -> Result<&Grant, &'static str> {
+        self.holder_of(token).map(|(_, grant)| grant)
+    }
+
+    /// Looks up a token's name and grant. The lookup time depends only on the token's hash, so it reveals nothing about
+    /// valid tokens.
+    pub fn holder_of(&self, token: &str) -> Result<&(String, Grant), &'static str> {
         match self.0.get(&sha256(token)).filter(|_| !token.is_empty()) {
             None => Err("this server does not recognise the token"),
             Some((_, grant)) if grant.expires.is_some_and(|at| at < unix_seconds()) => {
                 Err("the token has expired: issue a new one with `starling token add`")
             }
-            Some((_, grant)) => Ok(grant),
+            Some(holder) => Ok(holder),
         }
     }
 

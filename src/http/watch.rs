@@ -125,7 +125,7 @@ impl EventStream {
             Ok(Err(error)) => waiting_event(&error.into()),
             Err(_) => COMMENT.to_owned(),
         };
-        self.caller.authorize(Role::Reader, Some(&self.prefix), &self.gateway).await.ok()?;
+        self.caller.authorize(Role::Reader, Some(&self.prefix), &self.gateway, &mut None).await.ok()?;
         Some((text.into(), Some(self)))
     }
 }

@@ -13,6 +13,8 @@ pub type Authenticator = Box<dyn Fn(&str) -> Option<Access> + Send + Sync>;
 
 /// A token's permissions.
 pub struct Access {
+    /// The token's name.
+    pub name: String,
     pub role: Role,
     /// Applies to stored keys, which include the gateway's prefix, so a token means the same here as over
     /// HTTP.
@@ -23,7 +25,7 @@ pub(crate) fn authorize(session: &Session, command: &Command, arguments: &[Bytes
     if session.gateway.authenticator.is_none() || command.authenticates() || command.name == "quit" {
         return Ok(());
     }
-    let Access { role, scope } = session.access()?;
+    let Access { role, scope, .. } = session.access()?;
     check_role(role, command)?;
     match command.key_names(arguments).find(|name| !scope.contains(&session.gateway.namespace.prefixed(name)))
     {

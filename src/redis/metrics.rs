@@ -72,11 +72,16 @@ pub(crate) fn count_unsupported(feature: Unsupported) {
 pub(crate) struct Timing {
     command: &'static str,
     started: Instant,
+    pub(crate) request_bytes: usize,
 }
 
 impl Timing {
-    pub(crate) fn start(command: Option<&Command>) -> Timing {
-        Timing { command: command.map_or("unknown", |command| command.name), started: Instant::now() }
+    pub(crate) fn start(command: Option<&Command>, request_bytes: usize) -> Timing {
+        Timing {
+            command: command.map_or("unknown", |command| command.name),
+            started: Instant::now(),
+            request_bytes,
+        }
     }
 }
 

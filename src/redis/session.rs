@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_client::{Role, Scope};
+use starling_transport::meter::Meter;
 
 use crate::Gateway;
 use crate::access::Access;
@@ -20,12 +21,23 @@ pub(crate) struct Session {
     pub(crate) protocol: Protocol,
     pub(crate) database: u8,
     token: Option<Arc<str>>,
+    /// Counts the token's commands.
+    pub(crate) meter: Option<Arc<Meter>>,
 }
 
 impl Session {
     pub(crate) fn new(gateway: Arc<Gateway>, id: i64) -> Session {
         let application = Arc::clone(&gateway.applications.without_token);
-        Session { gateway, application, id, name: None, protocol: Protocol::Resp2, database: 0, token: None }
+        Session {
+            gateway,
+            application,
+            id,
+            name: None,
+            protocol: Protocol::Resp2,
+            database: 0,
+            token: None,
+            meter: None,
+        }
     }
 
     /// The stored key for a name in the selected database.
@@ -44,7 +56,7 @@ impl Session {
             Some(look_up) => {
                 self.token.as_deref().and_then(look_up).ok_or(Error::fixed("NOAUTH Authentication required."))
             }
-            None => Ok(Access { role: Role::Writer, scope: Scope::default() }),
+            None => Ok(Access { name: String::new(), role: Role::Writer, scope: Scope::default() }),
         }
     }
 
@@ -62,9 +74,10 @@ impl Session {
                 ))
             };
         };
-        let token = str::from_utf8(token).ok().filter(|token| look_up(token).is_some());
-        let token = token.ok_or(Error::fixed("WRONGPASS the token is unknown or has expired"))?;
+        let token = str::from_utf8(token).ok().and_then(|token| Some((token, look_up(token)?)));
+        let (token, access) = token.ok_or(Error::fixed("WRONGPASS the token is unknown or has expired"))?;
         self.application = self.gateway.applications.of_token(token, look_up);
+        self.meter = Some(Meter::of_token(&access.name));
         self.token = Some(token.into());
         Ok(())
     }

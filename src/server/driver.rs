@@ -1,5 +1,6 @@
 //! Drives the protocol's node: passes it inputs and executes its outputs, under one lock.
 
+mod activity;
 mod disk_health;
 mod notices;
 mod reports;
@@ -26,13 +27,14 @@ use starling_protocol::output::Output;
 use starling_protocol::storage::op::DiskReply;
 use starling_store::{Disk, DiskOptions, Poisoned};
 use starling_transport::link::LinkSender;
+use starling_transport::meter::Meter;
 
 use self::disk_health::SlowDisks;
 use super::RunError;
+use super::activity::RequestTracker;
 use super::client_faults::ClientFaults;
 use super::clock::Clock;
 use super::lab_tap::LabTap;
-use super::metrics::RequestMetrics;
 use super::peers::Peers;
 use super::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use super::waiting_inputs::WaitingInputs;
@@ -61,6 +63,12 @@ pub(super) struct Driver {
 /// A client, and the size of a reply.
 type Released = (SessionId, usize);
 
+/// A client connection.
+struct Session {
+    link: LinkSender,
+    meter: Arc<Meter>,
+}
+
 /// The state under the lock.
 struct DriverState {
     node: Node,
@@ -69,8 +77,7 @@ struct DriverState {
     /// The disk space that the node was last told about.
     disk_space: DiskSpace,
     slow_disks: SlowDisks,
-    /// Client connections.
-    sessions: BTreeMap<SessionId, LinkSender>,
+    sessions: BTreeMap<SessionId, Session>,
     /// The requests in flight whose replies the lab wants lost or delayed.
     faulty_replies: BTreeMap<(SessionId, u64), ClientFault>,
     /// The number of the latest session.
@@ -86,7 +93,7 @@ struct DriverState {
     /// The deadline that the timer task is currently waiting for.
     timer_deadline: Moment,
     settings: NodeSettings,
-    requests: RequestMetrics,
+    requests: RequestTracker,
     /// Only the nodes of a lab have a tap.
     tap: Option<LabTap>,
 }
@@ -115,7 +122,7 @@ impl Driver {
             replies: Vec::new(),
             timer_deadline: Moment::NEVER,
             settings: NodeSettings::default(),
-            requests: RequestMetrics::new(),
+            requests: RequestTracker::new(),
             tap: None,
         };
         let driver = Driver {
@@ -141,6 +148,7 @@ impl Driver {
         let _panic_reporter = PanicReporter(self);
         // Read the clock once for the whole batch, which takes well under a millisecond.
         let now = self.clock.now();
+        state.explain_overdue_requests(now.monotonic);
         let may_wait = !state.node.was_just_paused(now.monotonic);
         for input in inputs {
             if let Input::Client { session, id, request, .. } = &input {
@@ -184,11 +192,11 @@ impl Driver {
     }
 
     /// Registers a client connection and returns its session id.
-    pub(super) fn open_session(&self, link: LinkSender) -> SessionId {
+    pub(super) fn open_session(&self, link: LinkSender, meter: Arc<Meter>) -> SessionId {
         let mut state = self.lock();
         state.last_session += 1;
         let session = SessionId(state.last_session);
-        state.sessions.insert(session, link);
+        state.sessions.insert(session, Session { link, meter });
         session
     }
 
@@ -309,6 +317,7 @@ impl Driver {
         match disk.poll(&mut state.replies) {
             Ok(()) => {
                 let (now, space, loaded) = (self.clock.now(), disk.space(), disk.take_loaded());
+                state.explain_overdue_requests(now.monotonic);
                 handle_disk_replies(state, now);
                 for input in state.waiting.release(&loaded, now.monotonic) {
                     self.admit(state, input, false, now);
@@ -353,7 +362,7 @@ impl Driver {
     }
 
     pub(super) fn clients(&self) -> Vec<LinkSender> {
-        self.lock().sessions.values().cloned().collect()
+        self.lock().sessions.values().map(|session| session.link.clone()).collect()
     }
 
     /// Waits until the disk fails, the node panics, or the protocol says that this process must exit, for
@@ -435,8 +444,7 @@ impl Driver {
                 self.peers.send(now.monotonic, to, &message, addresses);
             }
             Output::Respond { session, id, answer } => {
-                state.requests.end((session, id), &answer, answered_at);
-                self.respond(state, session, id, answer);
+                self.respond(state, (session, id), answer, answered_at)
             }
             Output::Disk { ticket, request } => {
                 let Some(disk) = state.disk.as_mut() else { return };

@@ -38,6 +38,7 @@ use starling_transport::identity::Identity;
 use starling_transport::tls::Protocol;
 use thiserror::Error;
 
+mod activity;
 mod client_faults;
 mod clock;
 pub mod cluster_name;

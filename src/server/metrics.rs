@@ -10,7 +10,7 @@ use starling_core::wire::client::{NodeSettings, Status};
 use starling_transport::validity::Lifetime;
 
 use self::counts::COUNTS;
-pub(super) use self::requests::RequestMetrics;
+pub(super) use self::requests::{Operation, RequestMetrics};
 use super::program_version;
 
 /// All metrics except the request metrics.

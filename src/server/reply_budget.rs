@@ -12,6 +12,7 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Replace, Request};
 use starling_protocol::input::Input;
 
+use crate::activity::ClientRequestId;
 use crate::waiting_inputs::account_for_wait;
 
 pub(super) const SMALL_REPLY_BYTES_MAX: usize = 4 << 10;
@@ -113,6 +114,13 @@ impl ReplyBudget {
             }
             self.shed.push(input);
         }
+    }
+
+    /// The reads that are waiting for room.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = ClientRequestId> {
+        self.clients
+            .iter()
+            .flat_map(|(session, share)| share.waiting.iter().map(|waiting| (*session, waiting.id)))
     }
 
     /// Returns the reads that found no room before their deadline. The node must not see them.

@@ -15,6 +15,7 @@ use starling_transport::endpoint::Endpoint;
 use starling_transport::faults::Faults;
 use starling_transport::identity::{Identity, Role};
 use starling_transport::link::{CloseCode, Link, LinkSender};
+use starling_transport::meter::Meter;
 use starling_transport::scope::Scope;
 use starling_transport::validity::Lifetime;
 
@@ -66,7 +67,9 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
     let role = identity.role();
     let (sender, mut receiver) = (link.sender, link.receiver);
     let (Some(strong), Some(scope)) = (driver.upgrade(), sender.peer_scope()) else { return };
-    let session = strong.open_session(sender.clone());
+    let kind = if identity.is_node() { "node " } else { "" };
+    let meter = Meter::named(format!("{kind}{}@{}", identity.name(), sender.remote_address().ip()));
+    let session = strong.open_session(sender.clone(), Arc::clone(&meter));
     let mut expiry = CertificateExpiry::of(&sender, &identity, strong.peers().endpoint());
     drop(strong);
     let mut frames = Vec::new();
@@ -114,6 +117,9 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 (_, Request::SetClientFaults(source)) => {
                     admin.set_client_faults(source, driver.client_faults())
                 }
+                (_, Request::Activity(request)) => {
+                    Answer::Activity(Box::new(driver.activity(request, role == Role::Admin).await))
+                }
                 (_, Request::Releases) => Answer::Releases(driver.releases()),
                 (_, Request::Settings) => Answer::Settings(driver.settings()),
                 (_, request) => {
@@ -128,6 +134,9 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                     continue;
                 }
             };
+            if reply.is_refusal() {
+                meter.count(0, 0, true);
+            }
             answer(&sender, id, reply);
         }
         driver.handle(inputs.drain(..));
@@ -149,6 +158,7 @@ fn required_role(request: &Request) -> Role {
         | Request::Topology
         | Request::Status
         | Request::Releases
+        | Request::Activity(_)
         | Request::Settings
         | Request::DirectRead(_)
         | Request::ReadLocal(_)
@@ -175,6 +185,7 @@ fn is_in_scope(request: &Request, scope: &Scope) -> bool {
         | Request::Topology
         | Request::Status
         | Request::Releases
+        | Request::Activity(_)
         | Request::Settings
         | Request::Ring(_)
         | Request::SetClientFaults(_)

@@ -14,6 +14,8 @@ use starling_core::wire::peer::PeerMessage;
 use starling_protocol::input::Input;
 use starling_store::{Disk, Wanted};
 
+use crate::activity::ClientRequestId;
+
 /// An input is shed if it would exceed this total size.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
@@ -94,6 +96,14 @@ impl WaitingInputs {
             }
         }
         std::mem::take(&mut self.shed)
+    }
+
+    /// The client requests that are waiting.
+    pub(super) fn requests(&self) -> impl Iterator<Item = ClientRequestId> {
+        self.by_load.values().flatten().filter_map(|waiting| match waiting.input {
+            Input::Client { session, id, .. } => Some((session, id)),
+            _ => None,
+        })
     }
 
     /// Releases all inputs and holds no more, so that a stopping node can refuse each of them.

@@ -159,6 +159,7 @@ pub(super) fn key_of_request(request: &Request) -> Option<&Bytes> {
         | Request::ReadLocal(_)
         | Request::PollChanges(_)
         | Request::SetClientFaults(_)
+        | Request::Activity(_)
         | Request::Settings => None,
     }
 }

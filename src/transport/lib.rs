@@ -32,6 +32,7 @@ mod key_file;
 pub mod latch;
 pub mod link;
 pub mod listener;
+pub mod meter;
 mod outbox;
 pub mod pem;
 pub mod reservation;

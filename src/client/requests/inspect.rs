@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
+use starling_core::wire::activity::{Activity, ActivityRequest};
 use starling_core::wire::client::{
     AdminAnswer, AdminRequest, Answer, ChangePage, Explanation, LocalRecord, NodeSettings, PollChanges,
     ReadLocal, Request, RingAnswer, RingRequest, Status, Topology,
@@ -124,6 +125,17 @@ impl Client {
             _ => None,
         };
         self.ask(target, Request::Settings, extract).await
+    }
+
+    /// Fetches what the named node is doing.
+    #[doc(hidden)]
+    pub async fn activity(&self, node: &Name, request: ActivityRequest) -> Result<Activity, AskError> {
+        let target = Target::Node(self.node(node).await.ok_or_else(|| AskError::NoSuchNode(node.clone()))?);
+        let extract = |answer| match answer {
+            Answer::Activity(activity) => Some(*activity),
+            _ => None,
+        };
+        self.ask(target, Request::Activity(request), extract).await
     }
 
     /// Sends an administrative request to the named node. Requires a certificate with the admin role.

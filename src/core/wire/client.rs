@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::activity::{Activity, ActivityRequest};
 pub use super::changes::{ChangePage, PollChanges};
 pub use super::client_fault::{ClientFault, ClientFaultSource};
 pub use super::client_frame::{AnswerFrame, ClientFrame};
@@ -100,6 +101,8 @@ pub enum Request {
     /// Starts injecting faults into client writes, or with `None`, stops. Handled by the server, which must
     /// have been started with `--faults`.
     SetClientFaults(Option<ClientFaultSource>),
+    /// Fetches what the node is doing. Handled by the server.
+    Activity(ActivityRequest),
 }
 
 impl Request {
@@ -126,6 +129,7 @@ impl Request {
             | Request::ReadLocal(_)
             | Request::PollChanges(_)
             | Request::SetClientFaults(_)
+            | Request::Activity(_)
             | Request::Settings
             | Request::DirectRead(_) => None,
         }
@@ -157,6 +161,7 @@ impl Request {
             | Request::Admin(_)
             | Request::Releases
             | Request::SetClientFaults(_)
+            | Request::Activity(_)
             | Request::Settings
             | Request::Ring(_) => (0, 0, 0),
         }
@@ -207,6 +212,8 @@ pub enum Answer {
     Inserted(Inserted),
     /// Response to `DirectRead`; `None` if the client must read through a coordinator instead.
     Direct(Option<DirectReply>),
+    /// Response to `Activity`.
+    Activity(Box<Activity>),
 }
 
 impl Answer {
@@ -240,6 +247,7 @@ impl Answer {
             | Answer::LocalRecord(_)
             | Answer::Changes(_)
             | Answer::Settings(_)
+            | Answer::Activity(_)
             | Answer::Inserted(_)
             | Answer::Direct(_) => None,
         }
@@ -262,6 +270,7 @@ impl Answer {
             | Answer::LocalRecord(_)
             | Answer::Changes(_)
             | Answer::Settings(_)
+            | Answer::Activity(_)
             | Answer::Inserted(_)
             | Answer::Direct(_) => false,
         }

@@ -116,6 +116,8 @@ impl Kind {
     pub const ATOMIC_DIRECT_READ: Kind = Kind(26);
     /// The sender's disk is slow. The body is nil.
     pub const SLOW_DISK: Kind = Kind(27);
+    /// [`ActivityRequest`](super::activity::ActivityRequest) and its response, [`Activity`](super::activity::Activity).
+    pub const ACTIVITY: Kind = Kind(28);
 }
 
 /// A frame with its envelope parsed.

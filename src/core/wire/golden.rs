@@ -194,6 +194,7 @@ fn requests() -> Vec<(&'static str, ClientFrame)> {
     let without_deadline = vec![
         ("programs", Request::Releases),
         ("settings", Request::Settings),
+        ("activity", Request::Activity(Default::default())),
         ("ring", Request::Ring(ring)),
         ("read-local", Request::ReadLocal(ReadLocal { key: key() })),
         ("direct-read", Request::DirectRead(DirectRead { key: key(), wants_values: true, atomic: false })),
@@ -349,6 +350,7 @@ fn answers() -> Vec<(&'static str, AnswerFrame)> {
         ),
         ("changes", Answer::Changes(page)),
         ("settings", Answer::Settings(settings)),
+        ("activity", Answer::Activity(Box::default())),
         ("inserted", Answer::Inserted(Inserted { outcomes })),
         ("direct-with-time", Answer::Direct(Some(DirectReply { time: Some(WallTime(4)), ..direct.clone() }))),
         ("direct", Answer::Direct(Some(direct))),

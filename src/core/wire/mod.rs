@@ -1,6 +1,7 @@
 //! The messages that nodes exchange with each other and with clients. They are plain data. The private
 //! `encoding` module translates them to and from bytes, and [`frame`] delimits them on a stream.
 
+pub mod activity;
 pub mod antientropy;
 pub mod boot;
 pub mod changes;

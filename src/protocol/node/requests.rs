@@ -223,12 +223,14 @@ impl Node {
                     None => Answer::Direct(None),
                 }
             }
-            Request::Admin(_) | Request::SetClientFaults(_) | Request::Releases | Request::Settings => {
-                Answer::Refused(Problem::new(
-                    Code::BadRequest,
-                    "this node does not support administrative requests",
-                ))
-            }
+            Request::Admin(_)
+            | Request::SetClientFaults(_)
+            | Request::Releases
+            | Request::Activity(_)
+            | Request::Settings => Answer::Refused(Problem::new(
+                Code::BadRequest,
+                "this node does not support administrative requests",
+            )),
             Request::Write(Write { mutation: Mutation::Map(_), .. })
                 if self.run_state == RunState::Running
                     && self.ring().is_some_and(|ring| !ring.has_maps()) =>

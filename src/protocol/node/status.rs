@@ -12,6 +12,8 @@ use starling_core::wire::client::{Status, Topology};
 use super::{Node, RunState};
 use crate::antientropy::Counts;
 use crate::recovery::RING_VOTE_LOST;
+use crate::replication::env::Origin;
+use crate::replication::wait::Wait;
 
 /// A node's current memory usage. Each figure must stay below a cap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,6 +38,11 @@ impl Node {
             members: self.membership.entries().len(),
             hint_bytes: self.handoff.store.bytes(),
         }
+    }
+
+    /// What the reads and writes in flight are waiting for.
+    pub fn waits(&self) -> impl Iterator<Item = (Origin, Wait)> {
+        self.coordinator.waits()
     }
 
     /// Anti-entropy counters since startup.

@@ -28,6 +28,7 @@ use super::rereads::{REREADS_MAX, Rereads};
 use super::reservation::Reservation;
 use super::time;
 use super::turns::ChosenState;
+use super::wait::Wait;
 use crate::local_node::RecordAtEpoch;
 
 /// How many times to retry repairing replicas that are missing a plain value. Other conditional writes to the
@@ -525,6 +526,16 @@ impl Operation for ConditionalPut {
                 self.on_step(step, env)
             }
         }
+    }
+
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        let wait = match &self.state {
+            State::Queued | State::Waiting(_) => Wait::Contention,
+            State::Looking(_) => Wait::LocalDisk,
+            State::Reading(read) => read.wait(),
+            State::Proposing(proposer) => proposer.wait(),
+        };
+        Some((self.origin, wait))
     }
 
     fn due(&self) -> Moment {

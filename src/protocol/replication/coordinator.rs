@@ -36,6 +36,7 @@ use super::put::{Put, uncommitted};
 use super::receiver::IdempotentReceiver;
 use super::time;
 use super::turns::{ChosenState, Turns};
+use super::wait::Wait;
 use super::watch::Poll;
 use crate::disk_tracker::{EqualReply, Reply};
 
@@ -167,6 +168,11 @@ pub(super) trait Operation: Debug + Send {
         None
     }
 
+    /// Whose request this is, and what it is waiting for.
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        None
+    }
+
     /// Whether this operation, when it replaces a conditional write, keeps that write's [turn](Turns).
     fn keeps_turn(&self) -> bool {
         false
@@ -265,6 +271,7 @@ impl Coordinator {
             | Request::Admin(_)
             | Request::Releases
             | Request::SetClientFaults(_)
+            | Request::Activity(_)
             | Request::Settings
             | Request::Ring(_)
             | Request::DirectRead(_) => {
@@ -445,6 +452,11 @@ impl Coordinator {
             self.running
                 .insert(request, RunningOperation { operation, due, slot, digest, turn, work, stuck_at });
         }
+    }
+
+    /// What the reads and writes in flight are waiting for.
+    pub fn waits(&self) -> impl Iterator<Item = (Origin, Wait)> {
+        self.running.values().filter_map(|running| running.operation.wait())
     }
 
     /// Whether this node has already received this attempt of a forwarded write.

@@ -14,6 +14,7 @@ use super::env::{Origin, ReplicationEnv};
 use super::increments::Memory;
 use super::key_request::KeyRequest;
 use super::quorum::Quorum;
+use super::wait::Wait;
 
 /// An operation that another node coordinates on behalf of this node's client.
 ///
@@ -308,6 +309,11 @@ impl Operation for Forward {
             Event::Deadline => self.on_deadline(env),
             _ => Progress::Pending,
         }
+    }
+
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        let wait = Wait::Replicas(vec![self.asked.last()?.replica]);
+        Some((self.origin, wait))
     }
 
     fn due(&self) -> Moment {

@@ -17,6 +17,7 @@ use super::register::{RegisterProposer, Step};
 use super::rereads::Rereads;
 use super::staleness::StalenessCheck;
 use super::time;
+use super::wait::Wait;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::RecordAtEpoch;
 use crate::slots::table::SlotStatus;
@@ -402,6 +403,16 @@ impl Operation for Get {
 
     fn replacement(&mut self) -> Option<Box<dyn Operation>> {
         Some(self.check.take()?)
+    }
+
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        let wait = match &self.state {
+            State::Reading(read) => read.wait(),
+            State::Waiting(_) => Wait::Contention,
+            State::Confirming(proposer, _) => proposer.wait(),
+            State::WritingBack { quorum, .. } => Wait::for_quorum(quorum),
+        };
+        Some((self.origin, wait))
     }
 
     fn due(&self) -> Moment {

@@ -55,4 +55,5 @@ pub mod state;
 mod tests;
 mod time;
 mod turns;
+pub mod wait;
 pub mod watch;

@@ -21,6 +21,7 @@ use super::env::{Origin, ReplicationEnv};
 use super::quorum::{Quorum, QuorumStatus};
 use super::quorum_read::{MergedReplies, QuorumRead};
 use super::time::Dispute;
+use super::wait::Wait;
 use crate::disk_tracker::DiskPurpose;
 use crate::hints::fallback::{FallbackNodes, HintedWrite};
 use crate::hints::holders::HintHolders;
@@ -620,6 +621,15 @@ impl Operation for Put {
 
     fn replacement(&mut self) -> Option<Box<dyn Operation>> {
         self.replacement.take().map(|put| Box::new(put) as Box<dyn Operation>)
+    }
+
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        let wait = match &self.state {
+            State::Reading { read, .. } => read.wait(),
+            State::Applying { .. } | State::Recalling { .. } => Wait::LocalDisk,
+            State::Replicating { quorum, .. } => Wait::for_quorum(quorum),
+        };
+        Some((self.origin, wait))
     }
 
     fn due(&self) -> Moment {

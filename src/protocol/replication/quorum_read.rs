@@ -15,6 +15,7 @@ use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, QuorumStatus, ReplicaIds};
 use super::time::Dispute;
+use super::wait::Wait;
 use crate::disk_tracker::{EqualReply, Reply};
 
 /// If the local record is not durable after this long, the disk may be hung, and all replicas are asked. They
@@ -277,6 +278,10 @@ impl QuorumRead {
         }
         self.ask_replacements(env);
         self.quorum.status()
+    }
+
+    pub(super) fn wait(&self) -> Wait {
+        Wait::Replicas(self.quorum.unanswered().filter(|replica| self.asked.contains(replica)).collect())
     }
 
     /// When to call [`on_deadline`](QuorumRead::on_deadline).

@@ -20,6 +20,7 @@ use super::coordinator::Event;
 use super::env::ReplicationEnv;
 use super::quorum::{Quorum, QuorumStatus};
 use super::time::{self, Dispute};
+use super::wait::Wait;
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
 use crate::membership::NodeTime;
@@ -480,6 +481,10 @@ impl RegisterProposer {
             self.send(env);
         }
         Step::Pending
+    }
+
+    pub(super) fn wait(&self) -> Wait {
+        if self.restart_at < Moment::NEVER { Wait::Contention } else { Wait::for_quorum(&self.quorum) }
     }
 
     /// When the proposer next needs an [`Event::Deadline`].

@@ -121,7 +121,15 @@ impl Connection {
                 reply = Reply::Error(try_again);
             }
             self.gateway.metrics.count_reply(timing, &reply);
+            let queued = self.socket.output_bytes();
             self.socket.queue(&reply, self.dispatcher.session.protocol);
+            if let Some(meter) = &self.dispatcher.session.meter {
+                meter.count(
+                    timing.request_bytes,
+                    self.socket.output_bytes() - queued,
+                    reply.error().is_some(),
+                );
+            }
             has_replied = true;
         }
         self.socket.try_write()?;
@@ -163,9 +171,9 @@ impl Connection {
             let names = |command: &Command| command.key_names(&request.arguments).cloned().collect();
             match command.map(|command| (command, names(command))) {
                 Some((command, names)) if self.pipeline.admits(self.gateway.pipelines, &names) => {
-                    let (bytes, timing) = (request.size(), Timing::start(Some(command)));
+                    let timing = Timing::start(Some(command), request.size());
                     let work = Work::of(&mut self.dispatcher.session, command, request.arguments);
-                    self.pipeline.push(work, names, bytes, timing);
+                    self.pipeline.push(work, names, timing.request_bytes, timing);
                 }
                 _ => return self.next = Some(request),
             }
@@ -209,7 +217,7 @@ impl Connection {
     /// Closes the connection with an error, once the earlier requests have their replies.
     fn refuse_input(&mut self, message: String) {
         self.socket.discard_input();
-        self.pipeline.push_reply(Reply::Error(Error::generic(message)), Timing::start(None));
+        self.pipeline.push_reply(Reply::Error(Error::generic(message)), Timing::start(None, 0));
     }
 
     fn wants_input(&self) -> bool {
@@ -250,7 +258,7 @@ impl Connection {
             _ => self.gateway.client.concurrent_requests_max(),
         };
         if let Some(request) = self.next.take_if(|_| runs_alone) {
-            let timing = Timing::start(Command::named(&request.name));
+            let timing = Timing::start(Command::named(&request.name), request.size());
             // Boxed, so that the state of these rarer commands does not enlarge every connection's task.
             if let Some(reply) = Box::pin(self.dispatcher.run(request)).await {
                 self.pipeline.push_reply(reply, timing);

@@ -71,13 +71,13 @@ impl Driver {
     pub(crate) fn metrics(&self) -> Vec<MetricFamily> {
         let Some(status) = self.status() else { return Vec::new() };
         let mut families = metrics::of_status(&status, &self.settings(), self.peers.endpoint().lifetime());
-        families.extend(self.lock().requests.collect());
+        families.extend(self.lock().requests.metrics.collect());
         families.extend(metrics::of_round_trips(&self.slowest_round_trips(&self.lock())));
         families
     }
 
     /// Peers by name, each with its round trip in microseconds.
-    fn slowest_round_trips(&self, state: &DriverState) -> Vec<(String, u64)> {
+    pub(super) fn slowest_round_trips(&self, state: &DriverState) -> Vec<(String, u64)> {
         let mut peers = self.peers.round_trips();
         peers.sort_unstable_by_key(|(_, round_trip)| Reverse(*round_trip));
         peers
@@ -102,7 +102,7 @@ impl DriverState {
         self.disk.as_ref().map(Disk::sync_times).unwrap_or_default()
     }
 
-    fn why_unready(&self) -> Option<String> {
+    pub(super) fn why_unready(&self) -> Option<String> {
         let is_verifying = self.disk.as_ref().is_some_and(|disk| !disk.is_verified());
         let members = self.node.ring_view().map_or(0, |view| view.ring().members().len());
         let sync = self.sync_times().latest;

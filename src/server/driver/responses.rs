@@ -4,10 +4,12 @@ use std::sync::Weak;
 
 use async_std::channel::Sender;
 use starling_core::id::SessionId;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem, Written};
 use starling_transport::link::{CloseCode, PushError};
 
-use super::{Driver, DriverState, Released};
+use super::{Driver, DriverState, Released, Session};
+use crate::activity::ClientRequestId;
 use crate::client_faults;
 use crate::reply_budget::SMALL_REPLY_BYTES_MAX;
 
@@ -32,12 +34,20 @@ impl Drop for Charge {
 }
 
 impl Driver {
-    pub(super) fn respond(&self, state: &mut DriverState, session: SessionId, id: u64, mut answer: Answer) {
+    pub(super) fn respond(
+        &self,
+        state: &mut DriverState,
+        (session, id): ClientRequestId,
+        mut answer: Answer,
+        now: Moment,
+    ) {
         if let Answer::Status(status) = &mut answer {
             self.complete_status(status, state);
         }
         let fits = state.reply_budget.on_reply(session, id) || answer.value_bytes() <= SMALL_REPLY_BYTES_MAX;
-        let Some(link) = state.sessions.get(&session) else { return };
+        let Some(Session { link, meter }) = state.sessions.get(&session) else {
+            return state.requests.end((session, id), &answer, None, now);
+        };
         let only_reads = matches!(
             answer,
             Answer::Read(_) | Answer::Direct(_) | Answer::Written(Written { found: Some(_), dot: None, .. })
@@ -45,6 +55,7 @@ impl Driver {
         if only_reads && (!fits || link.queued_bytes() >= UNSENT_BYTES_MAX) {
             answer = Answer::Refused(Problem::new(Code::Overloaded, OVER_BUDGET));
         }
+        state.requests.end((session, id), &answer, Some(meter), now);
         let (bytes, frame) = (answer.value_bytes(), AnswerFrame { id, answer });
         if let Some(fault) = state.faulty_replies.remove(&(session, id)) {
             return client_faults::reply(fault, link, frame);

@@ -1,13 +1,11 @@
 //! Counts client requests and measures their latency from arrival to response.
 
-use std::collections::HashMap;
+use std::time::Duration;
 
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
-use starling_core::id::SessionId;
-use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Request};
+use starling_core::wire::client::{Code, Mutation, Request};
 
 /// The histogram's bucket bounds, in seconds.
 const BUCKETS: [f64; 16] =
@@ -17,8 +15,8 @@ const BUCKETS: [f64; 16] =
 const LABELS: [&str; 9] =
     ["get", "put", "delete", "increment", "conditional", "list", "watch", "insert", "map_edit"];
 
-#[derive(Clone, Copy)]
-enum Operation {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
     Get,
     Put,
     Delete,
@@ -30,9 +28,48 @@ enum Operation {
     MapEdit,
 }
 
+impl Operation {
+    /// `None` for a request that is not counted.
+    pub(crate) fn of(request: &Request) -> Option<Operation> {
+        Some(match request {
+            Request::Read(_) => Operation::Get,
+            // A direct read is counted only on the replica that sends the values.
+            Request::DirectRead(read) if read.wants_values => Operation::Get,
+            Request::Write(write) => match write.mutation {
+                Mutation::Put { .. } | Mutation::Once { value: Some(_), .. } => Operation::Put,
+                Mutation::Delete { .. } | Mutation::Once { value: None, .. } => Operation::Delete,
+                Mutation::Map(_) => Operation::MapEdit,
+                Mutation::Increment { .. } => Operation::Increment,
+                Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {
+                    Operation::Conditional
+                }
+            },
+            Request::InvalidWrite(write) if write.is_increment() => Operation::Increment,
+            Request::InvalidWrite(_) => Operation::Conditional,
+            Request::ListKeys(_) => Operation::List,
+            Request::PollChanges(_) => Operation::Watch,
+            Request::Insert(_) => Operation::Insert,
+            Request::DirectRead(_)
+            | Request::Explain { .. }
+            | Request::ReadLocal(_)
+            | Request::Topology
+            | Request::Status
+            | Request::Admin(_)
+            | Request::Releases
+            | Request::SetClientFaults(_)
+            | Request::Activity(_)
+            | Request::Settings
+            | Request::Ring(_) => return None,
+        })
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        LABELS[self as usize]
+    }
+}
+
 /// Request metrics. Each attempt by a client counts separately.
 pub(crate) struct RequestMetrics {
-    in_flight: HashMap<(SessionId, u64), (Operation, Moment)>,
     results: IntCounterVec,
     quorum_failures: IntCounterVec,
     durations: HistogramVec,
@@ -63,55 +100,15 @@ impl RequestMetrics {
             let successes = results.with_label_values(&[label, "ok"]);
             (successes, quorum_failures.with_label_values(&[label]), durations.with_label_values(&[label]))
         });
-        RequestMetrics { in_flight: HashMap::new(), results, quorum_failures, durations, series }
+        RequestMetrics { results, quorum_failures, durations, series }
     }
 
-    pub(crate) fn begin(&mut self, id: (SessionId, u64), request: &Request, now: Moment) {
-        let operation = match request {
-            Request::Read(_) => Operation::Get,
-            // A direct read is counted only on the replica that sends the values.
-            Request::DirectRead(read) if read.wants_values => Operation::Get,
-            Request::Write(write) => match write.mutation {
-                Mutation::Put { .. } | Mutation::Once { value: Some(_), .. } => Operation::Put,
-                Mutation::Delete { .. } | Mutation::Once { value: None, .. } => Operation::Delete,
-                Mutation::Map(_) => Operation::MapEdit,
-                Mutation::Increment { .. } => Operation::Increment,
-                Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => {
-                    Operation::Conditional
-                }
-            },
-            Request::InvalidWrite(write) if write.is_increment() => Operation::Increment,
-            Request::InvalidWrite(_) => Operation::Conditional,
-            Request::ListKeys(_) => Operation::List,
-            Request::PollChanges(_) => Operation::Watch,
-            Request::Insert(_) => Operation::Insert,
-            Request::DirectRead(_)
-            | Request::Explain { .. }
-            | Request::ReadLocal(_)
-            | Request::Topology
-            | Request::Status
-            | Request::Admin(_)
-            | Request::Releases
-            | Request::SetClientFaults(_)
-            | Request::Settings
-            | Request::Ring(_) => return,
-        };
-        self.in_flight.insert(id, (operation, now));
-    }
-
-    pub(crate) fn end(&mut self, id: (SessionId, u64), answer: &Answer, now: Moment) {
-        let Some((operation, began)) = self.in_flight.remove(&id) else { return };
-        if matches!(answer, Answer::Direct(None)) {
-            // The read will be counted on the coordinator that the client falls back to.
-            return;
-        }
+    pub(crate) fn count(&self, operation: Operation, took: Duration, error: Option<Code>) {
         let (successes, quorum_failures, durations) = &self.series[operation as usize];
-        durations.observe(now.since(began).as_secs_f64());
-        // A failed precondition is a normal result, not an error.
-        let is_decided = matches!(answer, Answer::Written(written) if written.outcome == Outcome::Committed || written.found.is_some());
-        let Some(problem) = answer.problem().filter(|_| !is_decided) else { return successes.inc() };
-        self.results.with_label_values(&[LABELS[operation as usize], problem.code.name()]).inc();
-        if matches!(problem.code, Code::Unavailable | Code::Timeout | Code::RecordLost) {
+        durations.observe(took.as_secs_f64());
+        let Some(code) = error else { return successes.inc() };
+        self.results.with_label_values(&[operation.label(), code.name()]).inc();
+        if matches!(code, Code::Unavailable | Code::Timeout | Code::RecordLost) {
             quorum_failures.inc();
         }
     }

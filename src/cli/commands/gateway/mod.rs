@@ -94,7 +94,11 @@ pub(crate) struct GatewayArgs {
 
 /// The permissions of a Redis client's token, or `None` if the token is invalid.
 pub(super) fn access_of(tokens: &Tokens, token: &str) -> Option<Access> {
-    tokens.grant_of(token).ok().map(|grant| Access { role: grant.role, scope: grant.scope.clone() })
+    tokens.holder_of(token).ok().map(|(name, grant)| Access {
+        name: name.clone(),
+        role: grant.role,
+        scope: grant.scope.clone(),
+    })
 }
 
 impl GatewayArgs {

@@ -44,6 +44,7 @@ impl<H: Serialize> Encoder<'_, H> {
             Request::SetClientFaults(source) => self.named(Kind::CLIENT_FAULTS, source),
             Request::Admin(request) => self.v1(5, request),
             Request::Releases => self.named(Kind::RELEASES, &Empty {}),
+            Request::Activity(request) => self.named(Kind::ACTIVITY, request),
             Request::Settings => self.named(Kind::SETTINGS, &Empty {}),
             Request::Ring(request) => self.named(Kind::RING_REQUEST, request),
             Request::ReadLocal(request) => self.named(Kind::LOCAL_RECORD, request),
@@ -85,6 +86,7 @@ impl<H: Serialize> Encoder<'_, H> {
             Answer::Admin(answer) => self.v1(5, answer),
             Answer::Refused(problem) => self.v1(6, problem),
             Answer::Releases(releases) => self.named(Kind::RELEASES, releases),
+            Answer::Activity(activity) => self.named(Kind::ACTIVITY, activity),
             Answer::Settings(settings) => self.named(Kind::SETTINGS, settings),
             Answer::Ring(ring) => self.named(Kind::RING_REQUEST, ring),
             Answer::LocalRecord(record) => self.named(Kind::LOCAL_RECORD, record),
@@ -114,6 +116,7 @@ impl Request {
             Request::InvalidWrite(_)
             | Request::Releases
             | Request::SetClientFaults(_)
+            | Request::Activity(_)
             | Request::Settings
             | Request::Ring(_)
             | Request::ReadLocal(_)
@@ -156,6 +159,7 @@ impl ClientFrame {
         };
         let (request, deadline_ms) = match kind {
             Kind::RELEASES => (Request::Releases, NO_DEADLINE),
+            Kind::ACTIVITY => (Request::Activity(codec::decode_named(body)?), NO_DEADLINE),
             Kind::SETTINGS => (Request::Settings, NO_DEADLINE),
             Kind::RING_REQUEST => match codec::decode_named(body) {
                 Ok(request) => (Request::Ring(request), NO_DEADLINE),
@@ -199,6 +203,7 @@ impl AnswerFrame {
         };
         let answer = match kind {
             Kind::RELEASES => Answer::Releases(codec::decode_named(body)?),
+            Kind::ACTIVITY => Answer::Activity(codec::decode_named(body)?),
             Kind::SETTINGS => Answer::Settings(codec::decode_named(body)?),
             Kind::RING_REQUEST => Answer::Ring(codec::decode_named(body)?),
             Kind::LOCAL_RECORD => Answer::LocalRecord(codec::decode_named(body)?),

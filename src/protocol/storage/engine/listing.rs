@@ -21,6 +21,11 @@ const KEY_PAGE_BYTES_MAX: usize = 256 << 10;
 type StoredPage<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
 
 impl<S: Store> Engine<S> {
+    /// A slot's keys in the memtable, each with the size of its record unless that was removed.
+    pub fn unflushed_sizes(&self, slot: Slot) -> impl Iterator<Item = (&[u8], Option<u64>)> {
+        self.memtable.values(slot).map(|(key, value)| (key, value.map(|value| value.bytes().len() as u64)))
+    }
+
     /// Returns the next page of a slot's keys.
     pub(super) fn page(
         &self,
