@@ -158,7 +158,10 @@ impl ReplyBudget {
     }
 
     pub(super) fn close_session(&mut self, session: SessionId) {
-        self.bytes -= self.clients.remove(&session).map_or(0, |share| share.bytes);
+        let share = self.clients.remove(&session).unwrap_or_default();
+        self.bytes -= share.bytes;
+        // Every request needs a response, or it would count as in flight for ever.
+        self.shed.extend(share.waiting.into_iter().map(|waiting| waiting.input));
     }
 }
 
