@@ -42,7 +42,7 @@ use starling_transport::pem::holds_private_key;
 use self::commands::{
     backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, init,
     lab, lease, list, man_pages, map, members, node, put, restore, ring, set, shell, sim, soak, status,
-    token, watch,
+    token, top, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -93,6 +93,7 @@ enum Command {
     Members(members::MembersArgs),
     Ring(ring::RingArgs),
     Status(status::StatusArgs),
+    Top(top::TopArgs),
     Explain(explain::ExplainArgs),
     Bench(bench::BenchArgs),
     Sim(sim::SimArgs),
@@ -193,6 +194,7 @@ impl Command {
             Command::Members(args) => args.run(),
             Command::Ring(args) => args.run(),
             Command::Status(args) => args.run(),
+            Command::Top(args) => args.run(),
             Command::Explain(args) => args.run(),
             Command::Bench(args) => args.run(),
             Command::Sim(args) => args.run(),

@@ -30,4 +30,5 @@ pub(crate) mod sim;
 pub(crate) mod soak;
 pub(crate) mod status;
 pub(crate) mod token;
+pub(crate) mod top;
 pub(crate) mod watch;

@@ -8,6 +8,7 @@ mod health;
 mod monitoring;
 mod reload;
 mod scopes;
+mod top;
 mod watch;
 
 use std::sync::Arc;
