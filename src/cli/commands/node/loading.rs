@@ -12,13 +12,18 @@ use starling_transport::{Authority, Credentials, Identity};
 pub(super) struct Sources {
     pub(super) flags: Settings,
     pub(super) file: Option<PathBuf>,
+    /// Has the lowest precedence, and need not exist.
+    pub(super) shared_file: Option<PathBuf>,
 }
 
 impl Sources {
     /// Returns the raw settings, and the configuration that they resolve to.
     pub(super) fn load(&self) -> Result<(Settings, ServerConfig), String> {
-        let file = self.file.as_deref().map(Settings::load).transpose().map_err(|error| error.to_string())?;
-        let settings = self.flags.clone().or(file.unwrap_or_default());
+        let shared = self.shared_file.iter().filter(|file| !matches!(file.try_exists(), Ok(false)));
+        let mut settings = self.flags.clone();
+        for file in self.file.iter().chain(shared) {
+            settings = settings.or(Settings::load(file).map_err(|error| error.to_string())?);
+        }
         Ok((settings.clone(), settings.resolve().map_err(|error| error.to_string())?))
     }
 }

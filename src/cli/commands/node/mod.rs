@@ -22,6 +22,9 @@ use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files};
 
+/// It is not a flag, because a unit that sets it must also be able to start an earlier release.
+pub(super) const SHARED_SETTINGS_VARIABLE: &str = "STARLING_SHARED_SETTINGS";
+
 /// Run a node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -30,7 +33,8 @@ start all of its initial members with the same --found and with each other as se
 but without --found joins the cluster of its seeds and takes over its share of the data.
 
 Settings can also be given in a file (--config), mostly under the same names; see \
-deploy/node.example.toml. Flags override the file. A running node reloads that file, its certificates, its \
+deploy/node.example.toml. Flags override the file, which overrides the one that STARLING_SHARED_SETTINGS \
+names. A running node reloads both files, its certificates, its \
 secrets and its tokens when they change. SIGHUP reloads them immediately, unless stderr is a terminal, in \
 which case it stops the node.
 
@@ -219,7 +223,11 @@ impl NodeArgs {
             },
             ..Settings::default()
         };
-        Sources { flags, file: self.config }
+        Sources {
+            flags,
+            file: self.config,
+            shared_file: std::env::var_os(SHARED_SETTINGS_VARIABLE).map(PathBuf::from),
+        }
     }
 }
 

@@ -111,10 +111,15 @@ impl State {
     }
 
     fn file_hashes(&self) -> Vec<Option<u64>> {
-        let files = [&self.sources.file, &self.current.config.secrets, &self.current.config.http.tokens]
-            .into_iter()
-            .flatten()
-            .chain(self.credential_files());
+        let files = [
+            &self.sources.file,
+            &self.sources.shared_file,
+            &self.current.config.secrets,
+            &self.current.config.http.tokens,
+        ]
+        .into_iter()
+        .flatten()
+        .chain(self.credential_files());
         files
             .filter(|file| !is_read_once(file))
             .map(|file| Some(xxh3_64(&std::fs::read(file).ok()?)))
@@ -152,7 +157,8 @@ impl State {
     }
 
     fn reload_config(&mut self) -> Result<(), String> {
-        if self.sources.file.as_deref().is_none_or(is_read_once) {
+        let files = Vec::from_iter(self.sources.file.iter().chain(&self.sources.shared_file));
+        if files.is_empty() || files.iter().any(|file| is_read_once(file)) {
             return Ok(());
         }
         let (settings, mut config) = self.sources.load()?;
