@@ -10,6 +10,7 @@ pub mod secrets;
 mod table_macros;
 mod tables;
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
@@ -20,6 +21,7 @@ use starling_core::ring::entry::Name;
 use starling_core::ring::member::{Weight, Zone};
 use starling_core::ring::replicas::Replicas;
 use starling_store::DiskOptions;
+use starling_transport::Identity;
 use starling_transport::pem::holds_private_key;
 use thiserror::Error;
 
@@ -47,6 +49,8 @@ pub struct ServerConfig {
     pub names: HostNames,
     /// The node's certificate files; `None` means a certificate from the development CA.
     pub credentials: Option<CredentialFiles>,
+    /// See [`Settings::revoked`].
+    pub revoked: BTreeMap<String, i64>,
     /// The file of secrets that sign contexts; `None` means the secret generated at bootstrap.
     pub secrets: Option<PathBuf>,
     /// Whether faults may be injected into the node's socket. Never enable this in production.
@@ -182,6 +186,9 @@ pub struct Settings {
     pub key: Option<PathBuf>,
     /// The file of secrets that sign contexts.
     pub secrets: Option<PathBuf>,
+    /// For each client URI, a Unix time. Its certificates are rejected unless their validity began later.
+    #[serde(default)]
+    pub revoked: BTreeMap<String, i64>,
     /// Logging.
     #[serde(default)]
     pub log: LogSettings,
@@ -249,7 +256,13 @@ impl Settings {
     /// Fills in any unset settings from `other`.
     #[must_use]
     pub fn or(self, other: Settings) -> Settings {
+        // No source can undo the revocation of another.
+        let mut revoked = other.revoked;
+        for (client, until) in self.revoked {
+            revoked.entry(client).and_modify(|known| *known = until.max(*known)).or_insert(until);
+        }
         Settings {
+            revoked,
             data: self.data.or(other.data),
             listen: self.listen.or(other.listen),
             advertise: self.advertise.or(other.advertise),
@@ -335,6 +348,15 @@ impl Settings {
                 return Err(setting("ca, cert, key", reason.to_owned()));
             }
         };
+        let is_client = |uri: &str| {
+            uri.parse().is_ok_and(|identity: Identity| !identity.is_node() && identity.uri() == uri)
+        };
+        if let Some(uri) = self.revoked.keys().find(|uri| !is_client(uri)) {
+            return Err(setting(
+                "revoked",
+                format!("{uri:?} does not have the form starling://client/ROLE/NAME"),
+            ));
+        }
         let log = LogConfig::default();
         Ok(ServerConfig {
             node,
@@ -344,6 +366,7 @@ impl Settings {
             names,
             credentials,
             secrets: self.secrets,
+            revoked: self.revoked,
             faults: self.faults.unwrap_or(false),
             recover: self.recover.unwrap_or(false),
             http: self.http.resolve()?,

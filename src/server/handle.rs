@@ -71,19 +71,18 @@ impl NodeHandle {
         }
     }
 
-    /// Uses these credentials for new links. If the new credentials no longer trust a CA that the old ones
-    /// did, the links that depend on that CA are closed.
+    /// Uses these credentials for new links, and closes the links that they no longer trust.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let Some(driver) = self.driver.upgrade() else { return Ok(()) };
         let endpoint = driver.peers().endpoint();
-        let trusted_before = endpoint.credentials().authority_fingerprints();
+        let may_trust_less = credentials.may_trust_less_than(&endpoint.credentials());
         endpoint.set_credentials(credentials)?;
-        if !trusted_before.is_subset(&credentials.authority_fingerprints()) {
+        if may_trust_less {
             let links = driver.clients().into_iter().chain(driver.peers().senders());
             for link in links.filter(|link| !link.is_trusted_by(credentials)) {
                 // Do not use `CloseCode::FORBIDDEN`: the other side may have a new certificate by now, and
                 // should redial.
-                link.close(CloseCode::DONE, "the CA of this connection is no longer trusted");
+                link.close(CloseCode::DONE, "the certificate was revoked, or its CA is no longer trusted");
             }
         }
         Ok(())

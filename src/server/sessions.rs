@@ -22,8 +22,7 @@ use starling_transport::validity::Lifetime;
 use super::client_faults::{self, ClientFaults};
 use super::driver::Driver;
 
-const EXPIRED: &str =
-    "the client certificate or its CA has expired: issue a new certificate with `starling cert client`";
+const EXPIRED: &str = "the client certificate or its CA has expired, or it was revoked: issue a new certificate with `starling cert client`";
 
 /// Handles admin requests, which concern the process rather than the protocol.
 #[derive(Clone)]

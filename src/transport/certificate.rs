@@ -5,7 +5,7 @@
 //! and the fix. Without this validation, a mistake would surface only as an unexplained handshake failure on
 //! both sides.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
 use std::io;
@@ -235,6 +235,22 @@ impl Credentials {
         self.identify(peer)?;
         let (leaf, intermediates) = peer.0.split_first()?;
         self.authorities.lifetime(leaf, intermediates, UnixTime::now()).ok()
+    }
+
+    /// Replaces the list of revoked clients. It maps an [identity's URI](Identity::uri) to a Unix time, and covers all of
+    /// that client's certificates whose validity began at or before that time. Unlike a list of serial numbers, it needs
+    /// no record of the certificates that were issued.
+    #[doc(hidden)]
+    pub fn revoke(&mut self, revoked: BTreeMap<String, i64>) {
+        self.authorities.revoked = revoked;
+    }
+
+    /// Whether these credentials may reject a certificate that the `previous` ones accept.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_trust_less_than(&self, previous: &Credentials) -> bool {
+        self.authorities.revoked != previous.authorities.revoked
+            || !previous.authority_fingerprints().is_subset(&self.authority_fingerprints())
     }
 
     /// Returns the fingerprints of the trusted CAs.

@@ -203,6 +203,7 @@ pub(super) fn explain_alert(alert: u8) -> Option<&'static str> {
     match AlertDescription::from(alert) {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => Some(UNKNOWN_AUTHORITY),
         AlertDescription::CertificateRequired => Some(NO_CERTIFICATE),
+        AlertDescription::CertificateRevoked => Some("the certificate has been revoked"),
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown

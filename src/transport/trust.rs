@@ -5,7 +5,7 @@
 //! CA for ever. [`Authorities`] trusts each CA only during its validity period. Nodes and clients use it both
 //! when accepting and when dialling.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -20,6 +20,7 @@ use rustls::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::certificate::FileRole;
+use super::identity::Identity;
 use super::tls::crypto_provider;
 use super::validity::{Lifetime, Validity, seconds, unix_time};
 
@@ -33,6 +34,8 @@ pub(super) struct Authorities {
     provider: Arc<CryptoProvider>,
     /// Whether diallers must present a certificate.
     pub(super) requires_certificate: bool,
+    /// See [`Credentials::revoke`](super::Credentials::revoke).
+    pub(super) revoked: BTreeMap<String, i64>,
 }
 
 /// Why a certificate is not trusted.
@@ -68,6 +71,7 @@ impl Authorities {
             subjects,
             provider: crypto_provider(),
             requires_certificate: true,
+            revoked: BTreeMap::new(),
         })
     }
 
@@ -129,6 +133,13 @@ impl Authorities {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Untrusted> {
+        if !self.revoked.is_empty()
+            && let Ok(identity) = Identity::of_certificate(end_entity)
+            && let Some(until) = self.revoked.get(&identity.uri())
+            && !Validity::of(end_entity).is_ok_and(|validity| validity.begin > *until)
+        {
+            return Err(Untrusted::Certificate(CertificateError::Revoked.into()));
+        }
         self.check(now, |roots| {
             WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&self.provider))
                 .build()

@@ -30,6 +30,7 @@ impl ServerConfig {
             ("http.public_metrics", &self.http.public_metrics),
             ("http.origins", &format!("{:?}", self.http.origins)),
             ("http.connections_max", &self.http.connections_max),
+            ("revoked", &format!("{:?}", self.revoked)),
             ("log.level", &log.level),
         ]);
         settings.extend(self.tuning(TakesEffect::Live));

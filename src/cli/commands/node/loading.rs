@@ -41,9 +41,14 @@ impl Loaded {
     pub(super) fn new(settings: Settings, config: ServerConfig) -> Result<Loaded, String> {
         let mut loaded =
             Loaded { credentials: credentials(&config)?, tokens: Tokens::default(), settings, config };
+        loaded.apply_revocations();
         loaded.read_secrets()?;
         loaded.read_tokens()?;
         Ok(loaded)
+    }
+
+    pub(super) fn apply_revocations(&mut self) {
+        self.credentials.revoke(self.config.revoked.clone());
     }
 
     pub(super) fn read_secrets(&mut self) -> Result<(), String> {

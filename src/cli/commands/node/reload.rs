@@ -129,6 +129,7 @@ impl State {
     fn reload(&mut self) {
         let (old, lifetime) = (self.describe(), self.current.credentials.lifetime());
         let mut results = vec![self.reload_config(), self.reload_credentials()];
+        self.current.apply_revocations();
         if !self.current.config.secrets.as_deref().is_some_and(is_read_once) {
             results.push(self.current.read_secrets());
         }
