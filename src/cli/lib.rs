@@ -28,6 +28,7 @@ mod args;
 mod cluster;
 mod commands;
 mod executor;
+mod expiry;
 mod failure;
 mod file_watch;
 mod log;

@@ -75,6 +75,7 @@ impl ConnectionArgs {
             }
             None => (self.seeds()?, self.credentials()?),
         };
+        crate::expiry::warn_once(credentials.lifetime());
         let mut options = ConnectOptions::new(seeds, credentials);
         options.via = self.via.clone();
         if let Some(deadline) = self.deadline {

@@ -129,7 +129,7 @@ fn node_warns_before_its_certificate_expires() {
     let near = (-100 * DAY, 5 * DAY + 3_600);
     let arguments = node_flags(&place, &address, &authority.pem, &authority.issue("n1", near));
     let node = place.node(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    wait_for_log(&node, "this node's certificate expires in 5 days");
+    wait_for_log(&node, "the certificate expires in 5 days");
     let mut status = ["status", "--json", "--connect", &address].map(str::to_owned).to_vec();
     status.extend(flags(&place, &authority.pem, &authority.issue("me", VALID)));
     let status: Vec<&str> = status.iter().map(String::as_str).collect();

@@ -1,5 +1,6 @@
 //! `starling gateway`.
 
+mod certificate;
 mod startup;
 mod tokens;
 
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::{block_on, zip};
+use futures_lite::future::{block_on, or, zip};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use starling_http::Sidecar;
 use starling_http::tokens::Tokens;
@@ -159,7 +160,7 @@ impl GatewayArgs {
         }
         let stopping = Latch::default();
         let stop_on_signal = async {
-            signals.next().await;
+            or(signals.next(), certificate::monitor(sessions[0].connector())).await;
             stopping.set();
             if let Some(http) = http {
                 http.drain().await;

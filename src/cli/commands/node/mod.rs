@@ -1,6 +1,5 @@
 //! `starling node`: runs one node in the foreground.
 
-mod expiry;
 mod lab;
 mod loading;
 mod recovery;

@@ -18,9 +18,9 @@ use starling_server::{NodeHandle, Observer};
 use starling_transport::pem::holds_private_key;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::expiry::ExpiryWarnings;
 use super::loading::{self, Loaded, Sources};
 use super::redis::RedisService;
+use crate::expiry::ExpiryWarnings;
 use crate::log::{FilterHandle, log_filter};
 
 /// How often the files are polled. A change is applied only after two polls in a row have seen the same
