@@ -121,6 +121,15 @@ impl GatewayArgs {
         // SIGHUP must not terminate the process, even if there is nothing to reload.
         on_sighup(Arc::default())?;
         let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(Failure::failed)?;
+        // A port that is taken must not go unnoticed while the gateway waits for the cluster.
+        for (address, flag) in
+            [(Some(&self.redis), "redis"), (self.http.as_ref(), "http"), (self.metrics.as_ref(), "metrics")]
+        {
+            address
+                .filter(|address| self.wait.is_some() && !is_unix(address))
+                .map(|address| listen(address, flag))
+                .transpose()?;
+        }
         let connection = self.connection.or_defaults()?;
         let deadline = connection.deadline.unwrap_or(HTTP_DEADLINE);
         // Each protocol has its own client, because their deadlines differ.
