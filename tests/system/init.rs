@@ -183,7 +183,7 @@ fn refused_runs_change_nothing() {
     let files = prod.files();
     for (line, why) in [
         ("192.0.2.4 --app shop/x", "not a valid name"),
-        ("192.0.2.4 --memory 100MiB", "too little"),
+        ("192.0.2.4 --memory 100M", "too little"),
         ("192.0.2.1 --nodes-per-host 2", "never rewrites"),
         ("--replace 192.0.2.9=192.0.2.4", "has no host 192.0.2.9"),
         ("--replicas 5", "members set --replicas"),

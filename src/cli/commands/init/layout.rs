@@ -1,12 +1,11 @@
 //! The hosts, nodes and applications of a cluster, and the rules for adding to them. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use starling_core::ring::{Replicas, Zone};
 
-use crate::commands::cert::parse_host;
+use super::host_list::HostArg;
 
 /// The memory that a node needs with the default settings.
 const NODE_MEMORY_MIN: u64 = 1 << 30;
@@ -66,46 +65,12 @@ pub(super) struct App {
     pub(super) prefix: String,
 }
 
-/// A host on the command line: `ADDRESS` or `ADDRESS=ZONE`.
-#[derive(Clone, Debug)]
-pub(super) struct HostArg {
-    address: String,
-    zone: Option<Zone>,
-}
-
 /// The size of new hosts. Whatever is `None` is taken from an existing host.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct HostSize {
     pub(super) nodes: Option<u16>,
     pub(super) memory: Option<u64>,
     pub(super) port: Option<u16>,
-}
-
-impl HostArg {
-    pub(super) fn parse(text: &str) -> Result<HostArg, String> {
-        let (address, zone) =
-            text.split_once('=').map_or((text, None), |(address, zone)| (address, Some(zone)));
-        let zone = zone.map(Zone::new).transpose().map_err(|error| error.to_string())?;
-        Ok(HostArg { address: parse_address(address)?, zone })
-    }
-}
-
-/// Normalises an IP address or a host name.
-pub(super) fn parse_address(text: &str) -> Result<String, String> {
-    let host = parse_host(text).map_err(|why| format!("{why}; --port sets the port"))?;
-    match host.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
-            Err(format!("{ip} is not the address of one machine"))
-        }
-        Ok(ip) => Ok(ip.to_string()),
-        Err(_) if host.starts_with(['*', '-']) || host.len() > 253 => {
-            Err(format!("{host} is not a host name"))
-        }
-        Err(_) if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') => {
-            Err(format!("{host} is not a valid IP address"))
-        }
-        Err(_) => Ok(host),
-    }
 }
 
 impl Host {
@@ -184,6 +149,14 @@ impl Layout {
                     ));
                 }
             };
+            let is_variant = |other: &&Zone| {
+                **other != zone && other.as_str().to_lowercase() == zone.as_str().to_lowercase()
+            };
+            let zones = self.nodes_by_zone();
+            if let Some(other) = zones.keys().copied().find(is_variant).filter(|_| !zones.contains_key(&zone))
+            {
+                return Err(format!("the zones {other} and {zone} differ only in case; use one spelling"));
+            }
             let template = self.active_hosts().last().cloned();
             self.push(address, zone, size, template.as_ref(), role)?;
         }
@@ -382,6 +355,7 @@ mod tests {
             ("a=x b c=y", 1, "b=ZONE"),
             ("DB1 db1.", 1, "listed twice"),
             ("2001:db8::1 [2001:DB8:0::1]", 1, "listed twice"),
+            ("a=east b=East c=y", 1, "differ only in case"),
             ("a:7400", 1, "--port"),
             ("../a", 1, "host name"),
             ("192.0.2.256", 1, "not a valid IP"),

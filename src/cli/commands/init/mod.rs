@@ -1,6 +1,7 @@
 //! `starling init`: generates everything that a production cluster needs.
 
 mod bundles;
+mod host_list;
 mod layout;
 mod rehearsal;
 
@@ -13,7 +14,8 @@ use starling_scenario::command;
 use starling_transport::{Identity, Role, Scope};
 
 use self::bundles::{Directory, failure};
-use self::layout::{HostArg, HostSize, Layout, parse_address};
+use self::host_list::{parse_address, parse_hosts};
+use self::layout::{HostSize, Layout};
 use self::rehearsal::Rehearsal;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
@@ -50,8 +52,8 @@ pub(crate) struct InitArgs {
     #[arg(value_name = "DIR", value_parser = local_path())]
     directory: PathBuf,
     /// IP addresses or host names of the machines, each with an optional zone
-    #[arg(value_name = "HOST[=ZONE]", value_delimiter = ',', value_parser = HostArg::parse)]
-    hosts: Vec<HostArg>,
+    #[arg(value_name = "HOST[=ZONE]")]
+    hosts: Vec<String>,
     /// Name of a new cluster [default: the name of DIR]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
@@ -63,7 +65,7 @@ pub(crate) struct InitArgs {
     nodes_per_host: Option<u16>,
     /// Memory that each host divides between its nodes, such as 16GiB [default: 1GiB per node, or as on the
     /// previous host]
-    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
     /// UDP and TCP port of a host's first node; further nodes get the next ports [default: 7400, or as on the
     /// previous host]
@@ -81,6 +83,12 @@ pub(crate) struct InitArgs {
     /// Run the bundles on loopback addresses of this machine: those of the named hosts and applications, or all
     #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',')]
     rehearse: Option<Vec<String>>,
+}
+
+/// Also accepts `16G` and `16Gi`. For memory, both mean a binary unit.
+fn parse_memory(text: &str) -> Result<u64, String> {
+    units::size(text)
+        .or_else(|error| units::size(&format!("{}iB", text.trim().trim_end_matches('i'))).map_err(|_| error))
 }
 
 fn parse_replacement(text: &str) -> Result<(String, String), String> {
@@ -123,7 +131,8 @@ impl InitArgs {
 
     fn new_layout(&self) -> Result<Layout, Failure> {
         let directory = self.directory.display();
-        if self.hosts.is_empty() {
+        let hosts = parse_hosts(&self.hosts).map_err(Failure::Usage)?;
+        if hosts.is_empty() {
             return Err(Failure::Usage(format!(
                 "{directory} has no cluster yet; name its hosts after the directory, such as `starling init prod 192.0.2.1 192.0.2.2 192.0.2.3`"
             )));
@@ -131,7 +140,7 @@ impl InitArgs {
         // Without this check, a forgotten directory would silently take the first host out of the cluster.
         if directory
             .to_string()
-            .split('=')
+            .split(['=', ','])
             .next()
             .is_some_and(|text| text.parse::<std::net::IpAddr>().is_ok())
         {
@@ -139,7 +148,7 @@ impl InitArgs {
                 "the first argument is the cluster's directory, but {directory} looks like a host"
             )));
         }
-        if self.hosts.len() == 2 && self.replicas.is_none() {
+        if hosts.len() == 2 && self.replicas.is_none() {
             return Err(Failure::Usage(format!(
                 "a cluster of two hosts stops if either fails, and {directory} is its directory, not a host; add a third host, or pass --replicas to go ahead"
             )));
@@ -168,7 +177,7 @@ impl InitArgs {
         if size != HostSize::default() && self.hosts.is_empty() && self.replace.is_none() {
             return Err("--nodes-per-host, --memory and --port apply only to new hosts".to_owned());
         }
-        layout.add_hosts(&self.hosts, size)?;
+        layout.add_hosts(&parse_hosts(&self.hosts)?, size)?;
         let replaced =
             self.replace.as_ref().map(|(old, new)| layout.replace_host(old, new, size)).transpose()?;
         layout.check_separation()?;

@@ -17,7 +17,8 @@ use starling_server::signals::Signals;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bundles::{Directory, HOST_ETC, client_settings, create_dir, failure, replace};
-use super::layout::{App, Host, Layout, parse_address};
+use super::host_list::parse_address;
+use super::layout::{App, Host, Layout};
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
