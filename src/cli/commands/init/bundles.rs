@@ -7,6 +7,8 @@
 //! install           installs bundles over SSH
 //! hosts/ADDRESS/    a bundle: install, the unit, and etc/ for /etc/starling
 //! apps/NAME/        a bundle: install, the unit, the token, and etc/ for /etc/starling-gateway/NAME
+//! */*/machines      where `install` has put a bundle
+//! rollout/          the progress of an unfinished rolling restart
 //! retired/          the bundles of replaced hosts
 //! ```
 
@@ -31,8 +33,8 @@ use crate::failure::{CommandResult, Failure};
 pub(super) const HOST_ETC: &str = "/etc/starling";
 
 const LAYOUT_FILE: &str = "cluster.toml";
-const PRIVATE: u32 = 0o600;
-const EXECUTABLE: u32 = 0o700;
+pub(super) const PRIVATE: u32 = 0o600;
+pub(super) const EXECUTABLE: u32 = 0o700;
 
 /// A cluster's directory.
 pub(super) struct Directory(pub(super) PathBuf);
@@ -44,6 +46,11 @@ impl Directory {
 
     pub(super) fn app(&self, app: &App) -> PathBuf {
         self.0.join("apps").join(&app.name)
+    }
+
+    /// The applications whose bundles have not been deleted.
+    pub(super) fn apps<'a>(&self, layout: &'a Layout) -> impl Iterator<Item = &'a App> {
+        layout.apps.iter().filter(|app| self.app(app).exists())
     }
 
     pub(super) fn admin(&self) -> PathBuf {
@@ -108,7 +115,7 @@ impl Directory {
             layout.seed_hosts().iter().map(|host| with_port(&host.address, host.first_port())),
         );
         replace(&self.admin().join("client.toml"), &client_settings(&seeds, Path::new(""), "admin"))?;
-        for app in layout.apps.iter().filter(|app| self.app(app).exists()) {
+        for app in self.apps(layout) {
             replace(
                 &self.app(app).join("etc/client.toml"),
                 &client_settings(&seeds, Path::new(""), &app.name),
@@ -129,7 +136,7 @@ impl Directory {
             .issue_client("admin", Access::Admin)
             .and_then(|issued| issued.save(&self.admin(), "admin"))
             .map_err(Failure::failed)?;
-        write_new(&self.0.join("install"), include_str!("install-all.sh"), EXECUTABLE)
+        Ok(())
     }
 
     fn authority(&self) -> Result<Authority, Failure> {
@@ -145,11 +152,7 @@ impl Directory {
             issued.and_then(|issued| issued.save(&etc, name)).map_err(Failure::failed)?;
             write_new(&etc.join(format!("{name}.toml")), &node_settings(layout, host, name, port), PRIVATE)?;
         }
-        write_new(&etc.join("tokens"), tokens, PRIVATE)?;
-        let is_name = host.address.parse::<IpAddr>().is_err() && host.address != "localhost";
-        let (unit, name) =
-            (("starling", include_str!("starling@.service")), if is_name { &host.address } else { "" });
-        write_installer(&bundle, unit, HOST_ETC, &host.nodes.join(" "), name)
+        write_new(&etc.join("tokens"), tokens, PRIVATE)
     }
 
     /// Writes the gateway's bundle, and adds the application's token to every host's.
@@ -168,8 +171,6 @@ impl Directory {
             "# See `starling gateway --help`. Changes need a restart.\nPREFIX='{prefix}'\nREDIS=127.0.0.1:6379\nPIPELINES=ordered\n"
         );
         write_new(&etc.join("gateway.env"), &environment, PRIVATE)?;
-        let unit = ("starling-gateway", include_str!("starling-gateway@.service"));
-        write_installer(&bundle, unit, &format!("/etc/starling-gateway/{name}"), name, "")?;
         for file in layout.active_hosts().map(|host| self.host(host).join("etc/tokens")) {
             token::set(&file, name, &line).map_err(Failure::Failed)?;
         }
@@ -228,28 +229,6 @@ pub(super) fn client_settings(seeds: &[String], folder: &Path, name: &str) -> St
     )
 }
 
-/// Writes a bundle's unit and script. The services run as a user with the name of the unit.
-fn write_installer(
-    bundle: &Path,
-    (unit, text): (&str, &str),
-    etc: &str,
-    instances: &str,
-    host_name: &str,
-) -> CommandResult {
-    write_new(&bundle.join(format!("{unit}@.service")), text, PRIVATE)?;
-    let values = [
-        ("@USER@", unit),
-        ("@UNIT@", unit),
-        ("@DIRECTORY@", etc),
-        ("@INSTANCES@", instances),
-        ("@NAME@", host_name),
-    ];
-    let script = values
-        .iter()
-        .fold(include_str!("install-bundle.sh").to_owned(), |text, (name, value)| text.replace(name, value));
-    write_new(&bundle.join("install"), &script, EXECUTABLE)
-}
-
 pub(super) fn create_dir(path: &Path) -> CommandResult {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failure("create", path))
 }
@@ -258,7 +237,7 @@ pub(super) fn replace(path: &Path, text: &str) -> CommandResult {
     files::replace(path, text).map_err(failure("write", path))
 }
 
-fn write_new(path: &Path, text: &str, mode: u32) -> CommandResult {
+pub(super) fn write_new(path: &Path, text: &str, mode: u32) -> CommandResult {
     let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
         .map_err(failure("create", path))

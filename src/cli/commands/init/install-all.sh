@@ -1,39 +1,109 @@
 #!/bin/sh
-# Installs bundles over SSH. A machine that has no starling binary gets a copy of this machine's.
-#
-#   ./install                     every host
-#   ./install HOST...             these hosts
-#   ./install APP=MACHINE...      an application's gateway, on the application's machine
-#
-# It logs in as root. To log in as another user, who must be able to run sudo without a password, set SSH_USER.
 set -eu
-cd "$(dirname "$0")"
+usage() {
+    cat <<END
+Usage: $0 [--restart | --upgrade FILE] [HOST | APP | APP=MACHINE]...
+
+Checks the settings, and installs bundles over SSH: by default every host, and every application on the machines that
+already have it. A machine that has no starling binary gets a copy of this machine's.
+
+  --restart       also restart the hosts, one at a time, and only when the cluster can spare them. Stops at the first
+                  problem; run it again to resume. Applications are restarted only if they are named
+  --upgrade FILE  the same, after installing this .deb or binary
+
+It logs in as root, or as \$SSH_USER, who must be able to run sudo without a password. \$WAIT limits each wait for the
+cluster (default: 30m).
+END
+}
+fail() { echo "$0: $*" >&2; exit 1; }
 login=${SSH_USER:-root}
 [ "$login" = root ] && sudo= || sudo='sudo -n'
+extra=$(mktemp -d)
+trap 'rm -r "$extra"' EXIT
+trap 'exit 130' INT TERM
 
-install_bundle() { # DIRECTORY MACHINE
-    [ -d "$1" ] || { echo "$0: there is no bundle $1" >&2; return 1; }
-    has_binary=$(ssh -n -l "$login" -- "$2" 'command -v starling || true') || return
-    if [ -z "$has_binary" ]; then
-        binary=$(command -v starling) || { echo "$0: starling is on neither $2 nor this machine's PATH" >&2; return 1; }
-        set -- "$1" "$2" -C "$(dirname "$binary")" starling
+restart= targets=
+while [ $# -gt 0 ]; do
+    case $1 in
+        -h | --help) usage; exit ;;
+        --restart) restart=--restart ;;
+        --upgrade)
+            restart=--restart
+            shift
+            case $(head -c 4 -- "${1:-/dev/null}" | tr -cd '[:alpha:]') in
+                ar) cp -- "$1" "$extra/starling.deb" ;;
+                ELF) cp -- "$1" "$extra/starling" ;;
+                *) fail "--upgrade needs a .deb or a Linux binary; unpack a tarball first" ;;
+            esac ;;
+        -*) usage >&2; exit 2 ;;
+        *) targets="$targets ${1#hosts/}" ;;
+    esac
+    shift
+done
+starling=$(command -v starling) && starling=$(realpath "$starling") || fail "starling must be on this machine's PATH"
+cd "$(dirname "$0")"
+"$starling" init . >/dev/null || fail "nothing was installed"
+
+# Each step is BUNDLE=MACHINE.
+[ -n "$targets" ] || targets=$(ls hosts; [ -n "$restart" ] || [ ! -d apps ] || ls apps | sed 's|^|apps/|')
+steps=
+for target in $targets; do
+    name=${target%%=*}
+    bundle=apps/${name#apps/}
+    if [ "$name" != "$target" ]; then machines=${target#*=}
+    elif [ -d "hosts/$name" ]; then bundle=hosts/$name machines=$name
+    else machines=$(cat "$bundle/machines" 2>/dev/null || true)
     fi
-    bundle=$1 machine=$2
-    shift 2
-    tar -c -h -f - -C "$bundle" . "$@" | ssh -l "$login" -- "$machine" "$sudo sh -c '
+    [ -d "$bundle" ] || fail "there is no host or application $name"
+    [ -z "$restart" ] || grep -q -e --restart "$bundle/install" || fail "merge $bundle/install.new into $bundle/install first"
+    [ -n "$machines" ] || echo "$bundle is on no known machine; install it with: $0 ${bundle#apps/}=MACHINE" >&2
+    for machine in $machines; do steps="$steps $bundle=$machine"; done
+done
+
+install_bundle() { # BUNDLE=MACHINE
+    bundle=${1%%=*} machine=${1#*=}
+    has_binary=$(ssh -n -l "$login" -- "$machine" 'command -v starling || true') || return
+    [ -n "$has_binary$(ls "$extra")" ] || ln -s "$starling" "$extra/starling"
+    tar -c -h -f - -C "$bundle" . -C "$extra" . | ssh -l "$login" -- "$machine" "$sudo sh -c '
         umask 077 && d=\$(mktemp -d) || exit
-        mkdir \$d/bundle && tar -x -f - -C \$d/bundle && sh \$d/bundle/install
+        mkdir \$d/bundle && tar -x -f - -C \$d/bundle && umask 022 && sh \$d/bundle/install $restart
         status=\$?
         rm -rf \$d
         exit \$status'"
+    status=$?
+    [ ! -L "$extra/starling" ] || rm "$extra/starling"
+    [ $status = 0 ] || return $status
+    grep -qsxF "$machine" "$bundle/machines" || echo "$machine" >>"$bundle/machines"
 }
 
-[ $# -gt 0 ] || set -- hosts/*
-failed=
-for target; do
-    case $target in
-        *=*) install_bundle "apps/${target%%=*}" "${target#*=}" ;;
-        *) install_bundle "hosts/${target#hosts/}" "${target#hosts/}" ;;
-    esac || failed="$failed ${target#hosts/}"
+if [ -z "$restart" ]; then
+    failed=
+    for step in $steps; do install_bundle "$step" || failed="$failed ${step#*=}"; done
+    [ -z "$failed" ] || fail "failed:$failed"
+    exit
+fi
+
+# Variables that name another cluster must not override this one's admin/client.toml.
+unset STARLING_CONNECT STARLING_LAB STARLING_CA STARLING_CERT STARLING_KEY
+ask() { STARLING_CONFIG_DIR=admin "$starling" "$@" --wait "${WAIT:-30m}" >/dev/null; }
+restart_bundle() { # BUNDLE=MACHINE
+    case $1 in
+        hosts/*) ask members ok-to-stop --host "${1#*=}" && echo "$1" >rollout/current && install_bundle "$1" && ask status ;;
+        *) install_bundle "$1" ;;
+    esac
+}
+exec 9<hosts
+! command -v flock >/dev/null || flock -n 9 || fail "another rolling restart is running"
+# A rollout resumes only with the same files. The host at which it stopped may be down, so that one always goes first.
+mkdir -p rollout
+finished=rollout/$({ echo "$steps"; find hosts/*/etc "$extra" -type f | sort | xargs cat; } | cksum | tr ' ' -)
+first=$(printf '%s\n' $steps | grep -sxF "$(cat rollout/current 2>/dev/null)" || true)
+[ ! -f "$finished" ] || echo "resuming; to start over, delete $PWD/rollout"
+for step in $first $steps; do
+    ! grep -qsxF "$step" "$finished" || continue
+    echo "restarting ${step#*=}"
+    restart_bundle "$step" 9<&- || fail "stopped at ${step#*=}; fix the problem, and run the same command to resume"
+    echo "$step" >>"$finished"
 done
-[ -z "$failed" ] || { echo "$0: failed:$failed" >&2; exit 1; }
+rm -r rollout
+STARLING_CONFIG_DIR=admin "$starling" status | tail -n 1

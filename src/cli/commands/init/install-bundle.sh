@@ -1,12 +1,19 @@
 #!/bin/sh
 # Installs this bundle and starts its services. Run it as root on the bundle's machine.
-# Running it again updates the files, which running services then reload.
+# Running it again updates the files, which running services then reload. With --restart, it restarts them.
+# A file named starling or starling.deb next to this script replaces the machine's binary.
 set -eu
 cd "$(dirname "$0")"
 user=@USER@ directory=@DIRECTORY@ unit=@UNIT@ instances='@INSTANCES@'
 # The host name that the nodes advertise, if any.
 name=@NAME@
-fail() { echo "$(uname -n): nothing was installed: $*" >&2; exit 1; }
+say() { echo "$(uname -n): $*"; }
+fail() { say "nothing was installed: $*" >&2; exit 1; }
+case $* in
+    '') action=start ;;
+    --restart) action=restart ;;
+    *) fail "the only option is --restart" ;;
+esac
 
 [ "$(id -u)" = 0 ] || fail "run this as root"
 PATH=/usr/local/sbin:/usr/local/bin:$PATH:/usr/sbin:/sbin
@@ -21,11 +28,22 @@ for file in etc/*; do
         fail "$installed was not installed from this bundle, or has been edited; copy it into the bundle, or delete it"
     fi
 done
-[ ! -f starling ] || install -m 0755 starling /usr/local/bin/starling
-if ! starling --version >/dev/null; then
-    [ ! -f starling ] || rm /usr/local/bin/starling
-    fail "install a starling package or binary that runs on this machine first"
+
+# A binary in /usr/local/bin would hide the package's, so a machine keeps the kind that it has.
+if [ -f starling.deb ] && [ -f /usr/local/bin/starling ]; then
+    dpkg-deb --fsys-tarfile starling.deb | tar -x -O ./usr/bin/starling >starling
+elif [ -f starling.deb ]; then
+    dpkg -i starling.deb >/dev/null
+elif [ -f starling ] && [ "$(command -v starling)" = /usr/bin/starling ]; then
+    fail "this machine has the package, so upgrade it with a .deb"
 fi
+if [ -f starling ]; then
+    new=/usr/local/bin/.starling.new
+    install -m 0755 starling $new
+    $new --version | grep -q '^starling ' || { rm $new; fail "the starling binary does not run on this machine"; }
+    mv $new /usr/local/bin/starling
+fi
+starling --version >/dev/null || fail "install a starling package or binary that runs on this machine first"
 
 id "$user" >/dev/null 2>&1 || useradd --system --user-group --no-create-home --shell /usr/sbin/nologin "$user"
 install -d -m 0755 "$(dirname "$directory")"
@@ -35,12 +53,56 @@ for file in etc/*; do
     install -m 0600 -o "$user" -g "$user" "$file" "$directory/.new"
     mv "$directory/.new" "$directory/${file#etc/}"
 done
-for file in etc/*; do sha256sum "$directory/${file#etc/}"; done >"$directory/.installed"
 
-# The package has its own copy of the unit, and upgrades it.
-[ -f "/lib/systemd/system/$unit@.service" ] || install -m 0644 "$unit@.service" /etc/systemd/system/
-systemctl daemon-reload
-for instance in $instances; do
-    systemctl enable --quiet --now "$unit@$instance"
+# With the default limits on socket buffers, QUIC loses packets under load. A container cannot raise them.
+mkdir -p /etc/sysctl.d /etc/needrestart/conf.d
+for limit in rmem_max wmem_max; do
+    if [ "$(cat /proc/sys/net/core/$limit 2>/dev/null || echo 0)" -lt 2097152 ]; then
+        echo "net.core.$limit = 2097152" >/etc/sysctl.d/60-starling-$limit.conf
+        (echo 2097152 >/proc/sys/net/core/$limit) 2>/dev/null || true
+    fi
 done
-echo "$(uname -n): installed $instances"
+# After an automatic update, needrestart would restart the nodes of all hosts at about the same time.
+echo '$nrconf{override_rc}{qr(^starling)} = 0;' >/etc/needrestart/conf.d/starling.conf
+
+kind=service
+[ ! -f "$unit@.timer" ] || kind=timer
+for file in "$unit@.service" "$unit@.$kind"; do
+    # The package has its own copy, and upgrades it.
+    [ -f "/lib/systemd/system/$file" ] || install -m 0644 "$file" /etc/systemd/system/
+done
+systemctl daemon-reload
+services=
+for instance in $instances; do
+    service=$unit@$instance.$kind
+    grep -qsF "/$instance.pem" "$directory/.installed" || systemctl enable --quiet "$service"
+    if systemctl is-enabled --quiet "$service"; then
+        services="$services $service"
+    else
+        say "$service is disabled, and was left alone"
+    fi
+done
+for file in etc/*; do sha256sum "$directory/${file#etc/}"; done >"$directory/.installed"
+[ -n "$services" ] || exit 0
+
+# Wait only for a failure at startup. A node may need much longer to serve, or need the other hosts.
+show() { systemctl show --value -p "$@"; }
+before=$(show InvocationID $services) status=0
+systemctl $action $services || status=1
+started=$(show InvocationID $services)
+[ "$started" = "$before" ] || sleep 3
+for service in $services; do
+    if ! systemctl is-active --quiet "$service" || ! echo "$started" | grep -qxF "$(show InvocationID "$service")"; then
+        journalctl --no-pager -n 15 -u "$service" >&2
+        say "$service was installed, but has exited; see its journal above" >&2
+        status=1
+    elif grep -qs '^[^#]' etc/settings.toml; then
+        process=/proc/$(show MainPID "$service")
+        if ! grep -qa STARLING_SHARED_SETTINGS "$process/environ" || ! grep -qa STARLING_SHARED_SETTINGS "$process/exe"; then
+            say "$service ignores settings.toml and revoked certificates until its binary and unit are upgraded to 0.5.0" >&2
+            status=1
+        fi
+    fi
+done
+[ $status != 0 ] || say "installed $instances"
+exit $status

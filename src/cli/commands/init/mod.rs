@@ -4,6 +4,7 @@ mod bundles;
 mod host_list;
 mod layout;
 mod rehearsal;
+mod scripts;
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -44,6 +45,9 @@ Examples:
   starling init prod 192.0.2.4
   starling init prod --replace 192.0.2.2=192.0.2.5
   starling init prod --app shop
+
+  # Restart or upgrade one host at a time
+  prod/install --upgrade starling_0.5.0_amd64.deb
 
   # Run the bundles on this machine
   starling init prod --rehearse")]
@@ -115,6 +119,7 @@ impl InitArgs {
         if layout != before {
             directory.update(&before, &layout)?;
         }
+        scripts::update(&directory, &layout)?;
         if let Some(names) = &self.rehearse {
             let rehearsal = Rehearsal::prepare(&directory, &layout, names)?;
             drop(lock);
