@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! cluster.toml      the layout
+//! settings.toml     the settings of all nodes
 //! authority/        the CA and its key, which is in no bundle
 //! admin/            client.toml and an admin's certificate
 //! install           installs bundles over SSH
@@ -195,7 +196,7 @@ fn node_settings(layout: &Layout, host: &Host, name: &str, port: u16) -> String 
     let disk =
         host.cache_bytes().map(|bytes| format!("\n[disk]\ncache_bytes = {bytes}\n")).unwrap_or_default();
     format!(
-        r#"# node.example.toml describes all settings. Edit this file in the bundle, and install the bundle again.
+        r#"# This node's own settings, which override settings.toml. Edit this file in the bundle, and install the bundle again.
 name = "{name}"
 cluster = "{cluster}"
 zone = {zone}

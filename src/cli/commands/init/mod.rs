@@ -5,6 +5,7 @@ mod host_list;
 mod layout;
 mod rehearsal;
 mod scripts;
+mod settings;
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -27,8 +28,8 @@ use crate::output::{self, Columns};
 #[command(after_help = "\
 Writes a certificate authority (CA), an admin's client configuration, and one bundle per host into DIR. \
 It contacts no machine: DIR/install copies the bundles to their hosts over SSH and starts the nodes. Keep \
-DIR safe, and run init on it again to add hosts or applications. It never overwrites a key, and the CA's \
-key is in no bundle.
+DIR safe, and run init on it again to add hosts or applications. The CA's key is in no bundle. \
+DIR/settings.toml has the settings of all nodes, and every run checks them.
 
 Without zones, each host is a zone, so that no two replicas of a key share a host.
 
@@ -116,10 +117,18 @@ impl InitArgs {
         before.apps.retain(|app| self.app.as_ref() != Some(&app.name) || directory.app(app).exists());
         let mut layout = before.clone();
         let replaced = self.extend(&mut layout).map_err(Failure::Usage)?;
+        let new_hosts = &layout.hosts[before.hosts.len()..];
+        settings::check(
+            &directory,
+            layout.hosts[..before.hosts.len()].iter().filter(|host| !host.is_retired),
+        )?;
+        let own_settings = settings::own_names(&directory, before.active_hosts());
         if layout != before {
             directory.update(&before, &layout)?;
         }
         scripts::update(&directory, &layout)?;
+        settings::copy_to_bundles(&directory, &layout)?;
+        settings::warn_of_unshared(&directory, &own_settings, new_hosts);
         if let Some(names) = &self.rehearse {
             let rehearsal = Rehearsal::prepare(&directory, &layout, names)?;
             drop(lock);

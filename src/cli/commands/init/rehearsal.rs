@@ -19,6 +19,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::bundles::{Directory, HOST_ETC, client_settings, create_dir, failure, replace};
 use super::host_list::parse_address;
 use super::layout::{App, Host, Layout};
+use super::settings;
+use crate::commands::node::SHARED_SETTINGS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
 
@@ -151,8 +153,10 @@ impl<'a> Rehearsal<'a> {
     fn node(&self, host: &Host, name: &str, address: &str) -> Result<Command, Failure> {
         let etc = self.directory.host(host).join("etc");
         let file = etc.join(format!("{name}.toml"));
-        let Settings { ca, cert, key, secrets, http, redis, .. } =
-            Settings::load(&file).map_err(Failure::failed)?;
+        let shared = etc.join(settings::FILE);
+        let Settings { ca, cert, key, secrets, http, redis, .. } = Settings::load(&file)
+            .and_then(|own| Ok(own.or(Settings::load(&shared)?)))
+            .map_err(Failure::failed)?;
         let mut command = starling_lab::program::command().map_err(Failure::failed)?;
         command.args([
             "node",
@@ -168,6 +172,7 @@ impl<'a> Rehearsal<'a> {
             let (size, replicas) = (self.initial_nodes.len(), self.layout.replicas.get());
             command.args(["--found", &size.to_string(), "--replicas", &replicas.to_string()]);
         }
+        command.env(SHARED_SETTINGS_VARIABLE, shared);
         command.arg("--config").arg(file).arg("--data").arg(self.folder.join(name));
         for (flag, path) in [
             ("--ca", ca),
