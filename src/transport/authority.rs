@@ -5,6 +5,8 @@
 //! only its own certificate. For single-machine use there is a *development CA*, which lives in the user's
 //! configuration directory and is created by the first process that needs it.
 
+mod renewal;
+
 use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -267,8 +269,7 @@ impl Authority {
     /// Issues a node certificate. It is valid for both server and client authentication, since nodes dial
     /// each other.
     pub fn issue_node(&self, cluster_name: &str, node_name: &str) -> Result<Issued, AuthorityError> {
-        let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(&Identity::node(cluster_name, node_name)?, &Scope::default(), usages)
+        self.issue(&Identity::node(cluster_name, node_name)?, &Scope::default(), &self.hosts)
     }
 
     /// Issues a client certificate. It is valid only for client authentication, so TLS rejects it as a server
@@ -285,15 +286,10 @@ impl Authority {
         role: Role,
         scope: &Scope,
     ) -> Result<Issued, AuthorityError> {
-        self.issue(&Identity::client(role, name)?, scope, vec![ExtendedKeyUsagePurpose::ClientAuth])
+        self.issue(&Identity::client(role, name)?, scope, &[])
     }
 
-    fn issue(
-        &self,
-        identity: &Identity,
-        scope: &Scope,
-        usages: Vec<ExtendedKeyUsagePurpose>,
-    ) -> Result<Issued, AuthorityError> {
+    fn issue(&self, identity: &Identity, scope: &Scope, hosts: &[String]) -> Result<Issued, AuthorityError> {
         // A common name holds 64 bytes, which is also our limit for names. The full identity goes in the URI.
         let mut params = params(identity.name(), self.issued_days);
         let end = OffsetDateTime::from_unix_timestamp(self.validity.end).map_err(|_| rcgen::Error::Time)?;
@@ -303,10 +299,11 @@ impl Authority {
         params.subject_alt_names.push(SanType::URI(uri.try_into()?));
         if identity.is_node() {
             params.subject_alt_names.push(SanType::DnsName(NODE_SERVER_NAME.try_into()?));
-            params.subject_alt_names.extend(CertificateParams::new(self.hosts.clone())?.subject_alt_names);
+            params.subject_alt_names.extend(CertificateParams::new(hosts)?.subject_alt_names);
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = usages;
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;

@@ -140,7 +140,7 @@ impl Directory {
         Ok(())
     }
 
-    fn authority(&self) -> Result<Authority, Failure> {
+    pub(super) fn authority(&self) -> Result<Authority, Failure> {
         Authority::load(&self.0.join("authority")).map_err(Failure::failed)
     }
 

@@ -1,11 +1,13 @@
 //! `starling init`: generates everything that a production cluster needs.
 
 mod bundles;
+mod certificates;
 mod host_list;
 mod layout;
 mod rehearsal;
 mod scripts;
 mod settings;
+mod summary;
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -21,7 +23,7 @@ use self::layout::{HostSize, Layout};
 use self::rehearsal::Rehearsal;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
-use crate::output::{self, Columns};
+use crate::output;
 
 /// Generate the certificates, configuration and systemd units of a cluster
 #[derive(Debug, clap::Args)]
@@ -85,6 +87,9 @@ pub(crate) struct InitArgs {
     /// The key prefix that the application is limited to [default: NAME/]
     #[arg(long, requires = "app")]
     prefix: Option<String>,
+    /// Replace the certificates and keys of all nodes, applications and the admin
+    #[arg(long, conflicts_with_all = ["hosts", "replace", "app"])]
+    renew: bool,
     /// Run the bundles on loopback addresses of this machine: those of the named hosts and applications, or all
     #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',')]
     rehearse: Option<Vec<String>>,
@@ -126,6 +131,9 @@ impl InitArgs {
         if layout != before {
             directory.update(&before, &layout)?;
         }
+        if self.renew {
+            certificates::renew(&directory, &layout)?;
+        }
         scripts::update(&directory, &layout)?;
         settings::copy_to_bundles(&directory, &layout)?;
         settings::warn_of_unshared(&directory, &own_settings, new_hosts);
@@ -136,10 +144,14 @@ impl InitArgs {
         }
         output::line(&format!(
             "{}\n\n{}",
-            table(&layout),
-            next_steps(&directory, &before, &layout, &replaced)
+            summary::table(&layout),
+            summary::next_steps(&directory, &before, &layout, &replaced, self.renew)
         ));
-        layout.warning().into_iter().for_each(|warning| eprintln!("warning: {warning}"));
+        layout
+            .warning()
+            .into_iter()
+            .chain(certificates::warning(&directory, &layout))
+            .for_each(|warning| eprintln!("warning: {warning}"));
         Ok(())
     }
 
@@ -208,70 +220,4 @@ impl InitArgs {
         }
         Ok(replaced.unwrap_or_default())
     }
-}
-
-fn table(layout: &Layout) -> String {
-    let mut columns = Columns::new(&["host", "zone", "nodes", "ports", "cache per node"]);
-    for host in layout.active_hosts() {
-        let (first, last) = (host.first_port(), host.ports().last().map_or(0, |(_, port)| port));
-        columns.row([
-            host.address.clone(),
-            host.zone.to_string(),
-            host.nodes.join(", "),
-            if first == last { first.to_string() } else { format!("{first}-{last}") },
-            host.cache_bytes().map_or("default".to_owned(), |bytes| format!("{} MiB", bytes >> 20)),
-        ]);
-    }
-    columns.text()
-}
-
-/// Describes the new files, and lists the commands to run next.
-fn next_steps(
-    directory: &Directory,
-    before: &Layout,
-    layout: &Layout,
-    replaced: &[(String, String)],
-) -> String {
-    let quoted = |path: PathBuf| shell_words::quote(&path.display().to_string()).into_owned();
-    let install = quoted(directory.0.join("install"));
-    let admin = format!("STARLING_CONFIG_DIR={} starling", quoted(directory.admin()));
-    let (hosts, apps) = (&layout.hosts[before.hosts.len()..], &layout.apps[before.apps.len()..]);
-    if hosts.is_empty() && apps.is_empty() {
-        return "Nothing was added.".to_owned();
-    }
-    let mut lines = Vec::new();
-    if before.hosts.is_empty() {
-        lines.push(format!("Keep {} safe: it holds the CA's key.", quoted(directory.0.clone())));
-    }
-    for app in apps {
-        let token = quoted(directory.app(app).join("token"));
-        lines.push(format!(
-            "{} may use the keys under {}. Its HTTP token and Redis password is in {token}.",
-            app.name, app.prefix
-        ));
-    }
-    if !replaced.is_empty() {
-        lines.push("A replacement needs a cluster that has started before. Otherwise, start over in a new directory.".to_owned());
-    }
-    lines.push("Next, run:".to_owned());
-    // A new token has to reach all hosts.
-    let only = hosts.iter().filter(|_| !before.hosts.is_empty() && apps.is_empty());
-    lines.push(format!("  {install}{}", String::from_iter(only.map(|host| format!(" {}", host.address)))));
-    lines.extend(
-        apps.iter().map(|app| format!("  {install} {}=MACHINE    # the application's machine", app.name)),
-    );
-    if !replaced.is_empty() {
-        let pairs = Vec::from_iter(replaced.iter().map(|(old, new)| format!("{old}={new}")));
-        lines.push(format!("  {admin} members replace {}", pairs.join(" ")));
-    }
-    let added = Vec::from_iter(
-        hosts.iter().filter(|host| host.role == layout::Role::Added).map(|host| host.nodes.join(" ")),
-    );
-    if !added.is_empty() {
-        lines.push(format!("  {admin} members add {}", added.join(" ")));
-    }
-    if !hosts.is_empty() {
-        lines.push(format!("  {admin} status --wait"));
-    }
-    lines.join("\n")
 }

@@ -1,0 +1,76 @@
+//! What `init` prints: the hosts, and the commands to run next.
+
+use std::path::PathBuf;
+
+use super::bundles::Directory;
+use super::layout::{Layout, Role};
+use crate::output::Columns;
+
+pub(super) fn table(layout: &Layout) -> String {
+    let mut columns = Columns::new(&["host", "zone", "nodes", "ports", "cache per node"]);
+    for host in layout.active_hosts() {
+        let (first, last) = (host.first_port(), host.ports().last().map_or(0, |(_, port)| port));
+        columns.row([
+            host.address.clone(),
+            host.zone.to_string(),
+            host.nodes.join(", "),
+            if first == last { first.to_string() } else { format!("{first}-{last}") },
+            host.cache_bytes().map_or("default".to_owned(), |bytes| format!("{} MiB", bytes >> 20)),
+        ]);
+    }
+    columns.text()
+}
+
+/// Describes the new files, and lists the commands to run next.
+pub(super) fn next_steps(
+    directory: &Directory,
+    before: &Layout,
+    layout: &Layout,
+    replaced: &[(String, String)],
+    has_renewed: bool,
+) -> String {
+    let quoted = |path: PathBuf| shell_words::quote(&path.display().to_string()).into_owned();
+    let install = quoted(directory.0.join("install"));
+    let admin = format!("STARLING_CONFIG_DIR={} starling", quoted(directory.admin()));
+    let (hosts, apps) = (&layout.hosts[before.hosts.len()..], &layout.apps[before.apps.len()..]);
+    if has_renewed {
+        return format!("All certificates were renewed. No restart is needed. Next, run:\n  {install}");
+    }
+    if hosts.is_empty() && apps.is_empty() {
+        return "Nothing was added.".to_owned();
+    }
+    let mut lines = Vec::new();
+    if before.hosts.is_empty() {
+        lines.push(format!("Keep {} safe: it holds the CA's key.", quoted(directory.0.clone())));
+    }
+    for app in apps {
+        let token = quoted(directory.app(app).join("token"));
+        lines.push(format!(
+            "{} may use the keys under {}. Its HTTP token and Redis password is in {token}.",
+            app.name, app.prefix
+        ));
+    }
+    if !replaced.is_empty() {
+        lines.push("A replacement needs a cluster that has started before. Otherwise, start over in a new directory.".to_owned());
+    }
+    lines.push("Next, run:".to_owned());
+    // A new token has to reach all hosts.
+    let only = hosts.iter().filter(|_| !before.hosts.is_empty() && apps.is_empty());
+    lines.push(format!("  {install}{}", String::from_iter(only.map(|host| format!(" {}", host.address)))));
+    lines.extend(
+        apps.iter().map(|app| format!("  {install} {}=MACHINE    # the application's machine", app.name)),
+    );
+    if !replaced.is_empty() {
+        let pairs = Vec::from_iter(replaced.iter().map(|(old, new)| format!("{old}={new}")));
+        lines.push(format!("  {admin} members replace {}", pairs.join(" ")));
+    }
+    let added =
+        Vec::from_iter(hosts.iter().filter(|host| host.role == Role::Added).map(|host| host.nodes.join(" ")));
+    if !added.is_empty() {
+        lines.push(format!("  {admin} members add {}", added.join(" ")));
+    }
+    if !hosts.is_empty() {
+        lines.push(format!("  {admin} status --wait"));
+    }
+    lines.join("\n")
+}
