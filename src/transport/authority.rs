@@ -260,6 +260,13 @@ impl Authority {
         Authority { hosts, ..self }
     }
 
+    /// The Unix time at which the validity of a certificate would begin, if it were issued now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_of_validity() -> i64 {
+        (OffsetDateTime::now_utc() - CLOCK_SKEW).unix_timestamp()
+    }
+
     /// Returns the CA certificate as PEM, to distribute to everyone who should trust it.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {

@@ -94,10 +94,15 @@ pub(super) fn add(file: &Path, name: &str, grant: &Grant) -> Result<String, Stri
 
 /// Stores a token's line in the file, in place of any earlier token of that name.
 pub(super) fn set(file: &Path, name: &str, line: &str) -> Result<(), String> {
+    remove_if_present(file, name)?;
+    edit(file, name, Some(line))
+}
+
+pub(super) fn remove_if_present(file: &Path, name: &str) -> Result<(), String> {
     if Tokens::load(file)?.holders().any(|(holder, _)| holder == name) {
         remove(file, name)?;
     }
-    edit(file, name, Some(line))
+    Ok(())
 }
 
 /// Removes a token from the file.

@@ -18,6 +18,7 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use starling_bulk::files;
 use starling_http::tokens::{self, Grant};
@@ -76,14 +77,15 @@ impl Directory {
         load_toml(&file).map(Some).map_err(Failure::failed)
     }
 
-    /// Writes whatever `layout` has in addition to `before`.
+    /// Applies the differences between `before` and `layout`.
     pub(super) fn update(&self, before: &Layout, layout: &Layout) -> CommandResult {
         if before.hosts.is_empty() {
             self.create(layout)?;
         }
         // Everything that can be checked is checked before the first change.
         self.authority()?;
-        let (hosts, apps) = (&layout.hosts[before.hosts.len()..], &layout.apps[before.apps.len()..]);
+        let (hosts, apps) =
+            (&layout.hosts[before.hosts.len()..], layout.apps.get(before.apps.len()..).unwrap_or_default());
         let replaced = Vec::from_iter(
             before.hosts.iter().zip(&layout.hosts).filter(|(old, new)| old != new).map(|(old, _)| old),
         );
@@ -109,6 +111,11 @@ impl Directory {
             create_dir(files::folder_of(&retired))?;
             fs::rename(self.host(old), &retired).map_err(failure("create", &retired))?;
         }
+        before
+            .apps
+            .iter()
+            .filter(|app| !layout.apps.contains(app))
+            .try_for_each(|app| self.remove_app(layout, app))?;
         hosts.iter().try_for_each(|host| self.write_host(layout, host, &tokens))?;
         apps.iter().try_for_each(|app| self.write_app(layout, app))?;
 
@@ -154,6 +161,17 @@ impl Directory {
             write_new(&etc.join(format!("{name}.toml")), &node_settings(layout, host, name, port), PRIVATE)?;
         }
         write_new(&etc.join("tokens"), tokens, PRIVATE)
+    }
+
+    /// Deletes the bundle, and removes the application's token from every host's.
+    fn remove_app(&self, layout: &Layout, app: &App) -> CommandResult {
+        for file in layout.active_hosts().map(|host| self.host(host).join("etc/tokens")) {
+            token::remove_if_present(&file, &app.name).map_err(Failure::Failed)?;
+        }
+        // Certificates are dated in seconds, and the next one must not fall under the revocation.
+        std::thread::sleep(Duration::from_secs(1));
+        let bundle = self.app(app);
+        if bundle.exists() { fs::remove_dir_all(&bundle).map_err(failure("delete", &bundle)) } else { Ok(()) }
     }
 
     /// Writes the gateway's bundle, and adds the application's token to every host's.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use starling_core::ring::{Replicas, Zone};
+use starling_transport::{Identity, Role as Access};
 
 use super::host_list::HostArg;
 
@@ -32,6 +33,9 @@ pub(super) struct Layout {
     pub(super) hosts: Vec<Host>,
     #[serde(default)]
     pub(super) apps: Vec<App>,
+    /// The nodes' setting of that name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) revoked: BTreeMap<String, i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,7 +102,14 @@ pub(super) fn with_port(address: &str, port: u16) -> String {
 
 impl Layout {
     pub(super) fn new(cluster: String, replicas: Replicas) -> Layout {
-        Layout { cluster, replicas, has_zones: false, hosts: Vec::new(), apps: Vec::new() }
+        Layout {
+            cluster,
+            replicas,
+            has_zones: false,
+            hosts: Vec::new(),
+            apps: Vec::new(),
+            revoked: BTreeMap::new(),
+        }
     }
 
     pub(super) fn active_hosts(&self) -> impl Iterator<Item = &Host> {
@@ -248,6 +259,16 @@ impl Layout {
             ));
         }
         self.apps.push(App { name: name.to_owned(), prefix });
+        Ok(())
+    }
+
+    /// Removes an application, and revokes its certificates unless their validity begins after `until`.
+    pub(super) fn revoke(&mut self, name: &str, until: i64) -> Result<(), String> {
+        let Some(app) = self.apps.extract_if(.., |app| app.name == name).next() else {
+            return Err(format!("the cluster has no application {name}"));
+        };
+        let identity = Identity::client(Access::Writer, &app.name).map_err(|error| error.to_string())?;
+        self.revoked.insert(identity.uri(), until);
         Ok(())
     }
 

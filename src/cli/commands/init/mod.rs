@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use starling_core::ring::Replicas;
 use starling_core::units;
 use starling_scenario::command;
-use starling_transport::{Identity, Role, Scope};
+use starling_transport::{Authority, Identity, Role, Scope};
 
 use self::bundles::{Directory, failure};
 use self::host_list::{parse_address, parse_hosts};
@@ -48,6 +48,10 @@ Examples:
   starling init prod 192.0.2.4
   starling init prod --replace 192.0.2.2=192.0.2.5
   starling init prod --app shop
+
+  # Renew all certificates; end an application's access
+  starling init prod --renew && prod/install
+  starling init prod --revoke shop && prod/install
 
   # Restart or upgrade one host at a time
   prod/install --upgrade starling_0.5.0_amd64.deb
@@ -90,6 +94,9 @@ pub(crate) struct InitArgs {
     /// Replace the certificates and keys of all nodes, applications and the admin
     #[arg(long, conflicts_with_all = ["hosts", "replace", "app"])]
     renew: bool,
+    /// Remove an application, and revoke its token and all certificates that it has had
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["hosts", "replace", "app", "renew"])]
+    revoke: Option<String>,
     /// Run the bundles on loopback addresses of this machine: those of the named hosts and applications, or all
     #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',')]
     rehearse: Option<Vec<String>>,
@@ -217,6 +224,9 @@ impl InitArgs {
                 );
             }
             layout.add_app(name, self.prefix.as_deref())?;
+        }
+        if let Some(name) = &self.revoke {
+            layout.revoke(name, Authority::start_of_validity())?;
         }
         Ok(replaced.unwrap_or_default())
     }

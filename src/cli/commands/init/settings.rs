@@ -97,7 +97,12 @@ pub(super) fn copy_to_bundles(directory: &Directory, layout: &Layout) -> Command
     if !file.exists() {
         replace(&file, TEMPLATE)?;
     }
-    let table: Table = load_toml(&file).map_err(Failure::failed)?;
+    let mut table: Table = load_toml(&file).map_err(Failure::failed)?;
+    let of_apps = Settings { revoked: layout.revoked.clone(), ..Settings::default() };
+    let revoked = Settings::load(&file).map_err(Failure::failed)?.or(of_apps).revoked;
+    if !revoked.is_empty() {
+        table.insert("revoked".to_owned(), revoked.into());
+    }
     let text = format!("{COPY_HEADER}{table}");
     let copies = layout.active_hosts().map(|host| directory.host(host).join("etc").join(FILE));
     copies

@@ -32,7 +32,13 @@ pub(super) fn next_steps(
     let quoted = |path: PathBuf| shell_words::quote(&path.display().to_string()).into_owned();
     let install = quoted(directory.0.join("install"));
     let admin = format!("STARLING_CONFIG_DIR={} starling", quoted(directory.admin()));
-    let (hosts, apps) = (&layout.hosts[before.hosts.len()..], &layout.apps[before.apps.len()..]);
+    let (hosts, apps) =
+        (&layout.hosts[before.hosts.len()..], layout.apps.get(before.apps.len()..).unwrap_or_default());
+    if layout.revoked != before.revoked {
+        return format!(
+            "The application keeps its access until the hosts have the new files. Its keys stay. Next, run:\n  {install}"
+        );
+    }
     if has_renewed {
         return format!("All certificates were renewed. No restart is needed. Next, run:\n  {install}");
     }
