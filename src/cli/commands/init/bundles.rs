@@ -27,6 +27,7 @@ use starling_transport::authority::{Authority, AuthorityError};
 use starling_transport::{Role as Access, Scope};
 use toml::Value;
 
+use super::gateway::GatewayOptions;
 use super::layout::{App, Host, Layout, Role, with_port};
 use crate::commands::token;
 use crate::failure::{CommandResult, Failure};
@@ -78,7 +79,7 @@ impl Directory {
     }
 
     /// Applies the differences between `before` and `layout`.
-    pub(super) fn update(&self, before: &Layout, layout: &Layout) -> CommandResult {
+    pub(super) fn update(&self, before: &Layout, layout: &Layout, gateway: &GatewayOptions) -> CommandResult {
         if before.hosts.is_empty() {
             self.create(layout)?;
         }
@@ -117,7 +118,7 @@ impl Directory {
             .filter(|app| !layout.apps.contains(app))
             .try_for_each(|app| self.remove_app(layout, app))?;
         hosts.iter().try_for_each(|host| self.write_host(layout, host, &tokens))?;
-        apps.iter().try_for_each(|app| self.write_app(layout, app))?;
+        apps.iter().try_for_each(|app| self.write_app(layout, app, gateway))?;
 
         let seeds = Vec::from_iter(
             layout.seed_hosts().iter().map(|host| with_port(&host.address, host.first_port())),
@@ -175,7 +176,12 @@ impl Directory {
     }
 
     /// Writes the gateway's bundle, and adds the application's token to every host's.
-    fn write_app(&self, layout: &Layout, app @ App { name, prefix }: &App) -> CommandResult {
+    fn write_app(
+        &self,
+        layout: &Layout,
+        app @ App { name, prefix }: &App,
+        gateway: &GatewayOptions,
+    ) -> CommandResult {
         let (bundle, etc) = (self.app(app), self.app(app).join("etc"));
         let scope = Scope::of_prefixes([prefix.clone()]).map_err(Failure::failed)?;
         let issue = |authority: Authority| -> Result<_, AuthorityError> {
@@ -186,10 +192,7 @@ impl Directory {
             tokens::generate(name, &Grant::new(Access::Writer, scope, None)).map_err(Failure::failed)?;
         write_new(&bundle.join("token"), &format!("{token}\n"), PRIVATE)?;
         write_new(&etc.join("tokens"), &line, PRIVATE)?;
-        let environment = format!(
-            "# See `starling gateway --help`. Changes need a restart.\nPREFIX='{prefix}'\nREDIS=127.0.0.1:6379\nPIPELINES=ordered\n"
-        );
-        write_new(&etc.join("gateway.env"), &environment, PRIVATE)?;
+        write_new(&etc.join("gateway.env"), &gateway.environment(prefix), PRIVATE)?;
         for file in layout.active_hosts().map(|host| self.host(host).join("etc/tokens")) {
             token::set(&file, name, &line).map_err(Failure::Failed)?;
         }

@@ -2,6 +2,7 @@
 
 mod bundles;
 mod certificates;
+mod gateway;
 mod host_list;
 mod layout;
 mod rehearsal;
@@ -18,6 +19,7 @@ use starling_scenario::command;
 use starling_transport::{Authority, Identity, Role, Scope};
 
 use self::bundles::{Directory, failure};
+use self::gateway::GatewayOptions;
 use self::host_list::{parse_address, parse_hosts};
 use self::layout::{HostSize, Layout};
 use self::rehearsal::Rehearsal;
@@ -91,6 +93,8 @@ pub(crate) struct InitArgs {
     /// The key prefix that the application is limited to [default: NAME/]
     #[arg(long, requires = "app")]
     prefix: Option<String>,
+    #[command(flatten)]
+    gateway: GatewayOptions,
     /// Replace the certificates and keys of all nodes, applications and the admin
     #[arg(long, conflicts_with_all = ["hosts", "replace", "app"])]
     renew: bool,
@@ -136,7 +140,7 @@ impl InitArgs {
         )?;
         let own_settings = settings::own_names(&directory, before.active_hosts());
         if layout != before {
-            directory.update(&before, &layout)?;
+            directory.update(&before, &layout, &self.gateway)?;
         }
         if self.renew {
             certificates::renew(&directory, &layout)?;
@@ -208,7 +212,10 @@ impl InitArgs {
         }
         let size = HostSize { nodes: self.nodes_per_host, memory: self.memory, port: self.port };
         if size != HostSize::default() && self.hosts.is_empty() && self.replace.is_none() {
-            return Err("--nodes-per-host, --memory and --port apply only to new hosts".to_owned());
+            return Err(
+                "--nodes-per-host, --memory and --port apply only to new hosts; a gateway has --redis-port"
+                    .to_owned(),
+            );
         }
         layout.add_hosts(&parse_hosts(&self.hosts)?, size)?;
         let replaced =
@@ -222,6 +229,11 @@ impl InitArgs {
                 return Err(
                     "an application cannot be named ca, because ca.pem is the CA's certificate".to_owned()
                 );
+            }
+            if self.gateway != GatewayOptions::default() && layout.apps.iter().any(|app| app.name == *name) {
+                return Err(format!(
+                    "{name} already exists; edit apps/{name}/etc/gateway.env to change its gateway"
+                ));
             }
             layout.add_app(name, self.prefix.as_deref())?;
         }
