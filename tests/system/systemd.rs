@@ -10,7 +10,7 @@ fn systemd_units_are_valid() {
     if !is_installed(&["systemd-analyze", "--version"], "apt install systemd") {
         return;
     }
-    for name in ["starling", "starling-gateway"] {
+    for name in ["starling", "starling-gateway", "starling-backup"] {
         let unit =
             fs::read_to_string(format!("{}/deploy/{name}@.service", env!("CARGO_MANIFEST_DIR"))).unwrap();
         assert!(unit.contains("ExecStart=starling "), "{unit}");

@@ -179,10 +179,14 @@ impl Directory {
     fn write_app(
         &self,
         layout: &Layout,
-        app @ App { name, prefix }: &App,
+        app @ App { name, prefix, .. }: &App,
         gateway: &GatewayOptions,
     ) -> CommandResult {
         let (bundle, etc) = (self.app(app), self.app(app).join("etc"));
+        if app.is_backup {
+            let issued = self.authority()?.issue_client(name, Access::Reader);
+            return issued.and_then(|issued| issued.save(&etc, name)).map(drop).map_err(Failure::failed);
+        }
         let scope = Scope::of_prefixes([prefix.clone()]).map_err(Failure::failed)?;
         let issue = |authority: Authority| -> Result<_, AuthorityError> {
             authority.issue_scoped_client(name, Access::Writer, &scope)?.save(&etc, name)

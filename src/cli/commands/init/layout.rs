@@ -67,6 +67,9 @@ pub(super) enum Role {
 pub(super) struct App {
     pub(super) name: String,
     pub(super) prefix: String,
+    /// A backup job reads all keys, and has neither a gateway nor a token.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_backup: bool,
 }
 
 /// The size of new hosts. Whatever is `None` is taken from an existing host.
@@ -240,6 +243,7 @@ impl Layout {
     pub(super) fn add_app(&mut self, name: &str, prefix: Option<&str>) -> Result<(), String> {
         if let Some(app) = self.apps.iter().find(|app| app.name == name) {
             return match prefix {
+                _ if app.is_backup => Err(format!("{name} is the name of a backup job")),
                 Some(prefix) if prefix != app.prefix => {
                     Err(format!("{name} already exists, with the prefix {}", app.prefix))
                 }
@@ -250,15 +254,27 @@ impl Layout {
         if prefix.contains(|c: char| c == '\'' || c.is_control()) {
             return Err("a prefix cannot contain single quotes or control characters".to_owned());
         }
-        if let Some(other) =
-            self.apps.iter().find(|app| app.prefix.starts_with(&prefix) || prefix.starts_with(&app.prefix))
+        if let Some(other) = self
+            .apps
+            .iter()
+            .filter(|app| !app.is_backup)
+            .find(|app| app.prefix.starts_with(&prefix) || prefix.starts_with(&app.prefix))
         {
             return Err(format!(
                 "the prefix {prefix} overlaps {}, which belongs to {}",
                 other.prefix, other.name
             ));
         }
-        self.apps.push(App { name: name.to_owned(), prefix });
+        self.apps.push(App { name: name.to_owned(), prefix, is_backup: false });
+        Ok(())
+    }
+
+    pub(super) fn add_backup(&mut self, name: &str) -> Result<(), String> {
+        match self.apps.iter().find(|app| app.name == name) {
+            Some(app) if !app.is_backup => return Err(format!("{name} is the name of an application")),
+            Some(_) => {}
+            None => self.apps.push(App { name: name.to_owned(), prefix: String::new(), is_backup: true }),
+        }
         Ok(())
     }
 
@@ -267,7 +283,8 @@ impl Layout {
         let Some(app) = self.apps.extract_if(.., |app| app.name == name).next() else {
             return Err(format!("the cluster has no application {name}"));
         };
-        let identity = Identity::client(Access::Writer, &app.name).map_err(|error| error.to_string())?;
+        let identity = Identity::client(if app.is_backup { Access::Reader } else { Access::Writer }, name)
+            .map_err(|error| error.to_string())?;
         self.revoked.insert(identity.uri(), until);
         Ok(())
     }

@@ -88,13 +88,16 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "OLD=NEW", value_parser = parse_replacement, conflicts_with = "hosts")]
     replace: Option<(String, String)>,
     /// Add an application, with a token and a bundle for its Redis gateway
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = parse_app_name)]
     app: Option<String>,
     /// The key prefix that the application is limited to [default: NAME/]
     #[arg(long, requires = "app")]
     prefix: Option<String>,
     #[command(flatten)]
     gateway: GatewayOptions,
+    /// Add a bundle with a systemd timer that takes a backup every night
+    #[arg(long, value_name = "NAME", value_parser = parse_app_name, conflicts_with_all = ["app", "renew", "revoke"])]
+    backup: Option<String>,
     /// Replace the certificates and keys of all nodes, applications and the admin
     #[arg(long, conflicts_with_all = ["hosts", "replace", "app"])]
     renew: bool,
@@ -110,6 +113,13 @@ pub(crate) struct InitArgs {
 fn parse_memory(text: &str) -> Result<u64, String> {
     units::size(text)
         .or_else(|error| units::size(&format!("{}iB", text.trim().trim_end_matches('i'))).map_err(|_| error))
+}
+
+fn parse_app_name(name: &str) -> Result<String, String> {
+    if name == "ca" {
+        return Err("the name cannot be ca, because ca.pem is the CA's certificate".to_owned());
+    }
+    Identity::client(Role::Writer, name).map(|_| name.to_owned()).map_err(|error| error.to_string())
 }
 
 fn parse_replacement(text: &str) -> Result<(String, String), String> {
@@ -130,7 +140,9 @@ impl InitArgs {
         for host in &mut before.hosts {
             host.is_retired |= !directory.host(host).exists() && !is_being_replaced(&host.address);
         }
-        before.apps.retain(|app| self.app.as_ref() != Some(&app.name) || directory.app(app).exists());
+        before.apps.retain(|app| {
+            self.app.as_ref().or(self.backup.as_ref()) != Some(&app.name) || directory.app(app).exists()
+        });
         let mut layout = before.clone();
         let replaced = self.extend(&mut layout).map_err(Failure::Usage)?;
         let new_hosts = &layout.hosts[before.hosts.len()..];
@@ -222,20 +234,17 @@ impl InitArgs {
             self.replace.as_ref().map(|(old, new)| layout.replace_host(old, new, size)).transpose()?;
         layout.check_separation()?;
         if let Some(name) = &self.app {
-            Identity::client(Role::Writer, name).map_err(|error| error.to_string())?;
             Scope::of_prefixes(self.prefix.clone().or_else(|| Some(name.clone())))
                 .map_err(|error| format!("--prefix: {error}"))?;
-            if name == "ca" {
-                return Err(
-                    "an application cannot be named ca, because ca.pem is the CA's certificate".to_owned()
-                );
-            }
             if self.gateway != GatewayOptions::default() && layout.apps.iter().any(|app| app.name == *name) {
                 return Err(format!(
                     "{name} already exists; edit apps/{name}/etc/gateway.env to change its gateway"
                 ));
             }
             layout.add_app(name, self.prefix.as_deref())?;
+        }
+        if let Some(name) = &self.backup {
+            layout.add_backup(name)?;
         }
         if let Some(name) = &self.revoke {
             layout.revoke(name, Authority::start_of_validity())?;

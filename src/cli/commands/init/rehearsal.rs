@@ -73,7 +73,7 @@ impl<'a> Rehearsal<'a> {
         }
         if names.is_empty() {
             hosts.extend(layout.active_hosts());
-            apps.extend(layout.apps.iter().filter(|app| directory.app(app).exists()));
+            apps.extend(directory.apps(layout));
         }
         let (folder, ca) = (directory.0.join("rehearsal"), directory.admin().join("ca.pem"));
         let hash = xxh3_64(&fs::read(&ca).map_err(failure("read", &ca))?);
@@ -119,7 +119,7 @@ impl<'a> Rehearsal<'a> {
                 table.row([host.address.clone(), name.to_owned(), address, pid.to_string()]);
             }
         }
-        for app in self.apps.clone() {
+        for app in self.apps.clone().into_iter().filter(|app| !app.is_backup) {
             let port = 6_379 + self.layout.apps.iter().position(|other| other == app).unwrap_or(0);
             let address = format!(
                 "{}:{port}",

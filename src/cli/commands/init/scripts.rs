@@ -24,6 +24,13 @@ type Unit = (&'static str, &'static [(&'static str, &'static str)]);
 
 const NODE: Unit = ("starling", &[("service", include_str!("starling@.service"))]);
 const GATEWAY: Unit = ("starling-gateway", &[("service", include_str!("starling-gateway@.service"))]);
+const BACKUP: Unit = (
+    "starling-backup",
+    &[
+        ("service", include_str!("starling-backup@.service")),
+        ("timer", include_str!("starling-backup@.timer")),
+    ],
+);
 
 pub(super) fn update(directory: &Directory, layout: &Layout) -> CommandResult {
     write(&directory.0.join("install"), include_str!("install-all.sh"), EXECUTABLE)?;
@@ -33,7 +40,7 @@ pub(super) fn update(directory: &Directory, layout: &Layout) -> CommandResult {
         update_bundle(&directory.host(host), NODE, HOST_ETC, &host.nodes.join(" "), name)?;
     }
     for app in directory.apps(layout) {
-        let unit = GATEWAY;
+        let unit = if app.is_backup { BACKUP } else { GATEWAY };
         update_bundle(&directory.app(app), unit, &format!("/etc/{}/{}", unit.0, app.name), &app.name, "")?;
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(super) fn next_steps(
     if before.hosts.is_empty() {
         lines.push(format!("Keep {} safe: it holds the CA's key.", quoted(directory.0.clone())));
     }
-    for app in apps {
+    for app in apps.iter().filter(|app| !app.is_backup) {
         let token = quoted(directory.app(app).join("token"));
         lines.push(format!(
             "{} may use the keys under {}. Its HTTP token and Redis password is in {token}.",
@@ -64,7 +64,7 @@ pub(super) fn next_steps(
     let only = hosts.iter().filter(|_| !before.hosts.is_empty() && apps.is_empty());
     lines.push(format!("  {install}{}", String::from_iter(only.map(|host| format!(" {}", host.address)))));
     lines.extend(
-        apps.iter().map(|app| format!("  {install} {}=MACHINE    # the application's machine", app.name)),
+        apps.iter().map(|app| format!("  {install} {}=MACHINE    # the machine that will run it", app.name)),
     );
     if !replaced.is_empty() {
         let pairs = Vec::from_iter(replaced.iter().map(|(old, new)| format!("{old}={new}")));
