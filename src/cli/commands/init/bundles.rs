@@ -29,6 +29,7 @@ use toml::Value;
 
 use super::gateway::GatewayOptions;
 use super::layout::{App, Host, Layout, Role, with_port};
+use super::settings::node_files;
 use crate::commands::token;
 use crate::failure::{CommandResult, Failure};
 
@@ -120,9 +121,7 @@ impl Directory {
         hosts.iter().try_for_each(|host| self.write_host(layout, host, &tokens))?;
         apps.iter().try_for_each(|app| self.write_app(layout, app, gateway))?;
 
-        let seeds = Vec::from_iter(
-            layout.seed_hosts().iter().map(|host| with_port(&host.address, host.first_port())),
-        );
+        let seeds = layout.seeds();
         replace(&self.admin().join("client.toml"), &client_settings(&seeds, Path::new(""), "admin"))?;
         for app in self.apps(layout) {
             replace(
@@ -135,6 +134,22 @@ impl Directory {
             &self.0.join(LAYOUT_FILE),
             &format!("# `starling init` maintains this file. Nodes do not read it.\n{text}"),
         )
+    }
+
+    /// Removes a mistyped host from the seeds and the initial members of the others, except from edited lines.
+    pub(super) fn correct_bootstrap(&self, before: &Layout, layout: &Layout) -> CommandResult {
+        let lines = |layout: &Layout| {
+            [
+                format!("\nseeds = {}\n", Value::from(layout.seeds())),
+                format!("\nfound = {}\n", layout.initial_nodes()),
+            ]
+        };
+        let ([old_seeds, old_size], [seeds, size]) = (lines(before), lines(layout));
+        for file in layout.active_hosts().flat_map(|host| node_files(self, host)) {
+            let text = fs::read_to_string(&file).map_err(failure("read", &file))?;
+            replace(&file, &text.replace(&old_seeds, &seeds).replace(&old_size, &size))?;
+        }
+        Ok(())
     }
 
     fn create(&self, layout: &Layout) -> CommandResult {
@@ -206,8 +221,6 @@ impl Directory {
 
 fn node_settings(layout: &Layout, host: &Host, name: &str, port: u16) -> String {
     let address = with_port(&host.address, port);
-    let seeds =
-        Vec::from_iter(layout.seed_hosts().iter().map(|seed| with_port(&seed.address, seed.first_port())));
     // A name may resolve to a NAT's address, or to another address later.
     let listen =
         if host.address.parse::<IpAddr>().is_ok() { address.clone() } else { with_port("0.0.0.0", port) };
@@ -239,7 +252,7 @@ tokens = "{HOST_ETC}/tokens"
 {disk}"#,
         cluster = layout.cluster,
         zone = Value::from(host.zone.as_str()),
-        seeds = Value::from(seeds),
+        seeds = Value::from(layout.seeds()),
     )
 }
 

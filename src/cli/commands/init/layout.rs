@@ -127,6 +127,10 @@ impl Layout {
         first.into_iter().chain(rest).take(SEEDS_MAX).collect()
     }
 
+    pub(super) fn seeds(&self) -> Vec<String> {
+        self.seed_hosts().iter().map(|host| with_port(&host.address, host.port)).collect()
+    }
+
     /// The number of nodes that bootstrap the cluster.
     pub(super) fn initial_nodes(&self) -> usize {
         self.hosts.iter().filter(|host| host.role == Role::Initial).map(|host| host.nodes.len()).sum()
@@ -177,6 +181,27 @@ impl Layout {
         Ok(())
     }
 
+    /// Takes back a host that has never run. The hosts from index `added` on take over its role.
+    pub(super) fn remove_host(&mut self, address: &str, added: usize) -> Result<(), String> {
+        let at = self.find(address)?;
+        if at >= added {
+            return Err(format!("{address} cannot be both added and removed"));
+        }
+        if self.active_hosts().count() == 1 {
+            return Err(format!("{address} is the only host; name the right one too"));
+        }
+        let role = std::mem::replace(&mut self.hosts[at].role, Role::Added);
+        self.hosts[at].is_retired = true;
+        let zone = self.hosts[at].zone.clone();
+        self.hosts[added..].iter_mut().for_each(|host| host.role = role);
+        if let [only] = &mut self.hosts[added..]
+            && !self.has_zones
+        {
+            only.zone = zone;
+        }
+        Ok(())
+    }
+
     /// Retires a host, and adds one with the same zone and as many nodes. Returns each old node with its
     /// replacement.
     pub(super) fn replace_host(
@@ -185,10 +210,7 @@ impl Layout {
         new: &str,
         size: HostSize,
     ) -> Result<Vec<(String, String)>, String> {
-        let Some(at) = self.position(old) else {
-            let hosts = Vec::from_iter(self.active_hosts().map(|host| host.address.as_str()));
-            return Err(format!("the cluster has no host {old}; its hosts are {}", hosts.join(", ")));
-        };
+        let at = self.find(old)?;
         self.hosts[at].is_retired = true;
         let old = self.hosts[at].clone();
         if self.position(new).is_some() {
@@ -202,6 +224,13 @@ impl Layout {
         }
         let nodes = self.push(new, old.zone.clone(), size, Some(&old), Role::Replacement)?;
         Ok(old.nodes.into_iter().zip(nodes).collect())
+    }
+
+    fn find(&self, address: &str) -> Result<usize, String> {
+        self.position(address).ok_or_else(|| {
+            let hosts = Vec::from_iter(self.active_hosts().map(|host| host.address.as_str()));
+            format!("the cluster has no host {address}; its hosts are {}", hosts.join(", "))
+        })
     }
 
     fn position(&self, address: &str) -> Option<usize> {

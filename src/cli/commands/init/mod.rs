@@ -87,6 +87,9 @@ pub(crate) struct InitArgs {
     /// Write a bundle for a machine that replaces a host; the address may stay the same
     #[arg(long, value_name = "OLD=NEW", value_parser = parse_replacement, conflicts_with = "hosts")]
     replace: Option<(String, String)>,
+    /// Take back a mistyped host, which has never run. Name the right one in the same command
+    #[arg(long, value_name = "HOST", value_parser = parse_address, conflicts_with_all = ["replace", "renew", "revoke"])]
+    remove: Option<String>,
     /// Add an application, with a token and a bundle for its Redis gateway
     #[arg(long, value_name = "NAME", value_parser = parse_app_name)]
     app: Option<String>,
@@ -135,8 +138,10 @@ impl InitArgs {
         lock.iter().try_for_each(File::lock).map_err(failure("lock", &directory.0))?;
         let mut before = directory.load()?.map_or_else(|| self.new_layout(), Ok)?;
         // Deleting a host's bundle retires the host, and deleting an application's lets it be issued again.
-        let is_being_replaced =
-            |address: &String| self.replace.as_ref().is_some_and(|(old, _)| old == address);
+        let is_being_replaced = |address: &String| {
+            self.replace.as_ref().is_some_and(|(old, _)| old == address)
+                || self.remove.as_ref() == Some(address)
+        };
         for host in &mut before.hosts {
             host.is_retired |= !directory.host(host).exists() && !is_being_replaced(&host.address);
         }
@@ -153,6 +158,9 @@ impl InitArgs {
         let own_settings = settings::own_names(&directory, before.active_hosts());
         if layout != before {
             directory.update(&before, &layout, &self.gateway)?;
+        }
+        if self.remove.is_some() {
+            directory.correct_bootstrap(&before, &layout)?;
         }
         if self.renew {
             certificates::renew(&directory, &layout)?;
@@ -229,7 +237,16 @@ impl InitArgs {
                     .to_owned(),
             );
         }
+        let known = layout.hosts.len();
         layout.add_hosts(&parse_hosts(&self.hosts)?, size)?;
+        if let Some(address) = &self.remove {
+            if self.directory.join("hosts").join(address).join("machines").exists() {
+                return Err(format!(
+                    "{address} has been installed; run `starling members leave` for its nodes, and then delete its bundle"
+                ));
+            }
+            layout.remove_host(address, known)?;
+        }
         let replaced =
             self.replace.as_ref().map(|(old, new)| layout.replace_host(old, new, size)).transpose()?;
         layout.check_separation()?;

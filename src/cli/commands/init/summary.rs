@@ -42,10 +42,14 @@ pub(super) fn next_steps(
     if has_renewed {
         return format!("All certificates were renewed. No restart is needed. Next, run:\n  {install}");
     }
-    if hosts.is_empty() && apps.is_empty() {
+    if layout == before {
         return "Nothing was added.".to_owned();
     }
     let mut lines = Vec::new();
+    let has_new_size = !before.hosts.is_empty() && layout.initial_nodes() != before.initial_nodes();
+    if has_new_size {
+        lines.push("The number of initial members has changed. After the install, run `systemctl restart 'starling@*'` on hosts that were already running.".to_owned());
+    }
     if before.hosts.is_empty() {
         lines.push(format!("Keep {} safe: it holds the CA's key.", quoted(directory.0.clone())));
     }
@@ -61,7 +65,7 @@ pub(super) fn next_steps(
     }
     lines.push("Next, run:".to_owned());
     // A new token has to reach all hosts.
-    let only = hosts.iter().filter(|_| !before.hosts.is_empty() && apps.is_empty());
+    let only = hosts.iter().filter(|host| host.role != Role::Initial && apps.is_empty());
     lines.push(format!("  {install}{}", String::from_iter(only.map(|host| format!(" {}", host.address)))));
     lines.extend(
         apps.iter().map(|app| format!("  {install} {}=MACHINE    # the machine that will run it", app.name)),
