@@ -193,3 +193,103 @@ fn refused_runs_change_nothing() {
         assert!(prod.files() == files, "{line}");
     }
 }
+
+#[test]
+fn shared_settings_are_checked_and_reach_new_hosts() {
+    let prod = Directory(Place::new());
+    prod.init(HOSTS).ok();
+    for (text, why) in [
+        ("limits.value_max = 1", "unknown field"),
+        ("hints.replay_batch = 0", "at least 1"),
+        ("log.level = '=='", "=="),
+    ] {
+        prod.0.write("prod/settings.toml", text.as_bytes());
+        let files = prod.files();
+        prod.init("192.0.2.4").failed(1, why);
+        assert!(prod.files() == files, "{text}");
+    }
+    prod.0.write("prod/settings.toml", b"limits.siblings_max = 9");
+    assert_eq!(prod.init("192.0.2.4").ok().err, "");
+    assert!(prod.read("hosts/192.0.2.4/etc/settings.toml").contains("siblings_max = 9"));
+}
+
+/// The sample has no keys or certificates, so it is unpacked over a new directory.
+#[test]
+fn directory_of_0_4_0_gets_new_scripts_and_keeps_its_edits() {
+    let prod = Directory(Place::new());
+    prod.init(&format!("{HOSTS} --app shop")).ok();
+    let new = prod.files();
+    new.keys().filter(|file| file.ends_with("settings.toml")).for_each(|file| fs::remove_file(file).unwrap());
+    let unpack = ["-xzf", "tests/golden/init-0.4.0.tar.gz", "-C", &prod.0.text("")];
+    assert!(std::process::Command::new("tar").args(unpack).status().unwrap().success());
+    let edits = [
+        ("hosts/192.0.2.1/starling@.service", "# Edited\n"),
+        ("hosts/192.0.2.1/etc/n1.toml", "[hints]\nbytes_max = 0\n"),
+    ];
+    for (file, line) in edits {
+        prod.0.write(&format!("prod/{file}"), (prod.read(file) + line).as_bytes());
+    }
+    let warnings = prod.init("192.0.2.4").ok().err;
+    assert!(
+        warnings.matches("has been edited").count() == 1 && warnings.contains("do not get hints.bytes_max,"),
+        "{warnings}"
+    );
+    assert!(edits.iter().all(|(file, line)| prod.read(file).ends_with(line)));
+    let updated = prod.files();
+    assert!(
+        new.iter().filter(|(file, _)| file.ends_with("install")).all(|(file, text)| updated[file] == *text)
+    );
+}
+
+#[test]
+fn mistyped_host_is_taken_back() {
+    let prod = Directory(Place::new());
+    prod.init("192.0.2.1, 192.0.2.2, 192.0.2.33, 192.0.2.44").ok();
+    prod.init("--remove 192.0.2.44").ok();
+    prod.init("--remove 192.0.2.33 192.0.2.3").ok();
+    for file in ["192.0.2.1/etc/n1.toml", "192.0.2.3/etc/n5.toml"] {
+        let settings = prod.read(&format!("hosts/{file}"));
+        assert!(settings.contains("\"192.0.2.2:7400\", \"192.0.2.3:7400\"]\nfound = 3\n"), "{settings}");
+    }
+    assert_eq!(fs::read_dir(prod.0.path("prod/hosts")).unwrap().count(), 3);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs all of 127.0.0.0/8")]
+fn revocation_ends_open_connections_and_covers_certificates_from_before_a_renewal() {
+    let prod = Directory(Place::new());
+    prod.init("db1.example --app shop").ok();
+    let _host = prod.rehearse("db1.example");
+    prod.admin("status --wait 2m").ok();
+    let credentials = || {
+        let [ca, cert, key] =
+            ["ca.pem", "shop.pem", "shop.key"].map(|file| prod.read(&format!("apps/shop/etc/{file}")));
+        Credentials::from_pem(&ca, &cert, &key).unwrap()
+    };
+    let connect = |credentials: &Credentials| {
+        wait(Client::connect(ConnectOptions::new(prod.seeds(), credentials.clone())))
+    };
+    let (old, files) = (credentials(), prod.files());
+    prod.init("--renew").ok();
+    assert_eq!(
+        prod.files()
+            .iter()
+            .filter(|(file, text)| files.get(*file) != Some(text) && file.extension() == Some("key".as_ref()))
+            .count(),
+        3
+    );
+    let renewed = credentials();
+    assert_eq!((renewed.identity(), renewed.scope()), (old.identity(), old.scope()));
+    let client = connect(&renewed).unwrap();
+    wait(client.put_blind("shop/cart", "milk")).unwrap();
+
+    prod.init("--revoke shop").ok();
+    assert_eq!(prod.read("hosts/db1.example/etc/tokens"), "");
+    prod.init("--app shop").ok();
+    eventually("the open connection fails", || wait(client.get("shop/cart")).is_err());
+    for revoked in [old, renewed] {
+        let error = connect(&revoked).err().unwrap().to_string();
+        assert!(error.contains("revoked"), "{error}");
+    }
+    assert_eq!(wait(connect(&credentials()).unwrap().get("shop/cart")).unwrap().values(), ["milk"]);
+}
