@@ -6,9 +6,9 @@ use super::{FaultKind, HINTS, LOST_DISKS, Profile, SWARM, calm, single_faults};
 
 /// Lost disks, with slots that span many pages.
 pub(in super::super) const CROWDED_LOSSES: Profile = Profile {
-    description: "3 nodes, 40 keys in two slots, listed two at a time; a slow network; crashes, 30% of which \
+    description: "3 nodes, 100 keys in two slots, listed two at a time; a slow network; crashes, 30% of which \
                   lose the disk",
-    keys: Some(40),
+    keys: Some(100),
     clients: |clients| {
         (LOST_DISKS.clients)(clients);
         clients.page_keys = Some(2);
