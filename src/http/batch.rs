@@ -129,7 +129,10 @@ pub(super) async fn parse(request: &mut Request) -> Result<Vec<Request>, HttpErr
         )));
     }
     let (authorization, mut written) = (request.header("authorization")?, BTreeSet::new());
-    let convert = |(index, operation): (usize, Operation)| {
+    let batch = idempotency::operation_of(request)?;
+    let convert = |(index, mut operation): (usize, Operation)| {
+        operation.idempotency_key =
+            operation.idempotency_key.or_else(|| Some(idempotency::key_of_part(batch?, index)));
         let invalid = |why: &str| HttpError::bad_request(format!("operations[{index}]: {why}"));
         let commutes = matches!(operation.op, Verb::Get | Verb::Increment);
         let (key, request) = operation.into_request(authorization).map_err(|why| invalid(&why))?;

@@ -2,7 +2,7 @@
 
 use ring::digest::{SHA256, digest};
 use starling_client::{OperationId, WallTime};
-use uuid::{Uuid, Version};
+use uuid::{Builder, Uuid, Version};
 
 use super::error::HttpError;
 use super::message::Request;
@@ -14,6 +14,14 @@ pub(super) fn operation_of(request: &Request) -> Result<Option<OperationId>, Htt
     let message = "Idempotency-Key must be a version 7 UUID: its timestamp shows whether an earlier attempt \
                    can still be recognised";
     request.header(HEADER)?.map(|text| parse(text).ok_or_else(|| HttpError::bad_request(message))).transpose()
+}
+
+/// The key of one operation in a batch, derived from that of the batch.
+pub(super) fn key_of_part(batch: OperationId, index: usize) -> String {
+    let mut unique = [0; 10];
+    // The version and the variant overwrite some bits, so those must not be the only ones that differ.
+    unique.copy_from_slice(&digest(&SHA256, format!("{} {index}", batch.nonce).as_bytes()).as_ref()[..10]);
+    Builder::from_unix_timestamp_millis(batch.started.0, &unique).into_uuid().to_string()
 }
 
 fn parse(text: &str) -> Option<OperationId> {

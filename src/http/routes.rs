@@ -227,17 +227,7 @@ pub(super) async fn dispatch(
     if !may_be_empty && key.as_ref().is_some_and(|key| gateway.namespace.is_bare_prefix(key)) {
         return Err(Problem::new(Code::BadKey, "the key or prefix must not be empty").into());
     }
-    let operation = match route.action {
-        Action::Put | Action::Delete | Action::Increment | Action::PutField | Action::RemoveField => {
-            idempotency::operation_of(request)?
-        }
-        _ if route.method != "GET" && request.header(idempotency::HEADER)?.is_some() => {
-            return Err(HttpError::bad_request(
-                "Idempotency-Key applies only to a put, delete, increment or map edit of one key",
-            ));
-        }
-        _ => None,
-    };
+    let operation = if route.method == "GET" { None } else { idempotency::operation_of(request)? };
     if let Some(fault) = fault {
         faults::choose(gateway, &request.head.method, fault).await?;
     }

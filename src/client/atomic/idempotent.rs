@@ -1,7 +1,8 @@
-//! Increments with an idempotency key. Each needs its own mark in the register, so they are not batched.
+//! Updates with an idempotency key. Each needs its own mark in the register, so they are not batched.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_core::causality::{OperationId, number_in};
 use starling_core::wire::client::{Mutation, Replace};
 
@@ -25,6 +26,27 @@ impl AtomicKey {
         amount: i64,
         ttl: Option<Duration>,
     ) -> Result<Option<i64>, WriteError> {
+        let value = self.update_once(operation, |entry| add(entry, amount, ttl).map(drop)).await??;
+        Ok(value.as_ref().and_then(number_in))
+    }
+
+    /// Like [`set_ttl`](AtomicKey::set_ttl), but takes effect at most once, like [`increment_once`](AtomicKey::increment_once).
+    #[doc(hidden)]
+    pub async fn set_ttl_once(
+        &self,
+        operation: OperationId,
+        ttl: Option<Duration>,
+    ) -> Result<bool, WriteError> {
+        let change = |entry: &mut AtomicEntry| entry.value().is_some().then(|| entry.set_ttl(ttl)).ok_or(());
+        Ok(self.update_once(operation, change).await?.is_ok())
+    }
+
+    /// Returns the key's current value if any attempt was applied, and otherwise the error of `function`.
+    async fn update_once<E>(
+        &self,
+        operation: OperationId,
+        function: impl Fn(&mut AtomicEntry) -> Result<(), E>,
+    ) -> Result<Result<Option<Bytes>, E>, WriteError> {
         let deadline = self.client.cluster.now() + self.deadline;
         let put = |request| {
             let put = self.client.write(self.key.clone(), Mutation::Replace(request));
@@ -41,9 +63,9 @@ impl AtomicKey {
             };
             let (cluster, time) = (&self.client.cluster, self.client.cluster.time());
             let mut entry = AtomicEntry::of(snapshot, time.at(cluster.now()));
-            let sum = add(&mut entry, amount, ttl);
-            let request = match sum {
-                Ok(_) => updater.replace(entry.value().cloned(), entry.expires()).repeatable(),
+            let result = function(&mut entry);
+            let request = match result {
+                Ok(()) => updater.replace(entry.value().cloned(), entry.expires()).repeatable(),
                 // An earlier attempt may have counted before the key got this value.
                 Err(_) => Replace::PROBE,
             };
@@ -53,9 +75,11 @@ impl AtomicKey {
                     response => response?,
                 };
             if updater.on_response(request, &response) {
-                return Ok(updater.snapshot().and_then(|snapshot| number_in(snapshot.value.as_ref()?)));
+                return Ok(Ok(updater.snapshot().and_then(|snapshot| snapshot.value.clone())));
             }
-            sum?;
+            if let Err(error) = result {
+                return Ok(Err(error));
+            }
         }
     }
 }

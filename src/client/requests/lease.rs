@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use starling_core::causality::Condition;
+use starling_core::causality::{Condition, OperationId};
 use starling_core::codec;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Code, Problem};
@@ -79,6 +79,7 @@ pub(crate) async fn acquire(
     name: Bytes,
     holder: &[u8],
     ttl: Duration,
+    operation: Option<OperationId>,
 ) -> Result<Acquired, WriteError> {
     if ttl < TTL_MIN {
         let message =
@@ -88,10 +89,12 @@ pub(crate) async fn acquire(
     let asked = Asked::now(client);
     // The nonce distinguishes this lease from earlier ones with the same holder. Clients of version 0.2.0
     // expect it at the end of the value.
-    let nonce = client.cluster.with_rng(|rng| rng.bits());
+    let nonce =
+        operation.map_or_else(|| client.cluster.with_rng(|rng| rng.bits()), |operation| operation.nonce);
     let holder =
         Bytes::from([holder, Lease::MARKER.as_bytes(), format!(" {nonce:016x}").as_bytes()].concat());
-    let version = match client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl).await {
+    let put = client.put_if(&name, Condition::Absent, holder.clone()).ttl(ttl);
+    let version = match operation.into_iter().fold(put, |put, operation| put.repeating(operation)).await {
         Ok(Decided::Done(receipt)) => receipt.version().unwrap_or_default(),
         Ok(Decided::NotDone(found)) => return Ok(Acquired::Taken(found)),
         Err(error @ WriteError::NotApplied { .. }) => return Err(error),
@@ -100,7 +103,7 @@ pub(crate) async fn acquire(
             _ => return Err(error),
         },
     };
-    let (client, held_since) = (client.clone(), Some(asked));
+    let (client, held_since) = (client.clone(), operation.is_none().then_some(asked));
     Ok(Acquired::Held(Lease { client, name, holder, ttl, token: version, version, held_since }))
 }
 
@@ -201,7 +204,20 @@ impl Client {
         holder: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Acquired, WriteError> {
-        acquire(self, bytes_of(name), holder.as_ref(), ttl).await
+        acquire(self, bytes_of(name), holder.as_ref(), ttl, None).await
+    }
+
+    /// Like [`acquire`](Client::acquire), but a repetition returns the same lease. An earlier attempt may have begun its term,
+    /// so it has no [remaining](Lease::remaining) time until it is [renewed](Lease::renew).
+    #[doc(hidden)]
+    pub async fn acquire_once(
+        &self,
+        operation: OperationId,
+        name: &[u8],
+        holder: &[u8],
+        ttl: Duration,
+    ) -> Result<Acquired, WriteError> {
+        acquire(self, bytes_of(name), holder, ttl, Some(operation)).await
     }
 
     /// Returns a handle to the lease `name` from its [id](Lease::id), or `None` if the id is malformed. Sends

@@ -36,7 +36,12 @@ impl KeyRequest<'_> {
         let usage = "pass the TTL as ?ttl=10m or ?ttl=never, without a body, condition or context";
         let is_bare = matches!(self.basis(request)?, Basis::Current) && request.read_body(0).await.is_ok();
         let ttl = self.query.parsed("ttl", starling_text::parse_ttl_or_never)?.filter(|_| is_bare);
-        match self.atomic().set_ttl(ttl.ok_or_else(|| HttpError::bad_request(usage))?).await? {
+        let ttl = ttl.ok_or_else(|| HttpError::bad_request(usage))?;
+        let has_value = match self.operation {
+            Some(operation) => self.atomic().set_ttl_once(operation, ttl).await?,
+            None => self.atomic().set_ttl(ttl).await?,
+        };
+        match has_value {
             true => Ok(json(StatusCode::OK, &serde_json::json!({"outcome": "committed"}))),
             false => Err(not_found()),
         }

@@ -21,7 +21,20 @@ impl KeyRequest<'_> {
                 "holder: at most {HOLDER_BYTES_MAX} bytes are allowed"
             )));
         }
-        Ok(match self.client.acquire(&self.key, holder, ttl).await? {
+        let acquired = match self.operation {
+            Some(operation) => self.client.acquire_once(operation, &self.key, &holder, ttl).await?,
+            None => self.client.acquire(&self.key, holder, ttl).await?,
+        };
+        Ok(match acquired {
+            Acquired::Held(lease) if self.operation.is_some() => renew(lease).await.map_err(|error| {
+                // The lease has been written, and only 504 admits that something may have changed.
+                let message = "the lease was acquired, but could not be confirmed: repeat the request";
+                if error.status.is_server_error() {
+                    HttpError::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", message)
+                } else {
+                    error
+                }
+            })?,
             Acquired::Held(lease) => held(&lease),
             Acquired::Taken(found) => not_done(
                 HttpError::new(StatusCode::CONFLICT, "lease_taken", "another client holds the lease"),
@@ -31,12 +44,7 @@ impl KeyRequest<'_> {
     }
 
     pub(crate) async fn renew_lease(self) -> Result<Response, HttpError> {
-        let mut lease = self.lease()?;
-        if !lease.renew().await? {
-            let message = "the lease has expired or was released: stop the work that it protects";
-            return Err(HttpError::new(StatusCode::CONFLICT, "lease_lost", message));
-        }
-        Ok(held(&lease))
+        renew(self.lease()?).await
     }
 
     pub(crate) async fn release_lease(self) -> Result<Response, HttpError> {
@@ -48,6 +56,14 @@ impl KeyRequest<'_> {
         let lease = self.query.parsed("id", |id| Ok(self.client.resume_lease(&self.key, id)))?.flatten();
         lease.ok_or_else(|| HttpError::bad_request("id must be the id that acquiring the lease returned"))
     }
+}
+
+async fn renew(mut lease: Lease) -> Result<Response, HttpError> {
+    if !lease.renew().await? {
+        let message = "the lease has expired or was released: stop the work that it protects";
+        return Err(HttpError::new(StatusCode::CONFLICT, "lease_lost", message));
+    }
+    Ok(held(&lease))
 }
 
 fn held(lease: &Lease) -> Response {

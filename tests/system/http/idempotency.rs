@@ -2,9 +2,7 @@
 
 use std::time::SystemTime;
 
-use super::foreign_clients::output;
 use crate::deployment::Cluster;
-use crate::program::is_installed;
 
 /// A version 7 UUID from a clock that is off by some seconds.
 fn uuid(number: usize, offset: i64) -> String {
@@ -107,17 +105,31 @@ fn increment_that_counted_stays_committed_when_it_could_not_be_applied_again() {
 }
 
 #[test]
-fn python_function_in_the_manual_makes_valid_keys() {
-    if is_installed(&["python3", "--version"], "apt install python3") {
-        let manual = include_str!("../../../docs/applications/http-errors.md");
-        let function = manual.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
-        let node = Cluster::start(1, "");
-        let keys = output("python3", &["-c", &format!("{function}\nprint(uuid7(), uuid7())")]);
-        for key in keys.split_whitespace().flat_map(|key| [key, key]) {
-            node.http(0)
-                .send("POST /v1/counter?key=n&deadline=40s", &[("Idempotency-Key", key)], "")
-                .is(200, "");
-        }
-        assert_eq!(node.http(0).get("/v1/keys/n").body, "2");
+fn ttl_changes_leases_batches_and_prefix_deletions_can_be_repeated() {
+    let cluster = Cluster::start(3, "");
+    let ids = Vec::from_iter((0..8).map(|number| uuid(number, 0)));
+    let send = |node, line: &str, id: usize, body: &str| {
+        cluster.http(node).send(line, &[("Idempotency-Key", &ids[id])], body)
+    };
+    let batch = r#"{"operations":[{"op":"increment","key":"n"},{"op":"increment","key":"n"}]}"#;
+    (0..3).for_each(|node| drop(send(node, "POST /v1/batch", 0, batch).is(200, "committed")));
+    assert_eq!(cluster.http(0).get("/v1/keys/n").body, "2");
+
+    send(0, "PUT /v1/ttl?key=n&ttl=1h", 1, "").is(200, "");
+    send(1, "PUT /v1/ttl?key=n&ttl=never", 2, "").is(200, "");
+    send(2, "PUT /v1/ttl?key=n&ttl=1h", 1, "").is(200, "");
+    assert!(cluster.http(0).get("/v1/entry?key=n").json()["expires_at_ms"].is_null());
+    send(0, "DELETE /v1/keys?prefix=n&confirm", 3, "").is(200, r#""deleted":1"#);
+    send(1, "PUT /v1/ttl?key=n&ttl=1h", 1, "").is(200, "");
+    send(1, "PUT /v1/ttl?key=n&ttl=1h", 4, "").is(404, "");
+
+    let acquire = |node, id| send(node, "POST /v1/lease?key=job&ttl=5m", id, "");
+    let [first, second] = [0, 1].map(|node| acquire(node, 5).is(200, "").json());
+    assert!(first["id"] == second["id"] && second["valid_ms"].as_u64() > Some(0), "{first} {second}");
+    acquire(2, 6).is(409, "lease_taken");
+    for method in ["PUT", "PUT", "DELETE", "DELETE"] {
+        send(2, &format!("{method} /v1/lease?key=job&id={}", first["id"].as_str().unwrap()), 7, "")
+            .is(200, "");
     }
+    acquire(0, 5).is(409, "lease_lost");
 }
