@@ -31,6 +31,7 @@ mod import;
 mod init;
 mod keys;
 mod lab_commands;
+mod majorities;
 mod operations;
 mod output;
 mod power_cuts;
