@@ -1,8 +1,9 @@
 //! The examples of `docs/applications/client.md`, run against real nodes. The page quotes them word for word.
 
 use std::error::Error;
+use std::net::SocketAddr;
 
-use starling::client::{Acquired, AtomicEntry, Condition, Decided, Receipt};
+use starling::client::{Acquired, AtomicEntry, Condition, Credentials, Decided, Receipt};
 
 use super::real::{Running, start};
 use super::*;
@@ -11,6 +12,13 @@ type Done = Result<(), Box<dyn Error>>;
 
 const HALF_AN_HOUR: Duration = Duration::from_secs(30 * 60);
 const HALF_A_MINUTE: Duration = Duration::from_secs(30);
+
+async fn readme(address: SocketAddr, credentials: Credentials) -> Done {
+    let client = Client::connect(ConnectOptions::new([address], credentials)).await?;
+    client.set("fruit", "apple").await?;
+    assert_eq!(client.get("fruit").await?.values(), ["apple"]);
+    Ok(())
+}
 
 async fn greet(client: &Client) -> Done {
     client.set("greeting", "hello").await?;
@@ -160,6 +168,9 @@ fn the_examples_of_the_manual_work() {
         assert_eq!(edit_a_page(&client).await.unwrap().siblings, 1);
         assert_eq!(client.get("page:home").await.unwrap().values(), ["Opening hours: 9 to 5"]);
 
+        readme(nodes[0].address, authority.issue_client("app", Role::Writer).unwrap().credentials().unwrap())
+            .await
+            .unwrap();
         greet(&client).await.unwrap();
         pay(&client).await.unwrap();
         assert_eq!(client.get("order:7").await.unwrap().values(), ["paid"]);

@@ -258,6 +258,7 @@ fn rust_examples_in_docs_are_excerpts_of_tested_files() {
     let source = read("tests/examples/read_modify_write.rs") + &read("tests/client/manual.rs");
     let source: Vec<&str> = source.lines().map(str::trim).collect();
     for page in [
+        "README.md",
         "docs/applications/client.md",
         "docs/applications/client-coordination.md",
         "docs/applications/maps.md",

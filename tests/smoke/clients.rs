@@ -15,6 +15,27 @@ fn variable<'a>(printed: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
+fn readme_commands_print_the_documented_output() {
+    let example = include_str!("../../README.md").split("```console\n").nth(2).unwrap();
+    let steps =
+        example.split("```").next().unwrap().split("$ starling ").filter_map(|step| step.split_once('\n'));
+    let place = Place::new();
+    let run = |line: &str| {
+        place.command(&Vec::from_iter(line.split(' '))).current_dir(place.path("")).output().unwrap()
+    };
+    // Run them all first, because the last one stops the lab.
+    let results = Vec::from_iter(steps.map(|(line, shown)| (run(line), shown)));
+    assert_eq!(results.len(), 4);
+    for (ran, shown) in results {
+        let printed = [&ran.stdout[..], &ran.stderr].concat();
+        assert!(
+            ran.status.success() && printed.starts_with(shown.split('…').next().unwrap().as_bytes()),
+            "{ran:?}"
+        );
+    }
+}
+
+#[test]
 fn value_put_over_http_is_watched_through_another_node() {
     let lab = TestLab::start(3);
     let printed = lab.command("http").ok().out;
