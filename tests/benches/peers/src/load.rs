@@ -8,6 +8,7 @@ use async_io::Timer;
 use hdrhistogram::Histogram;
 
 use crate::Error;
+use crate::servers::Program;
 use crate::stores::{Connection, Dataset, Operation};
 
 const PRELOAD_WORKERS: u32 = 8;
@@ -27,7 +28,7 @@ pub(crate) enum Work {
     Modify,
     /// The same at a fixed rate
     Update,
-    /// Compare-and-set on the key's version; always runs last, and not on Garage or Valkey
+    /// Compare-and-set on the key's version; always runs last, and only on Starling and etcd
     Cas,
 }
 
@@ -79,7 +80,10 @@ pub(crate) struct Load {
     /// How many pipelined connections share Valkey's writes in flight
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     valkey_writers: u32,
-    /// How many pipelined connections share Valkey's reads in flight
+    /// The same for Kvrocks, which syncs the commands of a connection one by one
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
+    kvrocks_writers: u32,
+    /// How many pipelined connections share Valkey's or Kvrocks' reads in flight
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     valkey_readers: u32,
 }
@@ -102,8 +106,13 @@ impl Load {
     pub(crate) async fn run(self, work: Work, store: &Connection, data: Dataset) -> Result<Window, Error> {
         let workers = match (store, work) {
             (Connection::Valkey(_), Work::Get) => self.valkey_readers.min(self.in_flight),
-            (Connection::Valkey(_), Work::Put | Work::Half | Work::Modify) => {
-                self.valkey_writers.min(self.in_flight)
+            (Connection::Valkey(client), Work::Put | Work::Half | Work::Modify) => {
+                let writers = if client.program == Program::Kvrocks {
+                    self.kvrocks_writers
+                } else {
+                    self.valkey_writers
+                };
+                writers.min(self.in_flight)
             }
             _ => self.in_flight,
         };

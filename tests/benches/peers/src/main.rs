@@ -1,4 +1,4 @@
-//! Benchmarks Starling against etcd, Garage and Valkey: three local nodes of each, the same workload from one
+//! Benchmarks Starling against etcd, Garage, Valkey and Kvrocks: three local nodes of each, the same workload from one
 //! generator, one store at a time. See `docs/operations/performance.md` for how to run it and read the results.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
@@ -37,19 +37,20 @@ const GARAGE_KEYS_MAX: u32 = 100_000;
 /// The colours of a chart's lines.
 const COLOURS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
 
-/// Benchmarks Starling against etcd, Garage and Valkey, with three local nodes of each
+/// Benchmarks Starling against etcd, Garage, Valkey and Kvrocks, with three local nodes of each
 #[derive(Debug, Parser)]
 #[command(after_help = "\
-etcd, garage and valkey-server must be on PATH; a missing store is skipped. Starling is built from this directory.
+etcd, garage, valkey-server and kvrocks must be on PATH; a missing store is skipped. Starling is built from this directory.
 
 Columns:
   CPU/op      CPU time of all nodes per operation
+  client CPU  the same for the load generator
   write amp.  bytes that a node writes to disk per byte of value written
   peak RSS    the largest resident memory of any node during the workload
   first/this  the throughput of the workload's first row, divided by this row's")]
 struct Arguments {
     /// The stores to measure
-    #[arg(long, value_delimiter = ',', default_value = "starling,etcd,garage,valkey")]
+    #[arg(long, value_delimiter = ',', default_value = "starling,etcd,garage,valkey,kvrocks")]
     stores: Vec<Program>,
     /// The Starling binary, for example an earlier release [default: built from this directory]
     #[arg(long, value_name = "FILE", global = true)]
@@ -181,11 +182,13 @@ async fn measure(
     for work in workloads {
         usage::reset_peak_memory(&nodes)?;
         let (before, steal) = (Usage::of(&nodes)?, StealMeter::start()?);
+        let client_before = usage::own_cpu()?;
         let window = arguments.load.run(work, &connection, data).await?;
+        let client_cpu = usage::own_cpu()? - client_before;
         let steal_percent = steal.percent()?;
         usage::wait_until_idle(&nodes).await?;
         let (used, peak_memory) = (Usage::of(&nodes)?.since(before), usage::peak_memory(&nodes)?);
-        report(Row { work, window, used, peak_memory, steal_percent });
+        report(Row { work, window, used, client_cpu, peak_memory, steal_percent });
     }
     Ok(())
 }

@@ -30,6 +30,7 @@ pub(crate) enum Program {
     Garage,
     #[value(alias = "redis")]
     Valkey,
+    Kvrocks,
 }
 
 impl fmt::Display for Program {
@@ -39,6 +40,7 @@ impl fmt::Display for Program {
             Program::Etcd => "etcd",
             Program::Garage => "Garage",
             Program::Valkey => "Valkey",
+            Program::Kvrocks => "Kvrocks",
         })
     }
 }
@@ -51,6 +53,7 @@ impl Program {
             Program::Etcd => "etcd",
             Program::Garage => "garage",
             Program::Valkey => "valkey-server",
+            Program::Kvrocks => "kvrocks",
         }
     }
 
@@ -59,19 +62,21 @@ impl Program {
         match (self, work) {
             (Program::Starling | Program::Garage, Work::Get) => "reads two copies",
             (Program::Etcd, Work::Get) => "linearizable",
-            (Program::Valkey, Work::Get) => "reads only the primary",
+            (Program::Valkey | Program::Kvrocks, Work::Get) => "reads only the primary",
             (Program::Etcd, _) | (_, Work::Cas) => "two synced copies, linearizable",
             (Program::Starling | Program::Garage, _) => "two synced copies, keeps concurrent writes",
-            (Program::Valkey, _) => "two synced copies, a failover can lose writes",
+            (Program::Valkey | Program::Kvrocks, _) => "two synced copies, a failover can lose writes",
         }
     }
 
-    /// Valkey's conditional writes involve no consensus, so they are not comparable. Garage has none, and cannot
+    /// The conditional writes of Valkey and Kvrocks involve no consensus, so they are not comparable.
+    /// Garage has none, and cannot
     /// overwrite a key without reading it.
     pub(crate) fn supports(self, work: Work) -> bool {
         !matches!(
             (self, work),
-            (Program::Valkey, Work::Cas) | (Program::Garage, Work::Put | Work::Half | Work::Cas)
+            (Program::Valkey | Program::Kvrocks, Work::Cas)
+                | (Program::Garage, Work::Put | Work::Half | Work::Cas)
         )
     }
 
@@ -127,6 +132,7 @@ impl Cluster {
                 Program::Etcd => etcd(&mut command, node, &ports, &peer_ports),
                 Program::Garage => garage::node(&mut command, &folder, ports[node], peer_ports[node])?,
                 Program::Valkey => valkey(&mut command, node, &ports),
+                Program::Kvrocks => kvrocks(&mut command, node, &ports),
             }
             if program == Program::Etcd && elections == Elections::Patient {
                 command.args(["--election-timeout", "5000"]);
@@ -236,6 +242,17 @@ fn valkey(command: &mut Command, node: usize, ports: &[u16; 3]) {
     command.args(["--bind", "127.0.0.1", "--port"]).arg(ports[node].to_string());
     if node > 0 {
         command.arg("--replicaof").arg("127.0.0.1").arg(ports[0].to_string());
+    }
+}
+
+/// Like [`valkey`]. A replica syncs the writes that it has received together.
+fn kvrocks(command: &mut Command, node: usize, ports: &[u16; 3]) {
+    command.args(["--dir", ".", "--rocksdb.write_options.sync", "yes", "--replication-group-sync", "yes"]);
+    command
+        .args(["--rocksdb.compression", "no", "--bind", "127.0.0.1", "--port"])
+        .arg(ports[node].to_string());
+    if node > 0 {
+        command.arg("--slaveof").arg(format!("127.0.0.1 {}", ports[0]));
     }
 }
 

@@ -1,18 +1,32 @@
 //! One round's results for one dataset, as a Markdown table that compares the first store with each of the others.
 
+use std::time::Duration;
+
 use crate::load::{Window, Work};
 use crate::servers::NODES;
 use crate::stores::Dataset;
 use crate::usage::Usage;
 
-const COLUMNS: [&str; 10] =
-    ["store", "workload", "ops/s", "CPU/op", "p50", "p99", "write amp.", "peak RSS", "steal", "first/this"];
+const COLUMNS: [&str; 11] = [
+    "store",
+    "workload",
+    "ops/s",
+    "CPU/op",
+    "client CPU",
+    "p50",
+    "p99",
+    "write amp.",
+    "peak RSS",
+    "steal",
+    "first/this",
+];
 
 /// One store's results for one workload.
 pub(crate) struct Row {
     pub(crate) work: Work,
     pub(crate) window: Window,
     pub(crate) used: Usage,
+    pub(crate) client_cpu: Duration,
     pub(crate) peak_memory: u64,
     pub(crate) steal_percent: u64,
 }
@@ -34,7 +48,7 @@ impl Table {
 
     /// Returns the row's throughput.
     pub(crate) fn print(&mut self, store: &str, row: Row) -> f64 {
-        let Row { work, window, used, peak_memory, steal_percent } = row;
+        let Row { work, window, used, client_cpu, peak_memory, steal_percent } = row;
         let operations = window.latencies.len() as f64;
         let rate = operations / window.elapsed.as_secs_f64();
         let latency =
@@ -46,6 +60,7 @@ impl Table {
             work.to_string(),
             format!("{rate:.0}"),
             format!("{:.1} µs", used.cpu.as_secs_f64() * 1e6 / operations),
+            format!("{:.1} µs", client_cpu.as_secs_f64() * 1e6 / operations),
             latency(0.5),
             latency(0.99),
             if stored == 0 { String::new() } else { format!("{:.2}", used.written as f64 / stored as f64) },

@@ -92,3 +92,10 @@ fn field(pid: u32, file: &str, label: &str) -> Result<u64, Error> {
         .ok_or_else(|| format!("/proc/{pid}/{file} has no {label} the node may have exited"))?
         .parse()?)
 }
+
+/// The CPU time of the load generator, without its running children.
+pub(crate) fn own_cpu() -> Result<Duration, Error> {
+    let mut usage = Usage::default();
+    usage.add_process(std::process::id())?;
+    Ok(usage.cpu)
+}

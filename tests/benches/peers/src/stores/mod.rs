@@ -57,7 +57,9 @@ impl Connection {
             Program::Starling => Connection::Starling(Starling::open(&ports, data).await?),
             Program::Etcd => Connection::Etcd(Etcd::open(ports, data).await?),
             Program::Garage => Connection::Garage(Garage::open(ports, data).await?),
-            Program::Valkey => Connection::Valkey(Valkey::open(ports[0], data).await?),
+            Program::Valkey | Program::Kvrocks => {
+                Connection::Valkey(Valkey::open(program, ports[0], data).await?)
+            }
         })
     }
 

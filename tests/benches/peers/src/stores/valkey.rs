@@ -1,7 +1,8 @@
-//! A minimal pipelining client for Valkey. Like `valkey-benchmark -P`, it sends a batch of commands with one
+//! A minimal pipelining client for Valkey and Kvrocks.
+//! Like `valkey-benchmark -P`, it sends a batch of commands with one
 //! write and then reads all replies.
 //!
-//! Each batch of writes ends with `WAITAOF`, so it counts once the primary and one replica have synced it. A get
+//! Each batch of writes ends with `WAITAOF` or `WAIT`, so it counts once the primary and one replica have synced it. A get
 //! reads only the primary.
 
 use std::io::Write;
@@ -13,10 +14,12 @@ use tokio::net::TcpStream;
 
 use super::{Dataset, key_name};
 use crate::Error;
+use crate::servers::Program;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Valkey {
+    pub(crate) program: Program,
     primary: TcpStream,
     data: Dataset,
     commands: Vec<u8>,
@@ -31,23 +34,22 @@ struct Replies<'a> {
 }
 
 impl Valkey {
-    pub(super) async fn open(port: u16, data: Dataset) -> Result<Valkey, Error> {
-        let mut client = Valkey::connect(port, data).await?;
+    pub(super) async fn open(program: Program, port: u16, data: Dataset) -> Result<Valkey, Error> {
+        let mut client = Valkey::connect(program, port, data).await?;
         client.set(&[0]).await?;
-        // Both replicas must have synced the write to their logs.
-        client.queue(&[b"WAITAOF", b"1", b"2", b"1000"])?;
-        client.send(&[Replies { count: 1, header: b"*2\r\n:1\r\n:2\r\n", body_size: 0 }]).await?;
+        let header = client.queue_wait(b"2", b"1000")?;
+        client.send(&[Replies { count: 1, header: &[header, b"2\r\n"].concat(), body_size: 0 }]).await?;
         Ok(client)
     }
 
     pub(super) async fn connect_again(&self) -> Result<Valkey, Error> {
-        Valkey::connect(self.primary.peer_addr()?.port(), self.data).await
+        Valkey::connect(self.program, self.primary.peer_addr()?.port(), self.data).await
     }
 
-    async fn connect(port: u16, data: Dataset) -> Result<Valkey, Error> {
+    async fn connect(program: Program, port: u16, data: Dataset) -> Result<Valkey, Error> {
         let primary = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         primary.set_nodelay(true)?;
-        Ok(Valkey { primary, data, commands: Vec::new(), replies: Vec::new() })
+        Ok(Valkey { program, primary, data, commands: Vec::new(), replies: Vec::new() })
     }
 
     pub(super) async fn set(&mut self, keys: &[u32]) -> Result<(), Error> {
@@ -55,9 +57,9 @@ impl Valkey {
             self.queue(&[b"SET", &key_name(*key), &self.data.random_value()])?;
         }
         // Without a timeout, the reply means that at least one replica has synced the writes.
-        self.queue(&[b"WAITAOF", b"1", b"1", b"0"])?;
+        let header = self.queue_wait(b"1", b"0")?;
         let written = Replies { count: keys.len(), header: b"+OK\r\n", body_size: 0 };
-        self.send(&[written, Replies { count: 1, header: b"*2\r\n:1\r\n:", body_size: "1\r\n".len() }]).await
+        self.send(&[written, Replies { count: 1, header, body_size: "1\r\n".len() }]).await
     }
 
     pub(super) async fn get(&mut self, keys: &[u32]) -> Result<(), Error> {
@@ -68,6 +70,14 @@ impl Valkey {
         let header = format!("${size}\r\n");
         self.send(&[Replies { count: keys.len(), header: header.as_bytes(), body_size: size + "\r\n".len() }])
             .await
+    }
+
+    /// Waits until this many replicas have synced the writes. Returns the part of the reply before their number.
+    fn queue_wait(&mut self, replicas: &[u8], timeout_ms: &[u8]) -> Result<&'static [u8], Error> {
+        match self.program {
+            Program::Kvrocks => self.queue(&[b"WAIT", replicas, timeout_ms]).map(|()| &b":"[..]),
+            _ => self.queue(&[b"WAITAOF", b"1", replicas, timeout_ms]).map(|()| &b"*2\r\n:1\r\n:"[..]),
+        }
     }
 
     fn queue(&mut self, command: &[&[u8]]) -> Result<(), Error> {
