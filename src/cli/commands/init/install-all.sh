@@ -5,11 +5,12 @@ usage() {
 Usage: $0 [--restart | --upgrade FILE] [HOST | APP | APP=MACHINE]...
 
 Checks the settings, and installs bundles over SSH: by default every host, and every application on the machines that
-already have it. A machine that has no starling binary gets a copy of this machine's.
+are listed in apps/APP/machines. A machine that has no starling binary gets a copy of this machine's.
 
-  --restart       also restart the hosts, one at a time, and only when the cluster can spare them. Stops at the first
-                  problem; run it again to resume. Applications are restarted only if they are named
-  --upgrade FILE  the same, after installing this .deb or binary
+  --restart         also restart the hosts, one at a time, and only when the cluster can spare them. Stops at the first
+                    problem; run it again to resume. Applications are restarted only if they are named
+  --upgrade FILE    the same, after installing this .deb or binary
+  --allow-downtime  do not ask whether the cluster can spare a host, as with fewer than three hosts
 
 It logs in as root, or as \$SSH_USER, who must be able to run sudo without a password. \$WAIT limits each wait for the
 cluster (default: 30m).
@@ -22,11 +23,12 @@ extra=$(mktemp -d)
 trap 'rm -r "$extra"' EXIT
 trap 'exit 130' INT TERM
 
-restart= targets=
+restart= allows_downtime= targets=
 while [ $# -gt 0 ]; do
     case $1 in
         -h | --help) usage; exit ;;
         --restart) restart=--restart ;;
+        --allow-downtime) allows_downtime=yes ;;
         --upgrade)
             restart=--restart
             shift
@@ -85,18 +87,32 @@ fi
 
 # Variables that name another cluster must not override this one's admin/client.toml.
 unset STARLING_CONNECT STARLING_LAB STARLING_CA STARLING_CERT STARLING_KEY
-ask() { STARLING_CONFIG_DIR=admin "$starling" "$@" --wait "${WAIT:-30m}" >/dev/null; }
+export STARLING_CONFIG_DIR=admin
+ask() { "$starling" "$@" --wait "${WAIT:-30m}" >/dev/null; }
+may_stop() { # HOST
+    [ -z "$allows_downtime" ] || return 0
+    # Waiting would not help in these cases.
+    why=$("$starling" members ok-to-stop --host "$1" 2>&1) || case $why in
+        *'lose their quorum'*) fail "$why; add hosts, or pass --allow-downtime" ;;
+        *'would fail to restart'*) fail "$why; correct the file, and install it without a restart first" ;;
+        *) ask members ok-to-stop --host "$1" ;;
+    esac
+}
 restart_bundle() { # BUNDLE=MACHINE
     case $1 in
-        hosts/*) ask members ok-to-stop --host "${1#*=}" && echo "$1" >rollout/current && install_bundle "$1" && ask status ;;
+        hosts/*) may_stop "${1#*=}" && echo "$1" >rollout/current && install_bundle "$1" && ask status ;;
         *) install_bundle "$1" ;;
     esac
 }
 exec 9<hosts
 ! command -v flock >/dev/null || flock -n 9 || fail "another rolling restart is running"
 # A rollout resumes only with the same files. The host at which it stopped may be down, so that one always goes first.
+contents() {
+    for step in $steps; do echo "$step" && cat "${step%%=*}"/*@.* "${step%%=*}"/etc/*; done
+    find "$extra" -type f -exec cat {} +
+}
 mkdir -p rollout
-finished=rollout/$({ echo "$steps"; find hosts/*/etc "$extra" -type f | sort | xargs cat; } | cksum | tr ' ' -)
+finished=rollout/$(contents | cksum | tr ' ' -)
 first=$(printf '%s\n' $steps | grep -sxF "$(cat rollout/current 2>/dev/null)" || true)
 [ ! -f "$finished" ] || echo "resuming; to start over, delete $PWD/rollout"
 for step in $first $steps; do
@@ -106,4 +122,4 @@ for step in $first $steps; do
     echo "$step" >>"$finished"
 done
 rm -r rollout
-STARLING_CONFIG_DIR=admin "$starling" status | tail -n 1
+"$starling" status | tail -n 1
