@@ -245,7 +245,9 @@ fn directory_of_0_4_0_gets_new_scripts_and_keeps_its_edits() {
 fn mistyped_host_is_taken_back() {
     let prod = Directory(Place::new());
     prod.init("192.0.2.1, 192.0.2.2, 192.0.2.33, 192.0.2.44").ok();
-    prod.init("--remove 192.0.2.44").ok();
+    fs::remove_file(prod.0.path("prod/hosts/192.0.2.44/not-installed")).unwrap();
+    prod.init("--remove 192.0.2.44").failed(2, "may have been installed");
+    prod.init("--remove 192.0.2.44 --yes").ok();
     prod.init("--remove 192.0.2.33 192.0.2.3").ok();
     for file in ["192.0.2.1/etc/n1.toml", "192.0.2.3/etc/n5.toml"] {
         let settings = prod.read(&format!("hosts/{file}"));

@@ -36,6 +36,9 @@ use crate::failure::{CommandResult, Failure};
 /// Where a host's bundle installs its `etc`.
 pub(super) const HOST_ETC: &str = "/etc/starling";
 
+/// An empty file in a new bundle, which the `install` script deletes once it has reached the host.
+pub(super) const NOT_INSTALLED: &str = "not-installed";
+
 const LAYOUT_FILE: &str = "cluster.toml";
 pub(super) const PRIVATE: u32 = 0o600;
 pub(super) const EXECUTABLE: u32 = 0o700;
@@ -176,6 +179,7 @@ impl Directory {
             issued.and_then(|issued| issued.save(&etc, name)).map_err(Failure::failed)?;
             write_new(&etc.join(format!("{name}.toml")), &node_settings(layout, host, name, port), PRIVATE)?;
         }
+        write_new(&bundle.join(NOT_INSTALLED), "", PRIVATE)?;
         write_new(&etc.join("tokens"), tokens, PRIVATE)
     }
 

@@ -65,6 +65,7 @@ done
 install_bundle() { # BUNDLE=MACHINE
     bundle=${1%%=*} machine=${1#*=}
     has_binary=$(ssh -n -l "$login" -- "$machine" 'command -v starling || true') || return
+    rm -f "$bundle/not-installed"
     [ -n "$has_binary$(ls "$extra")" ] || ln -s "$starling" "$extra/starling"
     tar -c -h -f - -C "$bundle" . -C "$extra" . | ssh -l "$login" -- "$machine" "$sudo sh -c '
         umask 077 && d=\$(mktemp -d) || exit

@@ -18,7 +18,7 @@ use starling_core::units;
 use starling_scenario::command;
 use starling_transport::{Authority, Identity, Role, Scope};
 
-use self::bundles::{Directory, failure};
+use self::bundles::{Directory, NOT_INSTALLED, failure};
 use self::gateway::GatewayOptions;
 use self::host_list::{parse_address, parse_hosts};
 use self::layout::{HostSize, Layout};
@@ -90,6 +90,9 @@ pub(crate) struct InitArgs {
     /// Take back a mistyped host, which has never run. Name the right one in the same command
     #[arg(long, value_name = "HOST", value_parser = parse_address, conflicts_with_all = ["replace", "renew", "revoke"])]
     remove: Option<String>,
+    /// Remove the host although it may have been installed
+    #[arg(long, requires = "remove")]
+    yes: bool,
     /// Add an application, with a token and a bundle for its Redis gateway
     #[arg(long, value_name = "NAME", value_parser = parse_app_name)]
     app: Option<String>,
@@ -240,12 +243,13 @@ impl InitArgs {
         let known = layout.hosts.len();
         layout.add_hosts(&parse_hosts(&self.hosts)?, size)?;
         if let Some(address) = &self.remove {
-            if self.directory.join("hosts").join(address).join("machines").exists() {
+            layout.remove_host(address, known)?;
+            if !self.yes && !self.directory.join("hosts").join(address).join(NOT_INSTALLED).exists() {
                 return Err(format!(
-                    "{address} has been installed; run `starling members leave` for its nodes, and then delete its bundle"
+                    "{address} may have been installed. If its nodes are members, run `starling members leave` for them, and \
+                     then delete its bundle. If they never were, add --yes"
                 ));
             }
-            layout.remove_host(address, known)?;
         }
         let replaced =
             self.replace.as_ref().map(|(old, new)| layout.replace_host(old, new, size)).transpose()?;
