@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::bundles::Directory;
-use super::layout::{Layout, Role};
+use super::layout::{App, Layout, Role};
 use crate::output::Columns;
 
 pub(super) fn table(layout: &Layout) -> String {
@@ -34,13 +34,21 @@ pub(super) fn next_steps(
     let admin = format!("STARLING_CONFIG_DIR={} starling", quoted(directory.admin()));
     let (hosts, apps) =
         (&layout.hosts[before.hosts.len()..], layout.apps.get(before.apps.len()..).unwrap_or_default());
-    if layout.revoked != before.revoked {
+    let install_app = |app: &App| format!("  {install} {}=MACHINE    # the machine that runs it", app.name);
+    if let Some(app) = before.apps.iter().find(|app| !layout.apps.contains(app)) {
+        let flags = if app.is_backup {
+            format!("--backup {}", app.name)
+        } else {
+            format!("--app {} --prefix {}", app.name, shell_words::quote(&app.prefix))
+        };
         return format!(
-            "The application keeps its access until the hosts have the new files. Its keys stay. Next, run:\n  {install}"
+            "The data stays, and {flags} issues new credentials. The old ones work until you run:\n  {install}"
         );
     }
     if has_renewed {
-        return format!("All certificates were renewed. No restart is needed. Next, run:\n  {install}");
+        let unplaced = directory.apps(layout).filter(|app| !directory.app(app).join("machines").exists());
+        let more = String::from_iter(unplaced.map(|app| format!("\n{}", install_app(app))));
+        return format!("All certificates were renewed. No restart is needed. Next, run:\n  {install}{more}");
     }
     if layout == before {
         return "Nothing was added.".to_owned();
@@ -67,9 +75,7 @@ pub(super) fn next_steps(
     // A new token has to reach all hosts.
     let only = hosts.iter().filter(|host| host.role != Role::Initial && apps.is_empty());
     lines.push(format!("  {install}{}", String::from_iter(only.map(|host| format!(" {}", host.address)))));
-    lines.extend(
-        apps.iter().map(|app| format!("  {install} {}=MACHINE    # the machine that will run it", app.name)),
-    );
+    lines.extend(apps.iter().map(install_app));
     if !replaced.is_empty() {
         let pairs = Vec::from_iter(replaced.iter().map(|(old, new)| format!("{old}={new}")));
         lines.push(format!("  {admin} members replace {}", pairs.join(" ")));
