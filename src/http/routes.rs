@@ -173,7 +173,8 @@ pub(super) async fn respond(
     if let Some(meter) = &request.meter {
         // A missing key, a conflict and a failed precondition are normal results.
         let has_failed = !matches!(response.status().as_u16(), ..400 | 404 | 409 | 412);
-        meter.count(request.body_bytes, length.unwrap_or(0), has_failed);
+        meter.count(request.body_bytes, has_failed);
+        meter.count_sent(length.unwrap_or(0));
     }
     set_header(&mut response, "content-length", length);
     set_header(&mut response, "cache-control", Some("no-store"));

@@ -42,14 +42,15 @@ struct InFlight {
     began: Moment,
     key: Option<Bytes>,
     bytes: usize,
-    /// What the request was waiting for when it became overdue.
     waited_for: Option<String>,
+    /// The age at which to find out again. It doubles, so the result describes the second half of the wait.
+    explain_after: Duration,
 }
 
 impl InFlight {
     /// A watch's poll is meant to wait.
     fn needs_explanation(&self, now: Moment) -> bool {
-        now.since(self.began) >= OVERDUE && self.waited_for.is_none() && self.operation != Operation::Watch
+        now.since(self.began) >= self.explain_after && self.operation != Operation::Watch
     }
 }
 
@@ -79,11 +80,15 @@ impl RequestTracker {
             }
             _ => (None, 0),
         };
-        self.in_flight.insert(id, InFlight { operation, began: now, key, bytes, waited_for: None });
+        self.in_flight.insert(
+            id,
+            InFlight { operation, began: now, key, bytes, waited_for: None, explain_after: OVERDUE },
+        );
     }
 
     pub(super) fn end(&mut self, id: ClientRequestId, answer: &Answer, client: Option<&Meter>, now: Moment) {
-        let Some(InFlight { operation, began, key, bytes, waited_for }) = self.in_flight.remove(&id) else {
+        let Some(InFlight { operation, began, key, bytes, waited_for, .. }) = self.in_flight.remove(&id)
+        else {
             return;
         };
         if matches!(answer, Answer::Direct(None)) {
@@ -99,7 +104,7 @@ impl RequestTracker {
             *self.errors.entry(code).or_default() += 1;
         }
         if let Some(client) = client {
-            client.count(key.as_ref().map_or(0, Bytes::len) + bytes, bytes_out, error.is_some());
+            client.count(key.as_ref().map_or(0, Bytes::len) + bytes, error.is_some());
         }
         if let Some(key) = &key {
             self.hot_keys.add(key, now);
@@ -140,6 +145,7 @@ impl RequestTracker {
     /// Records what the overdue requests are waiting for. `waits` omits direct reads, and requests for many keys.
     pub(super) fn explain(&mut self, mut waits: BTreeMap<ClientRequestId, String>, now: Moment) {
         for (id, request) in self.in_flight.iter_mut().filter(|(_, request)| request.needs_explanation(now)) {
+            request.explain_after = 2 * now.since(request.began);
             let otherwise = if request.key.is_some() { "the local disk" } else { "replicas" };
             request.waited_for = Some(waits.remove(id).unwrap_or_else(|| otherwise.to_owned()));
         }

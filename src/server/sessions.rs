@@ -134,7 +134,7 @@ pub(super) async fn serve(driver: Weak<Driver>, link: Link, admin: AdminHandler)
                 }
             };
             if reply.is_refusal() {
-                meter.count(0, 0, true);
+                meter.count(0, true);
             }
             answer(&sender, id, reply);
         }

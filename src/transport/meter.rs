@@ -43,13 +43,16 @@ impl Meter {
     }
 
     /// Counts a request that has been answered.
-    pub fn count(&self, bytes_in: usize, bytes_out: usize, has_failed: bool) {
+    pub fn count(&self, bytes_in: usize, has_failed: bool) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.bytes_in.fetch_add(bytes_in as u64, Ordering::Relaxed);
-        self.bytes_out.fetch_add(bytes_out as u64, Ordering::Relaxed);
         if has_failed {
             self.errors.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    pub fn count_sent(&self, bytes: usize) {
+        self.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// The counts of all clients.
@@ -71,10 +74,10 @@ mod tests {
     #[test]
     fn table_is_bounded_and_makes_room_once_clients_have_gone() {
         let meters = Vec::from_iter((0..METERS_MAX + 5).map(|number| Meter::named(number.to_string())));
-        meters.iter().for_each(|meter| meter.count(1, 2, true));
+        meters.iter().for_each(|meter| meter.count(2, true));
         assert_eq!(
             Meter::read_all()["(others)"],
-            Usage { requests: 5, errors: 5, bytes_in: 5, bytes_out: 10 }
+            Usage { requests: 5, errors: 5, bytes_in: 10, bytes_out: 0 }
         );
         drop(meters);
         assert_eq!(Meter::of_token("new").name, "token new");

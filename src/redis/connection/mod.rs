@@ -124,11 +124,8 @@ impl Connection {
             let queued = self.socket.output_bytes();
             self.socket.queue(&reply, self.dispatcher.session.protocol);
             if let Some(meter) = &self.dispatcher.session.meter {
-                meter.count(
-                    timing.request_bytes,
-                    self.socket.output_bytes() - queued,
-                    reply.error().is_some(),
-                );
+                meter.count(timing.request_bytes, reply.error().is_some());
+                meter.count_sent(self.socket.output_bytes() - queued);
             }
             has_replied = true;
         }

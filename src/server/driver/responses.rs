@@ -60,7 +60,11 @@ impl Driver {
         if let Some(fault) = state.faulty_replies.remove(&(session, id)) {
             return client_faults::reply(fault, link, frame);
         }
-        let encode = |out: &mut Vec<u8>| frame.encode(link.version(), out);
+        let encode = |out: &mut Vec<u8>| {
+            let before = out.len();
+            frame.encode(link.version(), out);
+            meter.count_sent(out.len() - before);
+        };
         let pushed = if bytes > SMALL_REPLY_BYTES_MAX {
             state.reply_budget.charge(session, bytes);
             link.push_guarded(encode, Charge { session, bytes, released: self.released.0.clone() })

@@ -130,7 +130,7 @@ fn busiest(mut clients: Vec<ClientRow>) -> Vec<ClientRow> {
     let load = |row: &ClientRow| {
         row.requests_per_second + (row.bytes_in_per_second + row.bytes_out_per_second) / 4_096.0
     };
-    clients.retain(|row| load(row) > 0.0);
+    clients.retain(|row| row.requests_per_second > 0.0);
     clients.sort_by(|one, other| load(other).total_cmp(&load(one)));
     clients.truncate(ROWS_MAX);
     clients
