@@ -104,6 +104,7 @@ fn steps_have_urls_and_even_marks_and_no_state_from_the_live_cluster() {
     pictures::take(&browser, "question");
     browser.click("#choices button");
     browser.sees("#verdict", "Not quite. The answer is: Both apple and bread");
+    browser.sees("#question", "What is in the cart");
     browser.open(&lab.url("lesson=joining&step=2"));
     browser.click("#choices [data-id=choice-1]");
     browser.sees("#verdict", "Right");

@@ -36,6 +36,7 @@ function explain(source) {
   const [guess, answer] = [source.answers.get(source.step) ?? -1, question?.answer ?? -1];
   const verdict = guess === answer ? "Right:" : guess < 0 ? "The answer is:" : "Not quite. The answer is:";
   return [
+    question && html("p", { id: "question", class: "muted" }, prose(question.text)),
     question &&
       answer >= 0 &&
       html(
