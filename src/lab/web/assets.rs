@@ -9,6 +9,7 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files![
     "api.js",
     "clients.js",
+    "conditions.js",
     "copies.js",
     "dom.js",
     "guide/catalog.js",

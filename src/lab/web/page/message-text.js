@@ -45,12 +45,14 @@ const MEANINGS = {
 const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
 
 /** @param {Flight} flight */
-export function messageText({ message: { label, purpose, values, ballot, hashes }, copies }) {
+export function messageText({ message: { label, purpose, values, ballot, hashes, condition }, copies }) {
   const carried = abridged(values.map(valueText).join(" | "), 20);
+  const verb = condition ? (values.length ? "put" : "delete") : label;
   const words = [
-    label !== "value" && (label === "rejected" ? "no, promised" : label),
+    label !== "value" && (label === "rejected" ? "no, promised" : verb),
     ballot && ballotText(ballot),
     carried,
+    condition && abridged(condition, 20),
     hashes.length > 0 && `(${counted(hashes.length, "hash", "hashes")})`,
     copies > 1 && (purpose === "request" ? `(${counted(copies - 1, "retry", "retries")})` : `×${copies}`),
   ];

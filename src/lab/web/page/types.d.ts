@@ -53,6 +53,8 @@ interface Message {
   values: (string | null)[];
   ballot: string | null;
   hashes: RangeHash[];
+  /** Added by conditions.js. */
+  condition?: string;
 }
 
 interface Operation {
@@ -63,6 +65,8 @@ interface Operation {
   started_us: number;
   ending: { at_us: number; verdict: "ok" | "failed" | "unknown"; response: string } | null;
   context: Dot[];
+  /** Added by conditions.js. */
+  condition?: string;
 }
 
 interface Observation extends Frame {

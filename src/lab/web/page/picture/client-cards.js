@@ -18,12 +18,15 @@ const TEXT_WIDTH_MAX = CARD.width - 12;
 /** @param {Operation | undefined} operation */
 function lastOperation(operation) {
   if (!operation) return "";
-  const { request, ending } = operation;
+  const { request, condition, ending } = operation;
   if (request === "get" && ending?.verdict === "ok") {
     const values = ending.response.replace(/^\d+ values: |: it was deleted|, after .* s$| {2}\(.*$/g, "");
     return abridged(`got ${values}`, LINE_CHARS_MAX);
   }
-  return `${abridged(request, LINE_CHARS_MAX - 2)} ${ending ? { ok: "✓", failed: "✕", unknown: "?" }[ending.verdict] : "…"}`;
+  const text = condition
+    ? `${abridged(request, 12)} ${abridged(condition, 10)}`
+    : abridged(request, LINE_CHARS_MAX - 2);
+  return `${text} ${ending ? { ok: "✓", failed: "✕", unknown: "?" }[ending.verdict] : "…"}`;
 }
 
 /** @param {Dot[]} context */

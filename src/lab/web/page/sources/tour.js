@@ -2,6 +2,7 @@
 // that command. The sandbox is a tour of one step, in which the user only ever branches.
 
 import { messageOf } from "../api.js";
+import { withConditions } from "../conditions.js";
 import { html, setText } from "../dom.js";
 import { withOption } from "../guide/outcomes.js";
 import { drawTour } from "../guide/tour-card.js";
@@ -111,7 +112,8 @@ export class TourSource {
 
   /** @param {"play" | "end"} how */
   showScene(how) {
-    const { frames, steps, messages, operations } = this.current.run;
+    const { frames, steps } = this.current.run;
+    const { messages, operations } = withConditions(this.current.run);
     const count = this.shownSteps;
     const span = steps[count - 1] ?? { from_us: steps[0].from_us, until_us: steps[0].from_us, frame: 0 };
     const started = steps.slice(0, count).filter(({ operation }) => operation !== null).length;
