@@ -14,6 +14,7 @@ const FILES: &[(&str, &str)] = files![
     "dom.js",
     "guide/catalog.js",
     "guide/guide.css",
+    "guide/map-merge.js",
     "guide/outcomes.js",
     "guide/tour-card.js",
     "guide/welcome.js",

@@ -157,6 +157,11 @@ fn lessons_reveal_the_page_gradually_and_show_their_subjects() {
     assert_eq!([browser.count("#hash-tree .differs"), browser.count("#hash-tree .equal")], [4, 77]);
     pictures::take(&browser, "hash-tree");
 
+    open("maps", 6);
+    assert_eq!(browser.text("#key-marks [data-node=n3] .tag"), "n1: 1 n3: 1");
+    browser.click("#next");
+    assert_eq!(browser.text("#map-merge b"), "yes: goes no: stays no: stays");
+
     open("compare-and-set", 3);
     assert_eq!(browser.text("#key-marks [data-node=n2] .detail"), "accepted #1 promised #2");
     browser.sees("#key-state", "Only n1 has accepted ballot #2");

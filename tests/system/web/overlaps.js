@@ -18,7 +18,7 @@ export function overlaps() {
     }
   });
   for (const text of all(":is(.copy, .client, .pin) text")) {
-    const frame = text.parentElement.querySelector("rect");
+    const frame = text.closest(".copy, .client, .pin").querySelector("rect");
     if (boxOf(text).width > boxOf(frame).width) found.push(`the text of ${name(text)} is wider than its frame`);
   }
   for (const line of all("#client-lines path")) {

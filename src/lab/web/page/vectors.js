@@ -2,7 +2,7 @@
 // Ballots are numbered in the same way.
 
 import { html, svg } from "./dom.js";
-import { followedKey, state } from "./store.js";
+import { followedKey, hue, state } from "./store.js";
 
 /** The order of two dots of one actor. A missing entry comes first. @param {Dot} [one] @param {Dot} [other] */
 const order = (one, other) => (one?.millis ?? 0) - (other?.millis ?? 0) || (one?.counter ?? 0) - (other?.counter ?? 0);
@@ -60,7 +60,10 @@ export function forget() {
 }
 
 /** @param {Dot} dot */
-const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
+export const dotText = (dot) => `${dot.actor}: ${numberOf(state.key, dot)}`;
+
+/** The colour of the node that coordinated a write. @param {Dot} dot */
+export const dotHue = ({ actor }) => hue(actor.replace(/\.\d+$/, ""));
 
 /** @param {Dot} dot */
 export const writeText = (dot) => `write ${numberOf(state.key, dot)} of ${dot.actor}`;

@@ -8,6 +8,7 @@ import { prose } from "../prose.js";
 import { onPlainClick, urlOf } from "../routes.js";
 import { findings } from "../sources/simulation.js";
 import { catalog, finish, finished, link } from "./catalog.js";
+import { drawMapMerge } from "./map-merge.js";
 import { drawOptions } from "./outcomes.js";
 
 /** @typedef {import("../sources/tour.js").TourSource} TourSource */
@@ -47,6 +48,7 @@ function explain(source) {
       ),
     sentence(explanation),
     Boolean(question?.options.length) && drawOptions(source),
+    drawMapMerge(source.current.run, source.step),
     source.step > source.shared &&
       html("p", { class: "muted" }, "You have left the script. Add more steps of your own, or go back to it."),
     html(
