@@ -70,13 +70,14 @@ fn rival_proposers_use_the_ballots_that_the_lesson_names() {
         })
     };
     let expected = [
-        (1, "n2 accept 1"),
-        (3, "n1 accept 2"),
-        (4, "n2 promise 3"),
-        (4, "n3 accept 3"),
-        (5, "n2 rejected 3"),
-        (5, "n3 rejected 3"),
-        (6, "n1 prepare 4"),
+        (3, "n1 promise 1"),
+        (4, "n2 accept 1"),
+        (7, "n2 promise 2"),
+        (8, "n1 accept 2"),
+        (9, "n2 promise 3"),
+        (10, "n3 accept 3"),
+        (11, "n2 rejected 3"),
+        (12, "n1 prepare 4"),
     ];
     for (step, message) in expected {
         assert!(has(step, message), "step {step}: {message}");

@@ -162,7 +162,9 @@ fn lessons_reveal_the_page_gradually_and_show_their_subjects() {
     browser.click("#next");
     assert_eq!(browser.text("#map-merge b"), "yes: goes no: stays no: stays");
 
-    open("compare-and-set", 3);
+    open("compare-and-set", 8);
+    browser.sees("[data-client=alice]", "put alice if free");
+    assert_eq!([".message", ".flight .heading"].map(|part| browser.count(part)), [3, 1]);
     assert_eq!(browser.text("#key-marks [data-node=n2] .detail"), "accepted #1 promised #2");
     browser.sees("#key-state", "Only n1 has accepted ballot #2");
 
