@@ -21,6 +21,7 @@ import "./picture/cluster.js";
 import "./picture/controls.js";
 import "./picture/flights.js";
 import "./picture/gestures.js";
+import "./picture/hash-tree.js";
 import "./picture/key-marks.js";
 import "./picture/key-state.js";
 import "./picture/ring.js";
