@@ -16,6 +16,7 @@ const FILES: &[(&str, &str)] = files![
     "guide/guide.css",
     "guide/map-merge.js",
     "guide/outcomes.js",
+    "guide/subject.js",
     "guide/tour-card.js",
     "guide/welcome.js",
     "hash-walk.js",

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::{WebLab, pictures};
 use crate::browser::Browser;
+use crate::program::eventually;
 
 /// Six nodes in three zones, a partition, a wrong clock, siblings, a hint and three clients.
 const CROWDED: &str = "\
@@ -46,6 +47,25 @@ fn nothing_overlaps_with_zones_a_partition_and_siblings() {
     assert_eq!([".zone-name", ".side", ".client"].map(|part| browser.count(part)), [3, 2, 3]);
     pictures::take(&browser, "zones");
     assert_eq!(browser.errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "runs in .ci/full"]
+fn phone_shows_a_step_with_its_subject() {
+    let Some((lab, browser)) = WebLab::in_browser("1") else { return };
+    pictures::use_screen(&browser, pictures::PHONE);
+    for (lesson, step, subject) in
+        [("maps", 6, "cluster"), ("hash-trees", 5, "tree"), ("joining", 2, "details")]
+    {
+        browser.open(&lab.url(&format!("lesson={lesson}&step={step}")));
+        browser.sees("#next", "Skip");
+        browser.click("#next");
+        let in_view = format!(
+            "[guide, {subject}].map(part => part.getBoundingClientRect())
+                .every(box => box.height > 0 && box.top > -1 && box.bottom <= innerHeight)"
+        );
+        eventually("the guide and its subject are in view", || browser.evaluate(&in_view) == true);
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ import { findings } from "../sources/simulation.js";
 import { catalog, finish, finished, link } from "./catalog.js";
 import { drawMapMerge } from "./map-merge.js";
 import { drawOptions } from "./outcomes.js";
+import { showSubject } from "./subject.js";
 
 /** @typedef {import("../sources/tour.js").TourSource} TourSource */
 
@@ -169,4 +170,5 @@ export function drawTour(source) {
     .slice(0, steps)
     .map(({ command }, index) => [command, index < source.shownSteps ? responseOf(source, index) : ""]);
   drawSteps(items, step - 1, (item) => source.go(item + 1, "play"));
+  if (source.kind === "tour") showSubject();
 }

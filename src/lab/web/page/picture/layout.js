@@ -9,7 +9,7 @@ export const CARD = { width: 164, height: 66 };
 /** Above this many nodes, the picture omits details. */
 const DETAILED_MAX = 9;
 
-const narrow = matchMedia("(width < 600px)");
+export const narrow = matchMedia("(width < 600px)");
 
 /** Half the picture's width and height, and how much its labels are enlarged. A phone gets a taller picture. */
 export const canvas = () => (narrow.matches ? { x: 290, y: 352, zoom: 1.4 } : { x: 340, y: 290, zoom: 1 });
