@@ -37,7 +37,7 @@ impl Step {
         Ok(reply)
     }
 
-    fn may_write(&self) -> bool {
+    pub(crate) fn may_write(&self) -> bool {
         match self {
             Step::Command(action, _) => action.writes(),
             Step::Script(invocation) => invocation.may_write(),

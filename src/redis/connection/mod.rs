@@ -247,7 +247,9 @@ impl Connection {
         if !has_room || !(runs_alone || self.pipeline.can_start()) {
             return Ok(());
         }
-        let requests_max = match self.socket.peer() {
+        // The check is a system call, and one read does no harm if its client has gone.
+        let peer = if self.pipeline.is_one_read() { Peer::Open } else { self.socket.peer() };
+        let requests_max = match peer {
             Peer::Gone => return Err(io::Error::other("the client has gone; its commands were dropped")),
             // Over TCP, only the next reply shows whether such a client is still there.
             Peer::HalfClosed if !has_replied => 1,

@@ -98,6 +98,10 @@ impl Pipeline {
         !self.running.is_empty()
     }
 
+    pub(super) fn is_one_read(&self) -> bool {
+        self.slots.len() == 1 && matches!(&self.slots[0].state, State::OnKey(_, step) if !step.may_write())
+    }
+
     pub(super) fn can_start(&self) -> bool {
         self.order.has_ready() || self.postponed.contains(&self.first)
     }

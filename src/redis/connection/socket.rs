@@ -3,6 +3,7 @@
 //! Some clients send a whole pipeline before they read anything. Blocking on a write would deadlock with
 //! them, so nothing here blocks until the connection closes.
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::task::{Context, Poll};
@@ -21,6 +22,11 @@ const READ_BYTES: usize = 16 << 10;
 const IDLE_OUTPUT_BYTES_MAX: usize = 8 << 10;
 /// How long a closing connection waits for the client to close its side.
 const LINGER: Duration = Duration::from_secs(1);
+
+thread_local! {
+    /// Shared, so that an idle connection has none, and a read need not zero one.
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
 
 pub(super) struct BufferedSocket {
     stream: Stream,
@@ -74,14 +80,16 @@ impl BufferedSocket {
         Ok(!self.parser.is_empty() || self.try_read()?)
     }
 
-    /// Returns whether anything was read. Not async, so that the buffer is on the stack rather than in every
-    /// idle connection's task.
+    /// Returns whether anything was read.
     pub(super) fn try_read(&mut self) -> io::Result<bool> {
         if !self.is_input_open || !self.may_be_readable {
             return Ok(false);
         }
-        let mut buffer = [0; READ_BYTES];
-        let count = match self.stream.read(&mut buffer) {
+        READ_BUFFER.with_borrow_mut(|buffer| self.read_through(buffer))
+    }
+
+    fn read_through(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
+        let count = match self.stream.read(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             result => result.inspect(|count| self.is_input_open = *count > 0)?,
         };
