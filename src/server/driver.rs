@@ -285,7 +285,10 @@ impl Driver {
             drop(strong);
             // Without a deadline, the timer wakes once an hour and does nothing.
             let wait = clock.until(deadline).unwrap_or(Duration::from_secs(3_600));
-            if !wait.is_zero() {
+            if wait.is_zero() {
+                // With very short periods a deadline is always due, and the sockets need their turn too.
+                future::yield_now().await;
+            } else {
                 let timer = async {
                     async_io::Timer::after(wait).await;
                 };
