@@ -5,6 +5,7 @@
 //! DIR/format   the directory's format version and the log id
 //! DIR/log/     the write-ahead log
 //! DIR/store/   the first store; a salvage or migration replaces it with `store-2` and so on (see `stores`)
+//! DIR/current  which store is in use
 //! DIR/cluster  the name of the cluster that the data belongs to (`starling_server::cluster_name`)
 //! DIR/failed   left by a disk failure: the page cache may hold data that never reached the disk
 //! DIR/reset    the secret for resetting connections to the previous process (`starling_server::reset_secret`)
