@@ -58,7 +58,7 @@ impl ReplicaStates {
             self.outages(&[])
                 .into_iter()
                 .chain(self.0.iter().filter_map(restart_problem))
-                .chain(self.pending_work()),
+                .chain(self.pending_work(&[])),
         )
     }
 
@@ -90,7 +90,8 @@ impl ReplicaStates {
         let is_faulty = |replica: &&ReplicaState| {
             reached_by(replica) < others.len() || self.outage(replica, &[]).is_some()
         };
-        if stopping.iter().all(is_faulty) { Ok(()) } else { first(self.pending_work()) }
+        let faulty = Vec::from_iter(stopping.iter().copied().filter(is_faulty).map(|replica| replica.id));
+        if faulty.len() == stopping.len() { Ok(()) } else { first(self.pending_work(&faulty)) }
     }
 
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &Status> {
@@ -124,7 +125,8 @@ impl ReplicaStates {
     }
 
     /// Describes a ring change or anti-entropy work that must finish before the replicas are in sync.
-    pub(crate) fn pending_work(&self) -> Option<String> {
+    /// Nodes report only how many peers they wait for, so one is discounted for each node in `ignored`.
+    pub(crate) fn pending_work(&self, ignored: &[NodeId]) -> Option<String> {
         if let Some(status) = self.statuses().find(|status| counter(status, "ring_copying_paused") > Some(0))
         {
             return Some(format!("the ring change is waiting for disk space on {}", status.name));
@@ -137,7 +139,8 @@ impl ReplicaStates {
         // better.
         let pending =
             |status: &Status| counter(status, "exchange_peers_pending").unwrap_or(status.dirty.len() as u64);
-        let behind = self.statuses().find(|status| pending(status) > 0)?;
+        let mut others = self.statuses().filter(|status| !ignored.contains(&status.node));
+        let behind = others.find(|status| pending(status) > ignored.len() as u64)?;
         Some(format!("{} is still comparing its data with other replicas", behind.name))
     }
 }
@@ -235,6 +238,9 @@ pub(crate) mod tests {
     fn nodes_that_stop_together_do_not_wait_for_each_other() {
         let host = [NodeId(1), NodeId(2)];
         assert_eq!(healthy(6).silent(2).check_ok_to_stop(&host), Ok(()));
+        let waiting_for = |peers| healthy(6).silent(2).with_count(3, "exchange_peers_pending", peers);
+        assert_eq!(waiting_for(1).check_ok_to_stop(&host), Ok(()));
+        assert!(waiting_for(2).check_ok_to_stop(&host).is_err());
         assert!(healthy(6).silent(2).with_count(3, "ring_changing", 1).check_ok_to_stop(&host).is_err());
         assert_eq!(healthy(6).silent(3).check_ok_to_stop(&host), Err("n3 is not responding".to_owned()));
     }

@@ -24,7 +24,7 @@ impl Verdict {
         // During an outage, pending repair is only a consequence, so it is not reported as a separate
         // problem.
         if problems.is_empty() {
-            problems.extend(replicas.pending_work());
+            problems.extend(replicas.pending_work(&[]));
         }
         for status in replicas.statuses() {
             if u128::from(status.clock_offset_ms.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis() {
