@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// What the reads and writes in flight are waiting for.
+    /// Returns the wait reason of each read and write in flight.
     pub fn waits(&self) -> impl Iterator<Item = (Origin, Wait)> {
         self.coordinator.waits()
     }

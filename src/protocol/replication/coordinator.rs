@@ -454,7 +454,7 @@ impl Coordinator {
         }
     }
 
-    /// What the reads and writes in flight are waiting for.
+    /// Returns the wait reason of each read and write in flight.
     pub fn waits(&self) -> impl Iterator<Item = (Origin, Wait)> {
         self.running.values().filter_map(|running| running.operation.wait())
     }

@@ -1,4 +1,4 @@
-//! What an operation in flight is waiting for. Used only to explain slow requests.
+//! Wait reasons of operations in flight. Used only to explain slow requests.
 
 use starling_core::id::NodeId;
 

@@ -1,4 +1,4 @@
-//! What a node reports about itself: its status, readiness, settings and metrics.
+//! Reports a node's status, readiness, settings and metrics.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! What `status`, `/ready` and `ok-to-stop` say about nodes that respond, but would fail.
+//! Tests `status`, `/ready` and `ok-to-stop` on nodes that respond, but would fail.
 
 use crate::deployment::Cluster;
 use crate::program::eventually;

@@ -1,4 +1,4 @@
-//! What `init` prints: the hosts, and the commands to run next.
+//! Prints the summary of `init`: the hosts, and the commands to run next.
 
 use std::path::PathBuf;
 

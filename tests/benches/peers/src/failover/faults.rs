@@ -18,7 +18,7 @@ use crate::stores::{Connection, Operation, Starling};
 
 #[derive(Clone, Copy)]
 pub(super) enum Fault {
-    /// A lab command. `NODE` stands for the failing node, and `OTHERS` for the rest.
+    /// A lab command. `NODE` is replaced with the failing node, and `OTHERS` with the rest.
     Lab(&'static str),
     /// Each sync of the log takes this much longer.
     SlowSyncs(&'static str),
