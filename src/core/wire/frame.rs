@@ -127,7 +127,9 @@ impl FrameReader {
                         out.push(chunk.split_to(length));
                         self.state = State::START;
                     } else {
-                        let arrived = Vec::with_capacity(length.min(TRUSTED_BYTES));
+                        // Growing a buffer copies all of its capacity, used or not.
+                        let needed = if length <= TRUSTED_BYTES { length } else { length / TRUSTED_FRACTION };
+                        let arrived = Vec::with_capacity(needed.min(TRUSTED_BYTES));
                         self.state = State::Payload { length, arrived };
                     }
                 }
