@@ -135,7 +135,7 @@ impl AtomicKey {
     pub async fn get(&self) -> Result<AtomicEntry, ReadError> {
         // A separate read would have to wait for a pause between this client's own Paxos rounds.
         if self.client.cluster.atomic_queues.is_busy(&self.key) {
-            let entry = self.update(|entry| entry.clone()).await;
+            let entry = Box::pin(self.update(|entry| entry.clone())).await;
             return entry.map_err(|error| ReadError::of(error.problem().clone()));
         }
         let get = self.client.get(&self.key).atomic();

@@ -181,8 +181,10 @@ impl Get {
             throttle: Some((&cluster.read_throttle, 1)),
             ..cluster.policy(cluster.via().map_or(Target::Key(key), Target::Node), common)
         };
-        let success =
-            operation::run_admitted(cluster, policy, started, read).await.map_err(ReadError::new)?;
+        // Boxed, because most reads are direct, and their futures should stay small.
+        let success = Box::pin(operation::run_admitted(cluster, policy, started, read))
+            .await
+            .map_err(ReadError::new)?;
         if cluster.first_reads.load(Ordering::Relaxed) < READS_BEFORE_HEDGING {
             cluster.first_reads.fetch_add(1, Ordering::Relaxed);
         }

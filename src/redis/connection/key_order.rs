@@ -10,9 +10,19 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// The distinct key names of one command.
-pub(super) type Names = BTreeSet<Bytes>;
+pub(super) struct Names(SmallVec<[Bytes; 1]>);
+
+impl FromIterator<Bytes> for Names {
+    fn from_iter<I: IntoIterator<Item = Bytes>>(names: I) -> Names {
+        let mut names = SmallVec::from_iter(names);
+        names.sort_unstable();
+        names.dedup();
+        Names(names)
+    }
+}
 
 #[derive(Default)]
 pub(super) struct KeyOrder {
@@ -32,7 +42,7 @@ struct Queued {
 impl KeyOrder {
     pub(super) fn push(&mut self, number: u64, names: Names) {
         let mut blocked = 0;
-        for name in &names {
+        for name in &names.0 {
             let queue = self.queues.entry(name.clone()).or_default();
             blocked += usize::from(!queue.is_empty());
             queue.push_back(number);
@@ -45,7 +55,7 @@ impl KeyOrder {
 
     /// Whether a command with these keys would run after all unfinished commands, and they too one by one.
     pub(super) fn would_run_last(&self, names: &Names) -> bool {
-        self.queues.is_empty() || (names.len() == 1 && self.queues.keys().eq(names))
+        self.queues.is_empty() || (names.0.len() == 1 && self.queues.keys().eq(&names.0))
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -59,13 +69,13 @@ impl KeyOrder {
 
     /// The unfinished commands on the first key of a command, in order.
     pub(super) fn queue_of(&self, number: u64) -> impl Iterator<Item = u64> {
-        self.commands[&number].names.first().into_iter().flat_map(|name| &self.queues[name]).copied()
+        self.commands[&number].names.0.first().into_iter().flat_map(|name| &self.queues[name]).copied()
     }
 
     /// Removes a command that is first in all of its queues.
     pub(super) fn finish(&mut self, number: u64) {
         self.ready.remove(&number);
-        for name in self.commands.remove(&number).into_iter().flat_map(|command| command.names) {
+        for name in self.commands.remove(&number).into_iter().flat_map(|command| command.names.0) {
             let queue = self.queues.get_mut(&name).expect("a command is in the queues of its keys");
             queue.pop_front();
             let Some(&next) = queue.front() else {
@@ -97,7 +107,7 @@ mod tests {
         ) {
             let (mut order, mut running) = (KeyOrder::default(), Vec::new());
             let mut unfinished = BTreeMap::from_iter((0..).zip(commands.iter().map(|(names, _)| names)));
-            unfinished.iter().for_each(|(number, names)| order.push(*number, (*names).clone()));
+            unfinished.iter().for_each(|(number, names)| order.push(*number, names.iter().chain(*names).cloned().collect()));
             for (_, choice) in &commands {
                 running.extend(std::iter::from_fn(|| order.take_ready()));
                 running.sort_unstable();

@@ -19,7 +19,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use async_std::io::timeout;
-use futures_lite::future;
+use futures_lite::future::{self, Boxed};
 use starling_transport::admission::Slot;
 use starling_transport::latch::Latch;
 
@@ -58,6 +58,8 @@ pub(crate) struct Connection {
     backlog_since: Option<Instant>,
     /// Set when the gateway stops.
     stopping: Latch,
+    /// Waits for `stopping`. It is kept between waits, because all connections share that latch's list of waiters.
+    stopped: Boxed<()>,
 }
 
 impl Connection {
@@ -72,7 +74,8 @@ impl Connection {
             read_ahead: Buffered::new(&gateway.read_ahead_bytes),
             unsent: Buffered::new(&gateway.unsent_bytes),
             backlog_since: None,
-            stopping,
+            stopping: stopping.clone(),
+            stopped: Box::pin(async move { stopping.wait().await }),
             gateway,
         }
     }
@@ -282,23 +285,17 @@ impl Connection {
             }
         }
         let is_input_open = self.socket.is_input_open();
-        let Connection { socket, pipeline, stopping, .. } = self;
+        let Connection { socket, pipeline, stopping, stopped, .. } = self;
         let mut has_waited = false;
-        let ready = poll_fn(|context| {
+        let event = poll_fn(|context| {
             let (pipeline, socket) = (pipeline.poll(context), socket.poll_ready(context, wants_input)?);
-            if pipeline.is_ready() || socket.is_ready() {
+            let mut must_stop =
+                || is_input_open && (stopping.is_set() || stopped.as_mut().poll(context).is_ready());
+            if pipeline.is_ready() || socket.is_ready() || must_stop() {
                 return Poll::Ready(Ok(()));
             }
             has_waited = true;
             Poll::Pending
-        });
-        let event = future::or(ready, async {
-            if is_input_open {
-                stopping.wait().await
-            } else {
-                future::pending().await
-            }
-            Ok(())
         });
         if has_output {
             timeout(WRITE_TIMEOUT, event).await?

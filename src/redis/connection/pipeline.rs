@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_lite::future::Boxed;
 use futures_lite::{FutureExt, StreamExt};
 use futures_util::stream::FuturesUnordered;
+use smallvec::{SmallVec, smallvec};
 
 use super::key_order::{KeyOrder, Names};
 use crate::Gateway;
@@ -85,7 +86,7 @@ enum State {
 struct Finished {
     first: u64,
     /// Commands by their number.
-    replies: Vec<(u64, Reply)>,
+    replies: SmallVec<[(u64, Reply); 1]>,
     requests: usize,
 }
 
@@ -154,27 +155,33 @@ impl Pipeline {
             let (gateway, index) = (Arc::clone(gateway), (number - self.first) as usize);
             if let State::OnKey(key, _) = &self.slots[index].state {
                 let key = key.clone();
-                let (numbers, steps): (Vec<_>, _) = self.batch_from(number).unzip();
-                self.spawn(number, 1, async move {
+                let (numbers, steps): (SmallVec<[_; 1]>, _) = self.batch_from(number).unzip();
+                self.spawn(1, async move {
                     let replies = executor::run_leading(&gateway, &key, steps, index == 0).await;
-                    numbers.into_iter().zip(replies).collect()
+                    Finished {
+                        first: number,
+                        replies: numbers.into_iter().zip(replies).collect(),
+                        requests: 1,
+                    }
                 });
             } else if let State::Waiting(work) =
                 std::mem::replace(&mut self.slots[index].state, State::Running)
             {
-                self.spawn(number, work.key_count(), async move { vec![(number, work.run(&gateway).await)] });
+                let requests = work.key_count();
+                self.spawn(requests, async move {
+                    Finished {
+                        first: number,
+                        replies: smallvec![(number, work.run(&gateway).await)],
+                        requests,
+                    }
+                });
             }
         }
     }
 
-    fn spawn(
-        &mut self,
-        first: u64,
-        requests: usize,
-        task: impl Future<Output = Vec<(u64, Reply)>> + Send + 'static,
-    ) {
+    fn spawn(&mut self, requests: usize, task: impl Future<Output = Finished> + Send + 'static) {
         self.requests += requests;
-        self.running.push(async move { Finished { first, replies: task.await, requests } }.boxed());
+        self.running.push(task.boxed());
     }
 
     /// A command, and those after it that have only the same key.
