@@ -261,10 +261,10 @@ def summary(values):
 
 
 def compare(name, binaries, options):
-    """Alternates between the binaries, because the machine's speed drifts."""
+    """Alternates between the binaries, in both orders, because the machine's speed drifts."""
     figures = defaultdict(lambda: [[] for _ in binaries])
-    for _ in range(options.rounds):
-        for column, binary in enumerate(binaries):
+    for number in range(options.rounds):
+        for column, binary in sorted(enumerate(binaries), reverse=number % 2 == 1):
             for figure, value in EXPERIMENTS[name](binary, options).items():
                 figures[figure][column].append(value)
     for figure, columns in figures.items():
