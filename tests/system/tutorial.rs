@@ -154,7 +154,7 @@ fn tutorial_commands_print_the_documented_output() {
         return;
     }
     let steps = steps(PAGE);
-    let under_chaos = steps.last().unwrap().command.clone();
+    let with_lost_reply = steps.last().unwrap().command.clone();
     assert!(steps.len() > 25, "only {} commands found: the test would prove nothing", steps.len());
     let mut shell = Shell::new();
     for Step { line, command, shown } in steps {
@@ -173,8 +173,8 @@ fn tutorial_commands_print_the_documented_output() {
         }
     }
     shell.place.write("db.py", source("db.py").replace("Idempotency-Key", "Unknown").as_bytes());
-    let printed = shell.run(&under_chaos);
-    assert!(printed.contains(&"AssertionError".to_owned()), "{printed:#?}");
+    let printed = shell.run(&with_lost_reply);
+    assert!(printed.contains(&"2".to_owned()), "{printed:#?}");
 }
 
 #[test]
