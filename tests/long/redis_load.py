@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the Redis gateway in front of a three-node lab. Needs Linux.
 
-bench: throughput next to Valkey, on 64 connections and on one. Needs valkey-server and valkey-benchmark.
+bench: throughput on 64 connections and on one. Needs valkey-benchmark, valkey-server and kvrocks.
 sizes: the latency of a sorted set's commands by its size. Needs valkey-benchmark.
 """
 
@@ -15,6 +15,7 @@ import subprocess
 import tempfile
 import time
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 
 KEYS = 100_000
@@ -28,7 +29,11 @@ WORKLOADS = {
     "Lua rate limiter": f'-r {KEYS // 10} EVAL "{LIMITER}" 1 rate:__rand_int__',
     "INCR, one key": "-t incr",
 }
-MANY, ONE = "-c 64", "-c 1 -P 64"
+CLIENTS = {"64": "-c 64", "1": "-c 1 -P 64"}
+PEERS = {
+    "Kvrocks": "kvrocks --rocksdb.write_options.sync yes --replication-group-sync yes --log-level error",
+    "Valkey": "valkey-server --appendonly yes --appendfsync always --save '' --logfile log",
+}
 
 
 def run(*command):
@@ -83,25 +88,27 @@ class Starling:
         return run(self.binary, "lab", "--dir", self.directory, *words)
 
 
-def start_valkey(cleanup, directory, *flags):
+def start_peer(cleanup, name, directory, *flags):
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
-    directory.mkdir()
-    settings = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --logfile log"
-    spawn(cleanup, "valkey-server", "--dir", directory, *settings.split(), "--save", "", *flags)
+    directory.mkdir(parents=True)
+    program, *settings = shlex.split(f"{PEERS[name]} --bind 127.0.0.1 --port {port}")
+    spawn(cleanup, program, "--dir", directory, *settings, *flags)
     return port
 
 
-def start_replicated_valkey(cleanup, directory):
-    port = start_valkey(cleanup, directory / "primary")
-    for name in ["replica1", "replica2"]:
-        start_valkey(cleanup, directory / name, "--replicaof", "127.0.0.1", str(port))
+def start_replicated_peer(cleanup, name, directory):
+    port = start_peer(cleanup, name, directory / name / "primary")
+    for replica in ["replica1", "replica2"]:
+        start_peer(cleanup, name, directory / name / replica, "--slaveof", f"127.0.0.1 {port}")
     for _ in range(300):
         time.sleep(0.2)
         info = subprocess.run(["valkey-cli", "-p", str(port), "info"], capture_output=True, check=False)
-        if info.stdout.count(b"state=online") == 2:
+        # Kvrocks lists only replicas that are online, and gives no state.
+        is_online = name == "Kvrocks" or info.stdout.count(b"state=online") == 2
+        if b"connected_slaves:2" in info.stdout and is_online:
             return port
-    raise SystemExit("Valkey's replicas did not connect")
+    raise SystemExit(f"the replicas of {name} did not connect")
 
 
 def measure(port, flags):
@@ -111,20 +118,20 @@ def measure(port, flags):
     return float(row["rps"]), float(row["p50_latency_ms"])
 
 
-def bench(starling, valkey_port, seconds, rounds):
-    ports = [starling.port, valkey_port]
-    for port in ports:
+def bench(starling, peers, seconds, rounds):
+    for port in [starling.port, *peers]:
         measure(port, f"-c 64 --sequential -n {KEYS} {WORKLOADS['SET']}")
-    # Without pipelines, an ordered gateway is the faster one.
-    setups = [(starling.ordered_port, MANY), (starling.port, ONE), (valkey_port, MANY), (valkey_port, ONE)]
-    print("| per second | Starling, 64 connections | one | ratio | Valkey, 64 connections | one |")
-    for name, flags in WORKLOADS.items():
-        runs = [(port, f"{clients} --duration {seconds} {flags}") for port, clients in setups]
-        windows = [[measure(*arguments)[0] for arguments in runs] for _ in range(rounds)]
-        cells = [f"{statistics.median(rates):,.0f}" for rates in zip(*windows, strict=True)]
-        ratios = [one / many for many, one, *_ in windows]
-        cells.insert(2, f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
-        print("|", " | ".join([name, *cells]), "|", flush=True)
+    print("| command | connections | per second |", " | ".join(f"against {name}" for name in PEERS), "|")
+    for (name, flags), (count, clients) in product(WORKLOADS.items(), CLIENTS.items()):
+        # Without pipelines, an ordered gateway is the faster one.
+        ports = [starling.port if count == "1" else starling.ordered_port, *peers]
+        arguments = f"{clients} --duration {seconds} {flags}"
+        windows = [[measure(port, arguments)[0] for port in ports] for _ in range(rounds)]
+        cells = [name, count, f"{statistics.median(rates[0] for rates in windows):,.0f}"]
+        for peer in range(1, len(ports)):
+            ratios = [rates[0] / rates[peer] for rates in windows]
+            cells.append(f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+        print("|", " | ".join(cells), "|", flush=True)
     connections = [connect(starling.port) for _ in range(1_000)]
     for _ in range(10):
         replies = call_each(connections, (f"SET {number} {'x' * VALUE_BYTES}" for number in range(1_000)))
@@ -161,9 +168,8 @@ def main():
     with tempfile.TemporaryDirectory() as directory, ExitStack() as cleanup:
         starling = Starling(cleanup, options.starling, Path(directory))
         if options.mode == "bench":
-            bench(
-                starling, start_replicated_valkey(cleanup, Path(directory)), options.seconds, options.rounds
-            )
+            peers = [start_replicated_peer(cleanup, name, Path(directory)) for name in PEERS]
+            bench(starling, peers, options.seconds, options.rounds)
         else:
             sizes(starling, options.seconds)
 
