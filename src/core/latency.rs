@@ -13,6 +13,7 @@ const RECENT_SAMPLES: usize = 4;
 
 /// A peer is slow, or has recovered, once most of this many samples say so.
 const MEDIAN_SAMPLES: usize = 5;
+const MAJORITY_OF_SAMPLES: usize = MEDIAN_SAMPLES / 2 + 1;
 
 /// The tail latency assumed for a peer without samples.
 const UNTIMED_TAIL: Duration = Duration::from_millis(10);
@@ -172,11 +173,12 @@ impl Latency {
         self.samples[0] = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         self.count = SAMPLES.min(self.count + 1);
         let (mut samples, recent) = (self.samples, self.count.min(MEDIAN_SAMPLES));
-        let median = *samples[..recent].select_nth_unstable((recent - 1) / 2).1;
+        let median = *samples[..recent].select_nth_unstable(recent.saturating_sub(MAJORITY_OF_SAMPLES)).1;
         self.tail = *samples[..self.count].select_nth_unstable(self.count.saturating_sub(2)).1;
         self.typical = if took > STALLED_AFTER_MIN { median.max(self.samples[0]) } else { median };
         let pause = (micros(median) * TRIAL_FACTOR).max(took * OUTLIER_TRIAL_FACTOR);
-        self.trial_at = now + pause.min(TRIAL_INTERVAL_MAX);
+        // The first samples may come from cold caches or a single burst.
+        self.trial_at = if recent < MAJORITY_OF_SAMPLES { now } else { now + pause.min(TRIAL_INTERVAL_MAX) };
     }
 
     /// How long the timed request has been waiting.
@@ -252,8 +254,14 @@ mod tests {
     }
 
     #[test]
+    fn two_slow_first_samples_do_not_rule_out_a_peer() {
+        assert!(timed(&[900]).pace(NOW).is_due_for_trial && timed(&[900, 30]).pace(NOW).is_due_for_trial);
+        assert_eq!(timed(&[900, 30, 2]).pace(NOW).expected, millis(2));
+    }
+
+    #[test]
     fn slow_or_silent_peer_gets_one_trial_at_a_time() {
-        let (mut latency, due) = (timed(&[30]), NOW + millis(3_000));
+        let (mut latency, due) = (timed(&[30; 3]), NOW + millis(3_000));
         assert!(!latency.pace(due - millis(1)).is_due_for_trial);
         for (id, now) in [(1, due), (2, due + STALL_EXPIRES_AFTER)] {
             assert!(latency.pace(now).is_due_for_trial);

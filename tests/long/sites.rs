@@ -143,10 +143,9 @@ fn print_latencies(client: &Client, prefix: &str) {
         };
         let keys = (0..).map(|number| format!("{prefix}/register/{number}"));
         let keys: Vec<String> = keys.filter(is_at_site).take(SAMPLES).collect();
-        // One at a time: after a burst, this site's nodes would count as slow next to the idle ones.
-        for key in &keys {
-            block_on(client.put_if(key, Condition::Absent, "old").into_future()).unwrap();
-        }
+        let created =
+            block_on(client.batch(keys.iter().map(|key| client.put_if(key, Condition::Absent, "old"))));
+        assert!(created.iter().all(Result::is_ok));
         print_latency(&keys, async |key| {
             let decided = client.put_if(key, Condition::Value("old".into()), &VALUE[..]).await.unwrap();
             let Decided::Done(receipt) = decided else { panic!("the condition failed") };

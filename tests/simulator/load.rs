@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_client::{Client, Condition, Deadlines, WriteError};
+use starling_client::{Client, Condition, Deadlines, Decided, WriteError};
 use starling_core::planted::{self, Planted};
 use starling_core::time::Moment;
 use starling_sim::{Failure, HealthyCluster};
@@ -192,6 +192,59 @@ fn slow_node_costs_little_more_than_a_dead_one() {
         [Failure::SlowLink, Failure::SlowDisk, Failure::SlowCpu].map(|slow| [10, 30, 100].map(slow));
     assert!(failures.as_flattened().iter().map(|failure| p99_after(*failure, None)).max() <= Some(limit));
     assert!(p99_after(Failure::SlowLink(100), Some(Planted::SlowNodesUnnoticed)) > limit);
+}
+
+/// Starts a client that makes 300 conditional writes to one key, one at a time. Collects how long each took, and
+/// whether it bypassed the first replica.
+fn start_conditional_writes(cluster: &mut HealthyCluster) -> Rc<RefCell<Vec<(Duration, bool)>>> {
+    let writes = Rc::<RefCell<Vec<_>>>::default();
+    let results = Rc::clone(&writes);
+    cluster.start_client(move |client, clock| async move {
+        for number in 0..300 {
+            let condition = if number == 0 { Condition::Absent } else { Condition::Value("v".into()) };
+            let started = clock.now();
+            let Decided::Done(receipt) = client.put_if("hot", condition, "v").await.unwrap() else {
+                panic!("the condition failed")
+            };
+            writes
+                .borrow_mut()
+                .push((clock.now().since(started), receipt.coordinator != client.owners("hot")[0]));
+        }
+    });
+    results
+}
+
+#[test]
+fn healthy_first_replica_keeps_its_writes_even_if_the_first_one_is_slow() {
+    let bypasses = |first_round_trip_ms| {
+        let mut cluster = HealthyCluster::new(1, 3);
+        cluster.set_round_trip(first_round_trip_ms);
+        let writes = start_conditional_writes(&mut cluster);
+        cluster.run_for(Duration::from_millis(20));
+        cluster.set_round_trip(0);
+        cluster.run_for(Duration::from_secs(5));
+        assert_eq!(writes.borrow().len(), 300);
+        writes.take().iter().filter(|(_, has_bypassed)| *has_bypassed).count()
+    };
+    assert_eq!([0, 40].map(bypasses), [0, 0]);
+}
+
+#[test]
+fn new_client_of_a_single_key_leaves_its_slow_first_replica() {
+    let p99 = |failure| {
+        let mut cluster = HealthyCluster::new(1, 3);
+        cluster.fail(cluster.first_replica(b"hot"), failure);
+        let writes = start_conditional_writes(&mut cluster);
+        cluster.run_for(Duration::from_secs(10));
+        let mut settled = writes.take().split_off(100);
+        settled.sort();
+        println!("{failure:?}: {:?}", settled[197]);
+        settled[197].0
+    };
+    let limit = 3 * p99(Failure::Killed);
+    for slow in [Failure::SlowLink, Failure::SlowDisk, Failure::SlowCpu] {
+        assert!([10, 30, 100].into_iter().all(|factor| p99(slow(factor)) <= limit));
+    }
 }
 
 /// A way to move values of 1 MiB.

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use starling_core::latency::{Latency, ROUND_TRIPS_MAX, Stall};
+use starling_core::latency::Stall;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, ClientFrame, Code, Problem, Request};
 use starling_core::wire::client_frame::unsupported;
@@ -259,14 +259,7 @@ impl Connection {
         now: Moment,
     ) -> Moment {
         let mut state = self.state();
-        let limit = match (kind, state.response_times.responses(kind, now).late_after) {
-            (RequestKind::Other, _) | (RequestKind::LargeWrite, None) => patience,
-            (_, Some(late_after)) => Stall::limit(late_after),
-            // A first request meets cold caches, so it gets twice as long.
-            (_, None) => Stall::limit(Latency::default().late_after())
-                .saturating_mul(2)
-                .max(state.distance.measured * ROUND_TRIPS_MAX),
-        };
+        let limit = state.response_times.stall_limit(kind, state.distance.measured);
         let stalled_at = state.response_times.silent_since(kind, sent) + limit.min(patience);
         if now >= stalled_at {
             state.stall.begin(now);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_core::latency::{Latency, Pace};
+use starling_core::latency::{Latency, Pace, ROUND_TRIPS_MAX, Stall};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Mutation, Request, Write};
 use starling_core::wire::frame::LARGE_BYTES;
@@ -83,6 +83,12 @@ struct Timing {
     answered_through: Moment,
 }
 
+impl Timing {
+    fn late_after(&self) -> Option<Duration> {
+        self.latency.usual().map(|_| self.latency.late_after())
+    }
+}
+
 /// How a node responds to one kind of request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Responses {
@@ -122,15 +128,31 @@ impl ResponseTimes {
     }
 
     pub(crate) fn responses(&self, kind: RequestKind, now: Moment) -> Responses {
-        let late_after = |timing: &Timing| timing.latency.usual().map(|_| timing.latency.late_after());
-        let slowest =
-            || self.0.iter().filter_map(late_after).max().filter(|_| kind != RequestKind::LargeWrite);
+        let slowest = || self.slowest_late_after().filter(|_| kind != RequestKind::LargeWrite);
         let timing = self.of(kind);
         Responses {
             pace: timing.map(|timing| timing.latency.pace(now)).unwrap_or_default(),
-            late_after: timing.and_then(late_after).or_else(slowest),
+            late_after: timing.and_then(Timing::late_after).or_else(slowest),
             answered_through: timing.map(|timing| timing.answered_through).unwrap_or_default(),
         }
+    }
+
+    /// How long a node at this `distance` may leave requests of a kind unanswered before it is [stalled](Stall).
+    pub(crate) fn stall_limit(&self, kind: RequestKind, distance: Duration) -> Duration {
+        match (kind, self.of(kind).and_then(Timing::late_after)) {
+            (_, Some(late_after)) => Stall::limit(late_after),
+            (RequestKind::Other | RequestKind::LargeWrite, None) => Duration::MAX,
+            (_, None) => {
+                // A first request meets cold caches, so it gets twice as long.
+                let first = Stall::limit(Latency::default().late_after()).saturating_mul(2);
+                // The kinds that have been timed may need fewer round trips.
+                self.slowest_late_after().map_or(first, Stall::limit).max(distance * ROUND_TRIPS_MAX)
+            }
+        }
+    }
+
+    fn slowest_late_after(&self) -> Option<Duration> {
+        self.0.iter().filter_map(Timing::late_after).max()
     }
 
     /// See [`Latency::silent_since`].
@@ -161,6 +183,15 @@ mod tests {
         assert_eq!(distance.get(), Duration::ZERO);
         (0..ROUND_TRIPS_TO_CONFIRM).for_each(|_| distance.on_round_trip());
         assert_eq!(distance.get(), millis(5));
+    }
+
+    #[test]
+    fn fast_read_does_not_make_the_first_conditional_write_to_a_distant_node_stall() {
+        let (mut times, start) = (ResponseTimes::default(), Moment(0));
+        times.on_sent(LOCAL, 1, start);
+        times.on_response(1, None, false, start + millis(40));
+        let limits = [LOCAL, RequestKind::ConditionalWrite].map(|kind| times.stall_limit(kind, millis(40)));
+        assert_eq!(limits, [140, 200].map(millis));
     }
 
     #[test]

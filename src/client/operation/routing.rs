@@ -90,6 +90,10 @@ const DOWN_HANDICAP: u32 = 6;
 /// Under [`Preference::Together`], a replica is preferred until it has this many pending requests.
 const TOGETHER_MAX: usize = 64;
 
+/// Under [`Preference::First`], no replica counts as faster than this, not even an untimed one. A second coordinator
+/// preempts the first one's ballots, so a gain of a sync or two is not worth it.
+const FIRST_BASELINE_MIN: Duration = Duration::from_millis(3);
+
 /// How to choose between equally good replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Preference {
@@ -132,6 +136,7 @@ pub(crate) fn slow_among(
 ) -> impl Fn(&Candidate) -> bool + use<> {
     let fastest =
         lowest(candidates, |candidate| candidate.distance().max(candidate.responses.pace.baseline()));
+    let fastest = if preference == Preference::First { fastest.max(FIRST_BASELINE_MIN) } else { fastest };
     let distant =
         candidates.iter().filter(|candidate| candidate.may_be_distant && preference == Preference::First);
     let allowance =
