@@ -162,8 +162,8 @@ fn client_that_has_only_just_connected_fails_over_too() {
 
 /// The p99 of two clients from the third second after the hot key's first replica has failed, or `Duration::MAX` if a
 /// request fails. The exception for counter increments is that of [`worst_request`].
-fn p99_after(failure: Failure, bug: Option<Planted>) -> Duration {
-    let mut load = Load::new(1, 3);
+fn p99_after(seed: u64, failure: Failure, bug: Option<Planted>) -> Duration {
+    let mut load = Load::new(seed, 3);
     let _planted = planted::plant(bug);
     (0..2).for_each(|_| load.start_requests(Duration::from_millis(2)));
     load.run_for(1);
@@ -187,11 +187,20 @@ fn p99_after(failure: Failure, bug: Option<Planted>) -> Duration {
 
 #[test]
 fn slow_node_costs_little_more_than_a_dead_one() {
-    let limit = 3 * p99_after(Failure::Killed, None);
+    let limit = 3 * p99_after(1, Failure::Killed, None);
     let failures =
         [Failure::SlowLink, Failure::SlowDisk, Failure::SlowCpu].map(|slow| [10, 30, 100].map(slow));
-    assert!(failures.as_flattened().iter().map(|failure| p99_after(*failure, None)).max() <= Some(limit));
-    assert!(p99_after(Failure::SlowLink(100), Some(Planted::SlowNodesUnnoticed)) > limit);
+    assert!(failures.as_flattened().iter().map(|failure| p99_after(1, *failure, None)).max() <= Some(limit));
+    assert!(p99_after(1, Failure::SlowLink(100), Some(Planted::SlowNodesUnnoticed)) > limit);
+}
+
+/// At these factors the node can just keep up as a replica, and is overloaded whenever it also coordinates.
+#[test]
+fn node_that_is_short_of_cpu_does_not_win_its_load_back() {
+    let limit = 3 * p99_after(1, Failure::Killed, None);
+    for (seed, factor) in (1..=3).flat_map(|seed| [(seed, 20), (seed, 25)]) {
+        assert!(p99_after(seed, Failure::SlowCpu(factor), None) <= limit, "seed {seed}, factor {factor}");
+    }
 }
 
 /// Starts a client that makes 300 conditional writes to one key, one at a time. Collects how long each took, and
@@ -238,12 +247,13 @@ fn new_client_of_a_single_key_leaves_its_slow_first_replica() {
         cluster.run_for(Duration::from_secs(10));
         let mut settled = writes.take().split_off(100);
         settled.sort();
-        println!("{failure:?}: {:?}", settled[197]);
         settled[197].0
     };
     let limit = 3 * p99(Failure::Killed);
     for slow in [Failure::SlowLink, Failure::SlowDisk, Failure::SlowCpu] {
-        assert!([10, 30, 100].into_iter().all(|factor| p99(slow(factor)) <= limit));
+        for failure in [10, 30, 100].map(slow) {
+            assert!(p99(failure) <= limit, "{failure:?}");
+        }
     }
 }
 

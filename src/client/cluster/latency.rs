@@ -13,6 +13,9 @@ const HANDSHAKE_ERROR: Duration = Duration::from_millis(25);
 /// A measured distance is reliable after this many round trips with requests.
 const ROUND_TRIPS_TO_CONFIRM: u32 = 32;
 
+/// A [peak](Responses::peak) is forgotten after this many samples.
+const PEAK_SAMPLES: u32 = 32;
+
 /// The network round trip to a node.
 ///
 /// A node that seems far away gets no requests, so a first measurement that is too high would never be
@@ -81,9 +84,33 @@ struct Timing {
     kind: RequestKind,
     latency: Latency,
     answered_through: Moment,
+    peak: Duration,
+    samples_since_peak: u32,
 }
 
 impl Timing {
+    fn new(kind: RequestKind) -> Timing {
+        Timing {
+            kind,
+            latency: Latency::default(),
+            answered_through: Moment::default(),
+            peak: Duration::ZERO,
+            samples_since_peak: 0,
+        }
+    }
+
+    fn on_sample(&mut self, now: Moment) {
+        let pace = self.latency.pace(now);
+        // Right after a sample, a trial is due only if there are too few to rely on.
+        if pace.is_due_for_trial {
+            return;
+        }
+        self.samples_since_peak += 1;
+        if pace.expected >= self.peak || self.samples_since_peak >= PEAK_SAMPLES {
+            (self.peak, self.samples_since_peak) = (pace.expected, 0);
+        }
+    }
+
     fn late_after(&self) -> Option<Duration> {
         self.latency.usual().map(|_| self.latency.late_after())
     }
@@ -93,6 +120,8 @@ impl Timing {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Responses {
     pub(crate) pace: Pace,
+    /// The highest recent [expected time](Pace::expected).
+    pub(crate) peak: Duration,
     /// When a response counts as late. A small request of a kind without samples is judged by the slowest kind.
     pub(crate) late_after: Option<Duration>,
     /// When the newest request that the node has completed was sent.
@@ -102,7 +131,7 @@ pub(crate) struct Responses {
 impl ResponseTimes {
     pub(crate) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Moment) {
         if kind != RequestKind::Other && self.of(kind).is_none() {
-            self.0.push(Timing { kind, latency: Latency::default(), answered_through: Moment::default() });
+            self.0.push(Timing::new(kind));
         }
         self.0
             .iter_mut()
@@ -119,7 +148,9 @@ impl ResponseTimes {
         now: Moment,
     ) {
         for timing in &mut self.0 {
-            timing.latency.on_response(id, is_refusal, now);
+            if timing.latency.on_response(id, is_refusal, now) {
+                timing.on_sample(now);
+            }
             if let Some((_, sent)) = completed.filter(|(kind, _)| *kind == timing.kind) {
                 timing.latency.on_progress(now);
                 timing.answered_through = timing.answered_through.max(sent);
@@ -132,6 +163,7 @@ impl ResponseTimes {
         let timing = self.of(kind);
         Responses {
             pace: timing.map(|timing| timing.latency.pace(now)).unwrap_or_default(),
+            peak: timing.map(|timing| timing.peak).unwrap_or_default(),
             late_after: timing.and_then(Timing::late_after).or_else(slowest),
             answered_through: timing.map(|timing| timing.answered_through).unwrap_or_default(),
         }
@@ -192,6 +224,20 @@ mod tests {
         times.on_response(1, None, false, start + millis(40));
         let limits = [LOCAL, RequestKind::ConditionalWrite].map(|kind| times.stall_limit(kind, millis(40)));
         assert_eq!(limits, [140, 200].map(millis));
+    }
+
+    #[test]
+    fn peak_ignores_the_first_samples_and_is_forgotten() {
+        let mut times = ResponseTimes::default();
+        let mut peak_after = |count, took| {
+            for _ in 0..count {
+                times.on_sent(LOCAL, 1, Moment(0));
+                times.on_response(1, None, false, Moment(0) + millis(took));
+            }
+            times.responses(LOCAL, Moment(0)).peak.as_millis()
+        };
+        let samples = [(2, 50), (5, 2), (3, 30), (9, 2), (PEAK_SAMPLES, 2)];
+        assert_eq!(samples.map(|(count, took)| peak_after(count, took)), [0, 2, 30, 30, 2]);
     }
 
     #[test]

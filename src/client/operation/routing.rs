@@ -141,7 +141,13 @@ pub(crate) fn slow_among(
         candidates.iter().filter(|candidate| candidate.may_be_distant && preference == Preference::First);
     let allowance =
         distant.map(Candidate::distance).max().unwrap_or_default().saturating_mul(ROUND_TRIPS_MAX);
-    move |candidate| latency::is_slow(candidate.responses.pace.expected.saturating_sub(allowance), fastest)
+    move |candidate| {
+        let Responses { pace, peak, .. } = candidate.responses;
+        let [expected, peak] = [pace.expected, peak].map(|time| time.saturating_sub(allowance));
+        // A node that is short of CPU speeds up as soon as it is bypassed, so it must nearly catch up to recover.
+        let has_caught_up = expected.saturating_sub(fastest) <= fastest / 4;
+        !has_caught_up && latency::is_slow(expected.max(peak), fastest)
+    }
 }
 
 /// When an attempt should move away from a slow `node` that keeps responding: once a fast replica would count as
@@ -333,6 +339,16 @@ mod tests {
         assert_eq!(chosen(slow), 2);
         slow.responses.pace.is_due_for_trial = true;
         assert_eq!(chosen(slow), 1);
+    }
+
+    #[test]
+    fn slow_node_recovers_only_when_it_has_nearly_caught_up() {
+        let chosen_at = |response_time, peak| {
+            let mut node = at(1, 0, response_time);
+            node.responses.peak = Duration::from_millis(peak);
+            chosen(&[node, at(2, 0, 4)]).contains(&1)
+        };
+        assert_eq!([chosen_at(8, 8), chosen_at(8, 30), chosen_at(5, 30)], [true, false, true]);
     }
 
     #[test]

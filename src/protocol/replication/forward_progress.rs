@@ -12,6 +12,9 @@ use crate::local_node::LocalNode;
 /// The replicas of one key are compared at most this often, whatever the number of keys.
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A forwarded update takes as long as this many pings: one to reach the replica, and two for Paxos.
+const PINGS_PER_UPDATE: u32 = 3;
+
 #[derive(Debug, Default)]
 pub struct ForwardProgress {
     replicas: BTreeMap<NodeId, Replica>,
@@ -64,11 +67,14 @@ impl ForwardProgress {
         let fastest = timed().map(|peer| peer.pings.pace(now).expected).min().unwrap_or(Duration::MAX);
         let fastest_tail = timed().map(|peer| peer.pings.tail()).min().unwrap_or(Duration::MAX);
         let zone = |id| node.peers.entry(id).map(|entry| entry.zone);
+        let update_time = |ping: Duration| ping.saturating_mul(PINGS_PER_UPDATE);
         for peer in &peers {
             let replica = self.replicas.entry(*peer).or_default();
             // A replica in another zone may just be far away.
             let allowance = 2 * replica.distance.filter(|_| zone(*peer) != zone(node.id)).unwrap_or_default();
-            let lags = |time: Duration, fastest| is_slow(time.saturating_sub(allowance), fastest);
+            let lags = |ping: Duration, fastest| {
+                is_slow(update_time(ping.saturating_sub(allowance)), update_time(fastest))
+            };
             // A node that is short of CPU looks healthy as soon as it is bypassed, so it must also clear its tail.
             replica.is_slow = lags(replica.pings.pace(now).expected, fastest)
                 || (replica.is_slow && lags(replica.pings.tail(), fastest_tail));
