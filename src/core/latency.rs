@@ -15,6 +15,9 @@ const RECENT_SAMPLES: usize = 4;
 const MEDIAN_SAMPLES: usize = 5;
 const MAJORITY_OF_SAMPLES: usize = MEDIAN_SAMPLES / 2 + 1;
 
+/// Those samples are at least this far apart, so that a short burst or a few slow syncs make no peer slow.
+const MEDIAN_SPACING: Duration = Duration::from_millis(50);
+
 /// The tail latency assumed for a peer without samples.
 const UNTIMED_TAIL: Duration = Duration::from_millis(10);
 
@@ -121,7 +124,8 @@ pub struct Latency {
     samples: [u32; SAMPLES],
     count: usize,
     tail: u32,
-    /// The median of the last few samples, or the newest one if it is as long as a stall.
+    median: Median,
+    /// The median, or the newest sample if it is as long as a stall.
     typical: u32,
     trial_at: Moment,
     timed: Option<Timed>,
@@ -135,6 +139,30 @@ struct Timed {
     sent: Moment,
     /// Earlier than `sent` if the request has replaced an unanswered one.
     waiting_since: Moment,
+}
+
+/// The median of the last few samples that are [`MEDIAN_SPACING`] apart.
+#[derive(Clone, Copy, Debug, Default)]
+struct Median {
+    samples: [u32; MEDIAN_SAMPLES],
+    count: usize,
+    next_at: Moment,
+}
+
+impl Median {
+    fn add(&mut self, sample: u32, now: Moment) {
+        if now >= self.next_at {
+            self.samples.rotate_right(1);
+            self.samples[0] = sample;
+            self.count = MEDIAN_SAMPLES.min(self.count + 1);
+            self.next_at = now + MEDIAN_SPACING;
+        }
+    }
+
+    /// Needs one sample. Missing ones count as equal to the fastest.
+    fn get(mut self) -> u32 {
+        *self.samples[..self.count].select_nth_unstable(self.count.saturating_sub(MAJORITY_OF_SAMPLES)).1
+    }
 }
 
 impl Latency {
@@ -172,13 +200,14 @@ impl Latency {
         self.samples.rotate_right(1);
         self.samples[0] = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         self.count = SAMPLES.min(self.count + 1);
-        let (mut samples, recent) = (self.samples, self.count.min(MEDIAN_SAMPLES));
-        let median = *samples[..recent].select_nth_unstable(recent.saturating_sub(MAJORITY_OF_SAMPLES)).1;
+        self.median.add(self.samples[0], now);
+        let (mut samples, median) = (self.samples, self.median.get());
         self.tail = *samples[..self.count].select_nth_unstable(self.count.saturating_sub(2)).1;
         self.typical = if took > STALLED_AFTER_MIN { median.max(self.samples[0]) } else { median };
         let pause = (micros(median) * TRIAL_FACTOR).max(took * OUTLIER_TRIAL_FACTOR);
         // The first samples may come from cold caches or a single burst.
-        self.trial_at = if recent < MAJORITY_OF_SAMPLES { now } else { now + pause.min(TRIAL_INTERVAL_MAX) };
+        self.trial_at =
+            if self.median.count < MAJORITY_OF_SAMPLES { now } else { now + pause.min(TRIAL_INTERVAL_MAX) };
     }
 
     /// How long the timed request has been waiting.
@@ -236,8 +265,11 @@ mod tests {
     }
 
     fn timed(samples: &[u64]) -> Latency {
-        let mut latency = Latency::default();
-        samples.iter().for_each(|sample| latency.record(NOW - millis(*sample), NOW));
+        let (mut latency, mut now) = (Latency::default(), NOW - MEDIAN_SPACING * samples.len() as u32);
+        for sample in samples {
+            now = now + MEDIAN_SPACING;
+            latency.record(now - millis(*sample), now);
+        }
         latency
     }
 
@@ -257,6 +289,16 @@ mod tests {
     fn two_slow_first_samples_do_not_rule_out_a_peer() {
         assert!(timed(&[900]).pace(NOW).is_due_for_trial && timed(&[900, 30]).pace(NOW).is_due_for_trial);
         assert_eq!(timed(&[900, 30, 2]).pace(NOW).expected, millis(2));
+    }
+
+    #[test]
+    fn slow_samples_count_only_if_they_last() {
+        let expected_after = |count| {
+            let mut latency = timed(&[2; 5]);
+            (0..count).for_each(|step| latency.record(NOW + millis(10 * step), NOW + millis(10 * step + 10)));
+            latency.pace(NOW).expected
+        };
+        assert_eq!([14, 15].map(expected_after), [2, 10].map(millis));
     }
 
     #[test]

@@ -224,18 +224,19 @@ fn start_conditional_writes(cluster: &mut HealthyCluster) -> Rc<RefCell<Vec<(Dur
 }
 
 #[test]
-fn healthy_first_replica_keeps_its_writes_even_if_the_first_one_is_slow() {
-    let bypasses = |first_round_trip_ms| {
+fn healthy_first_replica_keeps_its_writes_through_a_short_delay() {
+    let bypasses = |(after_ms, round_trip_ms, for_ms)| {
         let mut cluster = HealthyCluster::new(1, 3);
-        cluster.set_round_trip(first_round_trip_ms);
         let writes = start_conditional_writes(&mut cluster);
-        cluster.run_for(Duration::from_millis(20));
+        cluster.run_for(Duration::from_millis(after_ms));
+        cluster.set_round_trip(round_trip_ms);
+        cluster.run_for(Duration::from_millis(for_ms));
         cluster.set_round_trip(0);
         cluster.run_for(Duration::from_secs(5));
         assert_eq!(writes.borrow().len(), 300);
         writes.take().iter().filter(|(_, has_bypassed)| *has_bypassed).count()
     };
-    assert_eq!([0, 40].map(bypasses), [0, 0]);
+    assert_eq!([(0, 0, 0), (0, 40, 20), (500, 6, 80)].map(bypasses), [0; 3]);
 }
 
 #[test]

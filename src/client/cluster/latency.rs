@@ -228,13 +228,14 @@ mod tests {
 
     #[test]
     fn peak_ignores_the_first_samples_and_is_forgotten() {
-        let mut times = ResponseTimes::default();
+        let (mut times, mut now) = (ResponseTimes::default(), Moment(0));
         let mut peak_after = |count, took| {
             for _ in 0..count {
-                times.on_sent(LOCAL, 1, Moment(0));
-                times.on_response(1, None, false, Moment(0) + millis(took));
+                times.on_sent(LOCAL, 1, now);
+                times.on_response(1, None, false, now + millis(took));
+                now = now + millis(100);
             }
-            times.responses(LOCAL, Moment(0)).peak.as_millis()
+            times.responses(LOCAL, now).peak.as_millis()
         };
         let samples = [(2, 50), (5, 2), (3, 30), (9, 2), (PEAK_SAMPLES, 2)];
         assert_eq!(samples.map(|(count, took)| peak_after(count, took)), [0, 2, 30, 30, 2]);
