@@ -196,9 +196,10 @@ fn slow_node_costs_little_more_than_a_dead_one() {
 
 /// At these factors the node can just keep up as a replica, and is overloaded whenever it also coordinates.
 #[test]
+#[ignore = "runs in .ci/full"]
 fn node_that_is_short_of_cpu_does_not_win_its_load_back() {
     let limit = 3 * p99_after(1, Failure::Killed, None);
-    for (seed, factor) in (1..=3).flat_map(|seed| [(seed, 20), (seed, 25)]) {
+    for (seed, factor) in (1..=3).flat_map(|seed| [17, 20, 25, 30].map(|factor| (seed, factor))) {
         assert!(p99_after(seed, Failure::SlowCpu(factor), None) <= limit, "seed {seed}, factor {factor}");
     }
 }

@@ -90,6 +90,10 @@ const DOWN_HANDICAP: u32 = 6;
 /// Under [`Preference::Together`], a replica is preferred until it has this many pending requests.
 const TOGETHER_MAX: usize = 64;
 
+/// Under [`Preference::Together`], a node counts as slow this much sooner. The slower it is, the more requests it has
+/// pending, which attracts further ones.
+const TOGETHER_HANDICAP: Duration = Duration::from_millis(2);
+
 /// Under [`Preference::First`], no replica counts as faster than this, not even an untimed one. A second coordinator
 /// preempts the first one's ballots, so a gain of a sync or two is not worth it.
 const FIRST_BASELINE_MIN: Duration = Duration::from_millis(3);
@@ -141,12 +145,13 @@ pub(crate) fn slow_among(
         candidates.iter().filter(|candidate| candidate.may_be_distant && preference == Preference::First);
     let allowance =
         distant.map(Candidate::distance).max().unwrap_or_default().saturating_mul(ROUND_TRIPS_MAX);
+    let handicap = if preference == Preference::Together { TOGETHER_HANDICAP } else { Duration::ZERO };
     move |candidate| {
         let Responses { pace, peak, .. } = candidate.responses;
         let [expected, peak] = [pace.expected, peak].map(|time| time.saturating_sub(allowance));
         // A node that is short of CPU speeds up as soon as it is bypassed, so it must nearly catch up to recover.
         let has_caught_up = expected.saturating_sub(fastest) <= fastest / 4;
-        !has_caught_up && latency::is_slow(expected.max(peak), fastest)
+        !has_caught_up && latency::is_slow(expected.max(peak) + handicap, fastest)
     }
 }
 
