@@ -203,7 +203,8 @@ impl Latency {
         self.median.add(self.samples[0], now);
         let (mut samples, median) = (self.samples, self.median.get());
         self.tail = *samples[..self.count].select_nth_unstable(self.count.saturating_sub(2)).1;
-        self.typical = if took > STALLED_AFTER_MIN { median.max(self.samples[0]) } else { median };
+        let is_stall = took > Stall::limit(micros(median) * 2);
+        self.typical = if is_stall { self.samples[0] } else { median };
         let pause = (micros(median) * TRIAL_FACTOR).max(took * OUTLIER_TRIAL_FACTOR);
         // The first samples may come from cold caches or a single burst.
         self.trial_at =
@@ -299,6 +300,12 @@ mod tests {
             latency.pace(NOW).expected
         };
         assert_eq!([14, 15].map(expected_after), [2, 10].map(millis));
+    }
+
+    #[test]
+    fn single_sample_of_a_distant_peer_counts_only_if_it_is_a_stall() {
+        let expected = |newest| timed(&[120, 120, 120, newest]).pace(NOW).expected;
+        assert_eq!([230, 400].map(expected), [120, 400].map(millis));
     }
 
     #[test]
