@@ -321,7 +321,10 @@ impl Run<'_> {
 
     /// The best node, and when its response counts as late.
     fn choose_node(&mut self, now: Moment) -> Option<(NodeId, Option<Duration>)> {
-        let candidates = self.candidates(self.schedule.policy.avoided, now);
+        let mut candidates = self.candidates(self.schedule.policy.avoided, now);
+        if self.schedule.policy.preference == Some(Preference::First) {
+            routing::ignore_finished_batches(&mut candidates);
+        }
         // While writes are in flight, send reads to the same coordinator too. Callers then get their responses together
         // and issue their next writes together, which keeps the batches large.
         let preference = self.schedule.policy.preference.unwrap_or_else(|| {

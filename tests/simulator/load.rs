@@ -241,6 +241,28 @@ fn healthy_first_replica_keeps_its_writes_through_a_short_delay() {
 }
 
 #[test]
+fn healthy_first_replica_keeps_its_writes_after_a_batch() {
+    let mut cluster = HealthyCluster::new(1, 3);
+    // The batch queues up on these links.
+    cluster.set_bandwidth(2_000_000);
+    let bypasses = Rc::<RefCell<Vec<bool>>>::default();
+    let results = Rc::clone(&bypasses);
+    cluster.start_client(move |client, _| async move {
+        let first = client.owners("0")[0];
+        let mut keys =
+            (0..).map(|number: u32| number.to_string()).filter(|key| client.owners(key)[0] == first);
+        let create = |key| client.put_if(key, Condition::Absent, vec![7; 1_024]);
+        assert!(client.batch(keys.by_ref().take(500).map(create)).await.iter().all(Result::is_ok));
+        for key in keys.take(100) {
+            let Decided::Done(receipt) = create(key).await.unwrap() else { panic!("the condition failed") };
+            results.borrow_mut().push(receipt.coordinator != first);
+        }
+    });
+    cluster.run_for(Duration::from_secs(5));
+    assert_eq!(bypasses.take(), [false; 100]);
+}
+
+#[test]
 fn new_client_of_a_single_key_leaves_its_slow_first_replica() {
     let p99 = |failure| {
         let mut cluster = HealthyCluster::new(1, 3);

@@ -13,8 +13,11 @@ const HANDSHAKE_ERROR: Duration = Duration::from_millis(25);
 /// A measured distance is reliable after this many round trips with requests.
 const ROUND_TRIPS_TO_CONFIRM: u32 = 32;
 
-/// A [peak](Responses::peak) is forgotten after this many samples.
+/// A [`Peak`] is forgotten after this many samples.
 const PEAK_SAMPLES: u32 = 32;
+
+/// A request is part of a batch if this many others of its kind are sent or completed while it waits.
+const BATCH_OVERLAPS: u32 = 8;
 
 /// The network round trip to a node.
 ///
@@ -83,9 +86,15 @@ pub(crate) struct ResponseTimes(Vec<Timing>);
 struct Timing {
     kind: RequestKind,
     latency: Latency,
+    peak: Peak,
+    /// The same without the samples from batches.
+    unbatched_latency: Latency,
+    unbatched_peak: Peak,
+    /// When the timed request was sent.
+    timed_since: Option<Moment>,
+    /// How many requests have been sent or completed since then.
+    overlaps: u32,
     answered_through: Moment,
-    peak: Duration,
-    samples_since_peak: u32,
 }
 
 impl Timing {
@@ -93,21 +102,26 @@ impl Timing {
         Timing {
             kind,
             latency: Latency::default(),
+            peak: Peak::default(),
+            unbatched_latency: Latency::default(),
+            unbatched_peak: Peak::default(),
+            timed_since: None,
+            overlaps: 0,
             answered_through: Moment::default(),
-            peak: Duration::ZERO,
-            samples_since_peak: 0,
         }
     }
 
+    fn on_sent(&mut self, id: u64, now: Moment) {
+        self.overlaps = if self.timed_since.is_some() { self.overlaps.saturating_add(1) } else { 0 };
+        self.timed_since.get_or_insert(now);
+        self.latency.on_sent(id, now);
+    }
+
     fn on_sample(&mut self, now: Moment) {
-        let pace = self.latency.pace(now);
-        // Right after a sample, a trial is due only if there are too few to rely on.
-        if pace.is_due_for_trial {
-            return;
-        }
-        self.samples_since_peak += 1;
-        if pace.expected >= self.peak || self.samples_since_peak >= PEAK_SAMPLES {
-            (self.peak, self.samples_since_peak) = (pace.expected, 0);
+        self.peak.on_sample(self.latency.pace(now));
+        if let Some(sent) = self.timed_since.take().filter(|_| self.overlaps < BATCH_OVERLAPS) {
+            self.unbatched_latency.record(sent, now);
+            self.unbatched_peak.on_sample(self.unbatched_latency.pace(now));
         }
     }
 
@@ -116,12 +130,34 @@ impl Timing {
     }
 }
 
+/// The highest recent [expected time](Pace::expected).
+#[derive(Debug, Default)]
+struct Peak {
+    time: Duration,
+    samples_since: u32,
+}
+
+impl Peak {
+    fn on_sample(&mut self, pace: Pace) {
+        // Right after a sample, a trial is due only if there are too few to rely on.
+        if pace.is_due_for_trial {
+            return;
+        }
+        self.samples_since += 1;
+        if pace.expected >= self.time || self.samples_since >= PEAK_SAMPLES {
+            *self = Peak { time: pace.expected, samples_since: 0 };
+        }
+    }
+}
+
 /// How a node responds to one kind of request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Responses {
     pub(crate) pace: Pace,
-    /// The highest recent [expected time](Pace::expected).
+    /// See [`Peak`].
     pub(crate) peak: Duration,
+    /// The pace and the peak outside this client's batches. `None` while a timed request is unanswered.
+    pub(crate) unbatched: Option<(Pace, Duration)>,
     /// When a response counts as late. A small request of a kind without samples is judged by the slowest kind.
     pub(crate) late_after: Option<Duration>,
     /// When the newest request that the node has completed was sent.
@@ -133,10 +169,7 @@ impl ResponseTimes {
         if kind != RequestKind::Other && self.of(kind).is_none() {
             self.0.push(Timing::new(kind));
         }
-        self.0
-            .iter_mut()
-            .filter(|timing| timing.kind == kind)
-            .for_each(|timing| timing.latency.on_sent(id, now));
+        self.0.iter_mut().filter(|timing| timing.kind == kind).for_each(|timing| timing.on_sent(id, now));
     }
 
     /// `completed` has the request's kind and when it was sent, unless it has failed or was abandoned.
@@ -152,6 +185,7 @@ impl ResponseTimes {
                 timing.on_sample(now);
             }
             if let Some((_, sent)) = completed.filter(|(kind, _)| *kind == timing.kind) {
+                timing.overlaps = timing.overlaps.saturating_add(1);
                 timing.latency.on_progress(now);
                 timing.answered_through = timing.answered_through.max(sent);
             }
@@ -163,7 +197,10 @@ impl ResponseTimes {
         let timing = self.of(kind);
         Responses {
             pace: timing.map(|timing| timing.latency.pace(now)).unwrap_or_default(),
-            peak: timing.map(|timing| timing.peak).unwrap_or_default(),
+            peak: timing.map(|timing| timing.peak.time).unwrap_or_default(),
+            unbatched: timing
+                .filter(|timing| timing.timed_since.is_none())
+                .map(|timing| (timing.unbatched_latency.pace(now), timing.unbatched_peak.time)),
             late_after: timing.and_then(Timing::late_after).or_else(slowest),
             answered_through: timing.map(|timing| timing.answered_through).unwrap_or_default(),
         }
@@ -239,6 +276,18 @@ mod tests {
         };
         let samples = [(2, 50), (5, 2), (3, 30), (9, 2), (PEAK_SAMPLES, 2)];
         assert_eq!(samples.map(|(count, took)| peak_after(count, took)), [0, 2, 30, 30, 2]);
+    }
+
+    #[test]
+    fn unbatched_pace_leaves_out_batches() {
+        let expected_after = |requests| {
+            let (mut times, start) = (ResponseTimes::default(), Moment(0));
+            (0..requests).for_each(|id| times.on_sent(LOCAL, id, start));
+            assert_eq!(times.responses(LOCAL, start).unbatched, None);
+            times.on_response(0, None, false, start + millis(30));
+            times.responses(LOCAL, start + millis(30)).unbatched.unwrap().0.expected
+        };
+        assert_eq!([1, 2, 16].map(expected_after), [30, 30, 0].map(millis));
     }
 
     #[test]

@@ -155,6 +155,17 @@ pub(crate) fn slow_among(
     }
 }
 
+/// A batch makes its first replica look slow next to the idle others. Once this client has no requests pending, the
+/// replicas are therefore compared without their batches.
+pub(crate) fn ignore_finished_batches(candidates: &mut [Candidate]) {
+    if candidates.iter().all(|candidate| candidate.pending == 0) {
+        for Candidate { responses, .. } in candidates {
+            (responses.pace, responses.peak) =
+                responses.unbatched.unwrap_or((responses.pace, responses.peak));
+        }
+    }
+}
+
 /// When an attempt should move away from a slow `node` that keeps responding: once a fast replica would count as
 /// stalled. Under a rising load, the others may only seem fast because they have been idle. So unless the attempt
 /// `is_trial`, one of them must have completed a later request.
