@@ -325,6 +325,9 @@ impl Run<'_> {
         if self.schedule.policy.preference == Some(Preference::First) {
             routing::ignore_finished_batches(&mut candidates);
         }
+        if self.schedule.policy.effect == Effect::Increment {
+            routing::postpone_trials(&mut candidates);
+        }
         // While writes are in flight, send reads to the same coordinator too. Callers then get their responses together
         // and issue their next writes together, which keeps the batches large.
         let preference = self.schedule.policy.preference.unwrap_or_else(|| {

@@ -194,6 +194,20 @@ fn slow_node_costs_little_more_than_a_dead_one() {
     assert!(p99_after(1, Failure::SlowLink(100), Some(Planted::SlowNodesUnnoticed)) > limit);
 }
 
+#[test]
+fn increments_leave_the_trials_of_a_slow_node_to_other_writes() {
+    let mut load = Load::new(1, 3);
+    (0..8).for_each(|_| load.start_requests(Duration::from_millis(20)));
+    load.run_for(1);
+    load.cluster.fail(0, Failure::SlowLink(100));
+    load.run_for(5);
+    load.samples.take();
+    load.run_for(20);
+    let increments = load.samples.take().into_iter().filter(|sample| sample.kind == Kind::CounterIncrement);
+    let slowest = increments.max_by_key(|sample| sample.took).unwrap();
+    assert!(slowest.took < Duration::from_millis(20), "{slowest:?}");
+}
+
 /// At these factors the node can just keep up as a replica, and is overloaded whenever it also coordinates.
 #[test]
 #[ignore = "runs in .ci/full"]

@@ -19,6 +19,9 @@ const PEAK_SAMPLES: u32 = 32;
 /// A request is part of a batch if this many others of its kind are sent or completed while it waits.
 const BATCH_OVERLAPS: u32 = 8;
 
+/// A trial is overdue once it has been due for this long.
+const TRIAL_OVERDUE_AFTER: Duration = Duration::from_secs(1);
+
 /// The network round trip to a node.
 ///
 /// A node that seems far away gets no requests, so a first measurement that is too high would never be
@@ -154,6 +157,8 @@ impl Peak {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Responses {
     pub(crate) pace: Pace,
+    /// See [`TRIAL_OVERDUE_AFTER`].
+    pub(crate) is_trial_overdue: bool,
     /// See [`Peak`].
     pub(crate) peak: Duration,
     /// The pace and the peak outside this client's batches. `None` while a timed request is unanswered.
@@ -197,6 +202,8 @@ impl ResponseTimes {
         let timing = self.of(kind);
         Responses {
             pace: timing.map(|timing| timing.latency.pace(now)).unwrap_or_default(),
+            is_trial_overdue: timing
+                .is_some_and(|timing| timing.latency.pace(now - TRIAL_OVERDUE_AFTER).is_due_for_trial),
             peak: timing.map(|timing| timing.peak.time).unwrap_or_default(),
             unbatched: timing
                 .filter(|timing| timing.timed_since.is_none())

@@ -166,6 +166,13 @@ pub(crate) fn ignore_finished_batches(candidates: &mut [Candidate]) {
     }
 }
 
+/// An increment cannot move if its node is still slow, so it serves as a trial only if no other write has.
+pub(crate) fn postpone_trials(candidates: &mut [Candidate]) {
+    for Candidate { responses, .. } in candidates {
+        responses.pace.is_due_for_trial &= responses.is_trial_overdue;
+    }
+}
+
 /// When an attempt should move away from a slow `node` that keeps responding: once a fast replica would count as
 /// stalled. Under a rising load, the others may only seem fast because they have been idle. So unless the attempt
 /// `is_trial`, one of them must have completed a later request.
