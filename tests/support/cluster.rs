@@ -9,7 +9,7 @@ use async_std::task::{JoinHandle, block_on, spawn};
 use starling::client::{Client, ConnectOptions, Incarnation, Level, Name, NodeId};
 use starling::protocol::wire::envelope::ProtocolVersion;
 use starling::protocol::wire::peer::{Hello, PeerMessage};
-use starling::transport::link::Link;
+use starling::transport::link::{Link, LinkError};
 use starling::transport::{Authority, Credentials, Endpoint, EndpointOptions, Protocol, Role};
 
 use crate::program::{Node, Place, Ran, eventually, free_address};
@@ -135,15 +135,21 @@ impl Cluster {
 
     /// The rejection that a node speaking the 0.1.0 protocol receives.
     pub(crate) fn refusal_of_an_outdated_node(&self) -> String {
-        let (_endpoint, mut link) = self.connect_outdated_node();
-        block_on(async {
+        let refusal = || {
+            let (_endpoint, mut link) = self.connect_outdated_node();
+            // The node's own hello arrives first.
             loop {
-                // The node's own hello arrives first.
-                if let Err(error) = link.receiver.next_batch(&mut Vec::new()).await {
-                    return error.to_string();
+                if let Err(error) = block_on(link.receiver.next_batch(&mut Vec::new())) {
+                    return error;
                 }
             }
-        })
+        };
+        // QUIC does not guarantee that a close frame arrives. After a reset, dial again, as a node does.
+        let mut refusals = std::iter::repeat_with(refusal).take(3);
+        refusals
+            .find(|error| *error != LinkError::Forgotten)
+            .expect("three connections were reset")
+            .to_string()
     }
 
     /// Connects to the first node as a peer that speaks only protocol version 1.
