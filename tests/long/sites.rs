@@ -93,11 +93,26 @@ impl Sites {
         }
     }
 
-    fn client_at(&self, site: usize, round_trips: RoundTrips) -> Client {
+    fn options(&self, seed: usize) -> ConnectOptions {
         let authority = Authority::load_or_create(&self.cluster.place.path("config/authority")).unwrap();
         let credentials = authority.issue_client("test", Role::Admin).unwrap().credentials().unwrap();
-        let client =
-            block_on(Client::connect(ConnectOptions::new([self.address(site)], credentials))).unwrap();
+        ConnectOptions::new([self.address(seed)], credentials)
+    }
+
+    /// Has every node coordinate reads, because it needs four samples to believe that a peer has moved away.
+    fn measure_distances(&self) {
+        for node in 0..self.cluster.nodes.len() {
+            let client = block_on(Client::connect(self.options(node).via(name(node)))).unwrap();
+            let id = client.members().iter().find(|member| member.entry.name == name(node)).unwrap().entry.id;
+            let keys = (0..).map(|number| format!("missing/{number}"));
+            for key in keys.filter(|key| client.owners(key).contains(&id)).take(SAMPLES) {
+                block_on(client.get(key).into_future()).unwrap();
+            }
+        }
+    }
+
+    fn client_at(&self, site: usize, round_trips: RoundTrips) -> Client {
+        let client = block_on(Client::connect(self.options(site))).unwrap();
         self.place(SocketAddr::new(self.address(site).ip(), client.local_port()), site, round_trips);
         client
     }
@@ -128,8 +143,6 @@ fn print_latency(keys: &[String], request: impl AsyncFn(&str)) {
 fn print_latencies(client: &Client, prefix: &str) {
     let keys: Vec<String> = (0..SAMPLES).map(|number| format!("{prefix}/plain/{number}")).collect();
     print_latency(&keys, async |key| drop(client.put_blind(key, &VALUE[..]).await.unwrap()));
-    // The delays are new, and a node needs four samples to believe that a peer has moved away.
-    keys.iter().for_each(|key| drop(block_on(client.get(key).into_future())));
     for r in [Level::Majority, Level::One] {
         print_latency(&keys, async |key| {
             assert_eq!(client.get(key).r(r).await.unwrap().values(), [&VALUE[..]])
@@ -149,7 +162,7 @@ fn print_latencies(client: &Client, prefix: &str) {
         print_latency(&keys, async |key| {
             let decided = client.put_if(key, Condition::Value("old".into()), &VALUE[..]).await.unwrap();
             let Decided::Done(receipt) = decided else { panic!("the condition failed") };
-            assert_eq!(receipt.coordinator, client.owners(key)[0]);
+            assert_eq!(receipt.coordinator, client.owners(key)[0], "{key}, attempt {}", receipt.attempt);
         });
     }
     println!();
@@ -164,6 +177,7 @@ fn latency() {
         print!("| {nodes} | no delays |");
         print_latencies(&sites.client_at(0, all_apart(0)), "together");
         sites.separate(APART, 0);
+        sites.measure_distances();
         for (site, label) in SITES.iter().enumerate() {
             print!("| {nodes} | at {label} |");
             print_latencies(&sites.client_at(site, APART), label);
