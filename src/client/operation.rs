@@ -27,6 +27,9 @@ use super::cluster::Cluster;
 use super::cluster::connection::Attempt;
 use super::options::CommonOptions;
 
+/// This many concurrent operations [count as a batch](routing::ignore_finished_batches).
+const BATCH_OPERATIONS_MIN: usize = 8;
+
 /// A kind of operation: the requests it sends and how it interprets their responses.
 pub(super) trait Operation {
     /// The result of a successful operation.
@@ -157,6 +160,8 @@ pub(super) async fn run_admitted<O: Operation>(
     started: Moment,
     mut operation: O,
 ) -> Result<Success<O::Output>, Failure> {
+    let _counted =
+        (policy.preference == Some(Preference::First)).then(|| Arc::clone(&cluster.first_replica_operations));
     let (schedule, replies) = (Schedule::new(policy, started), ReplyReceiver::new());
     let mut run = Run { cluster, schedule, replies, check_at: Moment::NEVER, is_trial: false };
     // A success and its attempt. A provisional one stays here until it counts.
@@ -239,6 +244,7 @@ impl Run<'_> {
             request,
             deadline: self.schedule.deadline,
             replies: Arc::clone(self.replies.sender()),
+            is_batched: Arc::strong_count(&self.cluster.first_replica_operations) > BATCH_OPERATIONS_MIN,
         };
         self.check_at = now + STALLED_AFTER_MIN;
         match chosen {

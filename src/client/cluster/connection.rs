@@ -99,6 +99,8 @@ pub(crate) struct Attempt {
     pub(crate) request: Request,
     pub(crate) deadline: Moment,
     pub(crate) replies: Arc<ReplySender>,
+    /// Whether many of this client's operations are competing for first replicas.
+    pub(crate) is_batched: bool,
 }
 
 impl Attempt {
@@ -180,7 +182,7 @@ impl Connection {
             state.unacknowledged_since.get_or_insert_with(|| (now, self.sender.datagrams_received()));
             state.used_at = now;
             let kind = RequestKind::of(&attempt.request);
-            state.response_times.on_sent(kind, id, now);
+            state.response_times.on_sent(kind, id, attempt.is_batched, now);
             let request = PendingRequest {
                 replies: Arc::clone(&attempt.replies),
                 attempt: attempt.number,

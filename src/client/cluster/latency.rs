@@ -16,9 +16,6 @@ const ROUND_TRIPS_TO_CONFIRM: u32 = 32;
 /// A [`Peak`] is forgotten after this many samples.
 const PEAK_SAMPLES: u32 = 32;
 
-/// A request is part of a batch if this many others of its kind are sent or completed while it waits.
-const BATCH_OVERLAPS: u32 = 8;
-
 /// A trial is overdue once it has been due for this long.
 const TRIAL_OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
@@ -95,8 +92,8 @@ struct Timing {
     unbatched_peak: Peak,
     /// When the timed request was sent.
     timed_since: Option<Moment>,
-    /// How many requests have been sent or completed since then.
-    overlaps: u32,
+    /// Whether it, or a request that was sent after it, is part of a batch.
+    is_batched: bool,
     answered_through: Moment,
 }
 
@@ -109,20 +106,20 @@ impl Timing {
             unbatched_latency: Latency::default(),
             unbatched_peak: Peak::default(),
             timed_since: None,
-            overlaps: 0,
+            is_batched: false,
             answered_through: Moment::default(),
         }
     }
 
-    fn on_sent(&mut self, id: u64, now: Moment) {
-        self.overlaps = if self.timed_since.is_some() { self.overlaps.saturating_add(1) } else { 0 };
+    fn on_sent(&mut self, id: u64, is_batched: bool, now: Moment) {
+        self.is_batched = is_batched || (self.is_batched && self.timed_since.is_some());
         self.timed_since.get_or_insert(now);
         self.latency.on_sent(id, now);
     }
 
     fn on_sample(&mut self, now: Moment) {
         self.peak.on_sample(self.latency.pace(now));
-        if let Some(sent) = self.timed_since.take().filter(|_| self.overlaps < BATCH_OVERLAPS) {
+        if let Some(sent) = self.timed_since.take().filter(|_| !self.is_batched) {
             self.unbatched_latency.record(sent, now);
             self.unbatched_peak.on_sample(self.unbatched_latency.pace(now));
         }
@@ -170,11 +167,14 @@ pub(crate) struct Responses {
 }
 
 impl ResponseTimes {
-    pub(crate) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Moment) {
+    pub(crate) fn on_sent(&mut self, kind: RequestKind, id: u64, is_batched: bool, now: Moment) {
         if kind != RequestKind::Other && self.of(kind).is_none() {
             self.0.push(Timing::new(kind));
         }
-        self.0.iter_mut().filter(|timing| timing.kind == kind).for_each(|timing| timing.on_sent(id, now));
+        self.0
+            .iter_mut()
+            .filter(|timing| timing.kind == kind)
+            .for_each(|timing| timing.on_sent(id, is_batched, now));
     }
 
     /// `completed` has the request's kind and when it was sent, unless it has failed or was abandoned.
@@ -190,7 +190,6 @@ impl ResponseTimes {
                 timing.on_sample(now);
             }
             if let Some((_, sent)) = completed.filter(|(kind, _)| *kind == timing.kind) {
-                timing.overlaps = timing.overlaps.saturating_add(1);
                 timing.latency.on_progress(now);
                 timing.answered_through = timing.answered_through.max(sent);
             }
@@ -264,7 +263,7 @@ mod tests {
     #[test]
     fn fast_read_does_not_make_the_first_conditional_write_to_a_distant_node_stall() {
         let (mut times, start) = (ResponseTimes::default(), Moment(0));
-        times.on_sent(LOCAL, 1, start);
+        times.on_sent(LOCAL, 1, false, start);
         times.on_response(1, None, false, start + millis(40));
         let limits = [LOCAL, RequestKind::ConditionalWrite].map(|kind| times.stall_limit(kind, millis(40)));
         assert_eq!(limits, [140, 200].map(millis));
@@ -275,7 +274,7 @@ mod tests {
         let (mut times, mut now) = (ResponseTimes::default(), Moment(0));
         let mut peak_after = |count, took| {
             for _ in 0..count {
-                times.on_sent(LOCAL, 1, now);
+                times.on_sent(LOCAL, 1, false, now);
                 times.on_response(1, None, false, now + millis(took));
                 now = now + millis(100);
             }
@@ -289,7 +288,7 @@ mod tests {
     fn unbatched_pace_leaves_out_batches() {
         let expected_after = |requests| {
             let (mut times, start) = (ResponseTimes::default(), Moment(0));
-            (0..requests).for_each(|id| times.on_sent(LOCAL, id, start));
+            (0..requests).for_each(|id| times.on_sent(LOCAL, id, id >= 8, start));
             assert_eq!(times.responses(LOCAL, start).unbatched, None);
             times.on_response(0, None, false, start + millis(30));
             times.responses(LOCAL, start + millis(30)).unbatched.unwrap().0.expected
@@ -301,8 +300,8 @@ mod tests {
     fn each_kind_of_request_has_its_own_estimate() {
         let (mut times, start) = (ResponseTimes::default(), Moment(0));
         assert_eq!(times.responses(LOCAL, start).late_after, None);
-        times.on_sent(MAJORITY, 1, start);
-        times.on_sent(LOCAL, 2, start);
+        times.on_sent(MAJORITY, 1, false, start);
+        times.on_sent(LOCAL, 2, false, start);
         times.on_response(2, None, false, start + millis(1));
         times.on_response(1, None, false, start + millis(40));
         let late_after =
