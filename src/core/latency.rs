@@ -114,6 +114,13 @@ pub fn is_slow(expected: Duration, fastest: Duration) -> bool {
     expected > fastest.saturating_mul(2).saturating_add(SLOW_MARGIN)
 }
 
+/// Whether a [slow](is_slow) peer is nearly as fast as the `fastest` one again. Being no longer slow is not enough to
+/// recover, because a node that is short of CPU speeds up as soon as it is bypassed.
+#[must_use]
+pub fn has_caught_up(expected: Duration, fastest: Duration) -> bool {
+    expected.saturating_sub(fastest) <= fastest / 4
+}
+
 /// A peer's recent response times for one kind of request.
 ///
 /// One request is timed at a time, as in TCP. Requests travel in batches, so if all were sampled, a single batch would

@@ -149,9 +149,7 @@ pub(crate) fn slow_among(
     move |candidate| {
         let Responses { pace, peak, .. } = candidate.responses;
         let [expected, peak] = [pace.expected, peak].map(|time| time.saturating_sub(allowance));
-        // A node that is short of CPU speeds up as soon as it is bypassed, so it must nearly catch up to recover.
-        let has_caught_up = expected.saturating_sub(fastest) <= fastest / 4;
-        !has_caught_up && latency::is_slow(expected.max(peak) + handicap, fastest)
+        !latency::has_caught_up(expected, fastest) && latency::is_slow(expected.max(peak) + handicap, fastest)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::id::{NodeId, RequestId};
-use starling_core::latency::{Latency, Stall, is_slow};
+use starling_core::latency::{Latency, Stall, has_caught_up, is_slow};
 use starling_core::time::Moment;
 
 use crate::local_node::LocalNode;
@@ -75,9 +75,11 @@ impl ForwardProgress {
             let lags = |ping: Duration, fastest| {
                 is_slow(update_time(ping.saturating_sub(allowance)), update_time(fastest))
             };
-            // A node that is short of CPU looks healthy as soon as it is bypassed, so it must also clear its tail.
-            replica.is_slow = lags(replica.pings.pace(now).expected, fastest)
-                || (replica.is_slow && lags(replica.pings.tail(), fastest_tail));
+            let ping = replica.pings.pace(now).expected;
+            // A replica that has always been a little farther away must be able to recover too.
+            let attainable = fastest.max(2 * replica.distance.unwrap_or_default());
+            let has_recovered = has_caught_up(ping, attainable) && !lags(replica.pings.tail(), fastest_tail);
+            replica.is_slow = lags(ping, fastest) || (replica.is_slow && !has_recovered);
         }
         node.reports.unmeasured.extend(peers);
     }
