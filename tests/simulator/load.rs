@@ -148,6 +148,27 @@ fn without_stall_detection_a_killed_node_delays_requests_for_the_whole_patience(
 }
 
 #[test]
+fn late_refusal_does_not_leave_a_write_waiting_for_a_dead_node() {
+    for (dead, round_trip_ms) in [1, 2].into_iter().flat_map(|dead| [70, 100, 140, 180].map(|ms| (dead, ms)))
+    {
+        let mut cluster = HealthyCluster::new(1, 3);
+        let (sender, results) = std::sync::mpsc::channel();
+        cluster.start_client(move |client, clock| async move {
+            client.put_if("hot", Condition::Absent, "v").await.unwrap();
+            clock.sleep(Duration::from_secs(1)).await;
+            sender.send(client.put_if("hot", Condition::Absent, "w").await).unwrap();
+        });
+        cluster.run_for(Duration::from_secs(1));
+        // The first replica refuses the write only after the client has retried it on the next one.
+        cluster.fail((cluster.first_replica(b"hot") + dead) % 3, Failure::Killed);
+        cluster.set_round_trip(round_trip_ms);
+        cluster.run_for(Duration::from_secs(2));
+        let result = results.try_recv();
+        assert!(matches!(result, Ok(Ok(Decided::NotDone(_)))), "{round_trip_ms} ms: {result:?}");
+    }
+}
+
+#[test]
 fn client_that_has_only_just_connected_fails_over_too() {
     for (host, failure) in (0..3).flat_map(|host| FAILURES.map(|failure| (host, failure))) {
         let mut load = Load::new(1, 3);

@@ -49,7 +49,8 @@ pub(super) struct Schedule<'a> {
     next_node: Option<NodeId>,
     /// Set while the last node to respond reports too few replicas: when to stop waiting for them.
     wait_for_replicas_until: Option<Moment>,
-    provisional: SmallVec<[u32; 1]>,
+    /// The attempts that nodes do not treat as retries.
+    first_attempts: SmallVec<[u32; 1]>,
     /// The retries that a node could not deduplicate. It cannot tell the operation's outcome, but has written nothing.
     too_old: SmallVec<[u32; 1]>,
     /// Whether an error has ended the retries. Earlier attempts may still be in flight.
@@ -72,7 +73,7 @@ impl Schedule<'_> {
             next_at: Some(now),
             next_node: policy.first_node,
             wait_for_replicas_until: None,
-            provisional: SmallVec::new(),
+            first_attempts: SmallVec::new(),
             too_old: SmallVec::new(),
             is_final: false,
             problem: None,
@@ -127,7 +128,7 @@ impl Schedule<'_> {
         };
         let attempt = self.attempts.begin();
         self.started.push((node, now));
-        self.provisional.extend((effect == Effect::UnpinnedWrite && earlier == 0).then_some(attempt));
+        self.first_attempts.extend((earlier == 0).then_some(attempt));
         let hedge = late_after.zip(hedge_min).filter(|_| attempt == 1);
         self.next_at = Some(now + hedge.map_or(patience, |(late, least)| late.max(least).min(patience)));
         self.next_node = None;
@@ -143,7 +144,9 @@ impl Schedule<'_> {
     }
 
     pub(super) fn is_provisional(&self, attempt: u32) -> bool {
-        self.attempts.count() > 1 && self.provisional.contains(&attempt)
+        self.policy.effect == Effect::UnpinnedWrite
+            && self.attempts.count() > 1
+            && self.first_attempts.contains(&attempt)
     }
 
     /// Whether an attempt other than this one may take effect.
@@ -173,8 +176,14 @@ impl Schedule<'_> {
             self.wait_for_replicas_until =
                 retry::too_few_replicas(problem.code).then(|| self.wait_for_replicas_until.unwrap_or(until));
         }
-        // An operation that is in doubt cannot start over, and its attempt may only have been delayed.
-        let is_worth_retrying = is_wrong_time && self.attempts.outcome() == OperationOutcome::Unknown;
+        // A first attempt's failed condition says nothing about a retry, whose node may never respond. Only the
+        // refusal of a retry holds for all attempts.
+        let is_first_refusal = self.policy.effect == Effect::Write
+            && problem.code == Code::BadRequest
+            && self.first_attempts.contains(&attempt);
+        // An operation that is in doubt cannot start over, and a wrong time may only mean that the attempt was delayed.
+        let is_worth_retrying =
+            (is_wrong_time || is_first_refusal) && self.attempts.outcome() == OperationOutcome::Unknown;
         let ends_retries = !retry::is_retryable(problem.code) && !is_worth_retrying;
         self.is_final |= ends_retries;
         self.next_at = self.next_at.filter(|_| !ends_retries).map(|at| match problem.code {
