@@ -1030,6 +1030,11 @@ impl Membership {
             out.push(Effect::Fenced(theirs.amnesia));
             return false;
         }
+        if theirs.amnesia < own.amnesia && theirs.age() >= own.age() && !self.claim().is_confirmed {
+            // This directory may be left over from an abandoned recovery. Superseding the entry would then make
+            // the node's current process exit, so wait until the members have confirmed the directory.
+            return false;
+        }
         theirs.phase = own.phase;
         if let Some(cluster) = &self.cluster {
             cluster.initial_members.pin(&mut theirs);

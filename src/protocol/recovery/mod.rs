@@ -371,7 +371,9 @@ impl Recovery {
     fn can_raise(&self, env: &RecoveryEnv<'_>) -> bool {
         // The slot table that closes the corrupt slots must precede the new generation in the log: a node
         // that has seen the generation relies on these slots staying closed.
-        env.is_serving && self.raise.is_none() && !self.is_saving && !self.slots.corrupt().is_empty()
+        let is_due = self.raise.is_none() && !self.is_saving && !self.slots.corrupt().is_empty();
+        // An unconfirmed run may be a clone, whose higher generation would make the original exit.
+        is_due && env.is_serving && env.membership.claim().is_confirmed
     }
 
     fn raise_if_due(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {

@@ -113,6 +113,21 @@ fn corruption_is_persisted_and_announced_before_records_are_dropped_and_rebuilt(
 }
 
 #[test]
+fn directory_that_may_be_a_clone_does_not_raise_the_generation() {
+    let mut harness = Harness::new();
+    let restart =
+        OwnBootRecord::next(Some(&OwnBootRecord::first(Incarnation(1), 1)), Incarnation(2), Lsn(9), 2);
+    let unconfirmed =
+        Membership::new(&harness.config, entry(1), restart, Recovered::default(), Rng::from_number(1));
+    let confirmed = std::mem::replace(&mut harness.membership, unconfirmed);
+    harness.handle(Event::CorruptionFound { slots: vec![slot(1)], why: CORRUPT });
+    assert_eq!(harness.handle(Event::SlotsSaved), []);
+    harness.membership = confirmed;
+    assert!(harness.next_deadline() <= harness.now);
+    assert_eq!(harness.tick(), [Effect::RaiseGeneration]);
+}
+
+#[test]
 fn slots_corrupted_within_the_minimum_interval_share_the_next_generation() {
     let mut harness = Harness::new();
     harness.handle(Event::CorruptionFound { slots: vec![slot(1)], why: CORRUPT });

@@ -194,6 +194,34 @@ fn recent_clone_exits_and_the_original_keeps_running() {
 
 #[test]
 #[ignore = "runs in .ci/full"]
+fn directory_of_an_abandoned_recovery_does_not_stop_the_recovered_node() {
+    let recover = |world: &mut World| {
+        world.cluster.crash(0, scenario::FOREVER, "is killed");
+        world.cluster.lose_disk(0);
+        world.start(0);
+    };
+    // Only in some seeds does the copy have the higher generation, and hear of the other process before it is denied.
+    for seed in 1..=50 {
+        let mut world = bootstrapped(seed, 3);
+        let links = [(0, 1), (0, 2), (1, 0), (2, 0)];
+        recover(&mut world);
+        world.cluster.network.cut(&links);
+        world.run_for(Duration::from_secs(5));
+        world.backups.copy(&mut world.cluster, 0);
+        world.cluster.network.heal(&links);
+        recover(&mut world);
+        world.run_until(Duration::from_secs(60), |world| world.backups.is_outdated(&world.cluster.hosts, 0));
+        world.duplicates.clone_node(&mut world.cluster, &mut world.backups, &world.clients, 0);
+        assert!(world.duplicates.running.is_some(), "seed {seed}");
+        world.run_for(Duration::from_secs(5));
+        assert_eq!(world.cluster.checkers.violations, [], "seed {seed}");
+        assert!(world.duplicates.running.is_none(), "seed {seed}");
+        assert_eq!(world.cluster.counts.disks_lost, 2, "seed {seed}: the recovered process was stopped");
+    }
+}
+
+#[test]
+#[ignore = "runs in .ci/full"]
 fn zombie_exits_and_the_recovered_node_keeps_running() {
     for seed in 1..=5 {
         let mut world = at_work(seed, 3);
