@@ -14,7 +14,8 @@ pub enum KeyState {
     Values,
     /// All siblings are deletions.
     Deleted,
-    /// There are both values and deletions, or a value that may have expired. The key must be read to find out.
+    /// There are both values and deletions, a value may have expired, or a register's ballot is in progress. The key
+    /// must be read to find out.
     Mixed,
     /// All siblings are values. Some have a TTL, which has not ended according to the replica's node time.
     Unexpired,

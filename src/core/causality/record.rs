@@ -224,6 +224,8 @@ impl Record {
             _ if self.has_expiry() => KeyState::Mixed,
             // A read adds the increments.
             _ if self.has_late_increments() => KeyState::Mixed,
+            // Only a ballot can tell whether this state will be chosen.
+            _ if self.is_unsettled() => KeyState::Mixed,
             0 => KeyState::Deleted,
             all if all == deletions => KeyState::Deleted,
             _ if deletions == 0 => KeyState::Values,

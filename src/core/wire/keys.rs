@@ -35,8 +35,8 @@ pub struct ListKeys {
 pub struct ListedKeys {
     /// In ascending order.
     pub keys: Vec<Bytes>,
-    /// The positions in `keys` of keys that may not exist. Either some replicas have a value and others a
-    /// tombstone, or the value may have expired. The client must read such a key to find out whether it exists.
+    /// The positions in `keys` of keys that may not exist. The replicas disagree, or one of them
+    /// [cannot tell](KeyState::Mixed). The client must read such a key to find out whether it exists.
     #[serde(default)]
     pub undecided: Vec<u32>,
     /// The page covers the range up to and including this key; `None` if it covers the whole range.

@@ -7,13 +7,14 @@ use starling_core::causality::KeyState;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::replica_sets::RingQuorum;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Problem};
+use starling_core::wire::client::{Answer, Code, Level, Problem};
 use starling_core::wire::keys::{KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
 use starling_core::wire::peer::PeerMessage;
 
 use super::coordinator::{Event, Operation, Progress};
 use super::env::{Origin, ReplicationEnv};
 use super::key_pages;
+use super::quorum::Quorum;
 
 /// A listing: a quorum read of the key index.
 ///
@@ -28,7 +29,7 @@ pub(super) struct Listing {
     ask: ListKeys,
     deadline: Moment,
     quorum: RingQuorum,
-    pages: Vec<KeyPage>,
+    pages: Vec<(NodeId, KeyPage)>,
     resend_at: Moment,
     /// The current resend interval. Doubles with each resend.
     pause: Duration,
@@ -82,18 +83,15 @@ impl Listing {
 
     fn on_page(&mut self, from: NodeId, page: KeyPage, env: &mut ReplicationEnv<'_>) -> Progress {
         if self.quorum.accept(from) {
-            self.pages.push(page);
+            self.pages.push((from, page));
         }
         let is_reached = self.quorum.is_reached();
         planted!(ListingOfOneReplica => let is_reached = true);
         if !is_reached {
             return Progress::Pending;
         }
-        // During a ring change, a count of replies does not show that they are a majority.
-        let view = &env.node.slots.view;
-        let majority =
-            (self.ask.judges_expiry && !view.is_changing()).then(|| view.fewest_replicas() / 2 + 1);
-        let listed = merge(std::mem::take(&mut self.pages), self.ask.keys_max as usize, majority);
+        let quorum_of = |key: &[u8]| Quorum::of_reads(&env.node.slots.of_key(key), Level::Majority);
+        let listed = merge(std::mem::take(&mut self.pages), &self.ask, quorum_of);
         env.answer(self.origin, Answer::Keys(listed));
         Progress::Done
     }
@@ -169,30 +167,36 @@ impl Operation for Listing {
 /// Merges pages into one. The result ends where the page that ends first does. Beyond that key, the remaining
 /// pages might come from too few replicas to form a quorum.
 ///
-/// A key with a TTL is undecided unless `majority` replicas report it as unexpired, because the node time of fewer may be
-/// behind (`listing_with_ttls`).
-fn merge(pages: Vec<KeyPage>, keys_max: usize, majority: Option<usize>) -> ListedKeys {
-    let mut through: Option<Bytes> = pages.iter().filter_map(|page| page.through.clone()).min();
-    planted!(ListingBehindAPage => through = pages.iter().map(|page| page.through.clone()).max().flatten());
-    let mut entries: Vec<(Bytes, KeyState)> = pages.into_iter().flat_map(|page| page.keys).collect();
+/// A key is undecided unless a majority of its replicas report it. Fewer may hold a register's state that will never be
+/// chosen (`listing_with_a_lone_vote`), or have a node time that is behind (`listing_with_ttls`).
+fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]) -> Quorum) -> ListedKeys {
+    let ends = || pages.iter().map(|(_, page)| page.through.clone());
+    let mut through: Option<Bytes> = ends().flatten().min();
+    planted!(ListingBehindAPage => through = ends().max().flatten());
+    let mut entries: Vec<(Bytes, KeyState, NodeId)> = pages
+        .into_iter()
+        .flat_map(|(from, page)| page.keys.into_iter().map(move |(key, state)| (key, state, from)))
+        .collect();
     // The stable sort is fast on concatenated sorted runs.
     entries.sort_by(|one, other| one.0.cmp(&other.0));
     let mut listed = ListedKeys::default();
     for same in entries.chunk_by(|one, other| one.0 == other.0) {
-        let (key, first) = &same[0];
+        let (key, first, _) = &same[0];
         if through.as_ref().is_some_and(|through| key > through) {
             break;
         }
-        let state = same.iter().fold(*first, |state, (_, other)| state.and(*other));
+        let has_majority =
+            quorum_of(key).is_possible(|replica| same.iter().any(|(.., from)| *from == replica));
+        let first = if has_majority { *first } else { KeyState::Mixed };
+        let state = same.iter().fold(first, |state, (_, other, _)| state.and(*other));
         if state == KeyState::Deleted {
             continue;
         }
-        if listed.keys.len() == keys_max {
+        if listed.keys.len() == ask.keys_max as usize {
             through = listed.keys.last().cloned();
             break;
         }
-        let has_majority = majority.is_some_and(|majority| same.len() >= majority);
-        if state == KeyState::Mixed || state == KeyState::Unexpired && !has_majority {
+        if state == KeyState::Mixed || state == KeyState::Unexpired && !ask.judges_expiry {
             listed.undecided.push(listed.keys.len() as u32);
         }
         listed.keys.push(key.clone());

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use starling_core::causality::{Applied, Change, IndexState, Record, RecordHash, Refusal};
+use starling_core::causality::{Applied, Change, Record, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -25,7 +25,7 @@ use super::encoded::Encoded;
 pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
-use super::memtable::{Memtable, Version};
+use super::memtable::{IndexUpdate, Memtable, Version};
 use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
 use super::store::{Store, StoreError};
 use super::sums::Sums;
@@ -165,14 +165,15 @@ impl<S: Store> Engine<S> {
         };
         // Always rewrite the index entry, since a crash may have rolled the index back further than the
         // record.
-        let state = value.as_ref().map(|value| value.summary().state);
-        planted!(IndexNotReplayed => let state = None);
+        let update =
+            value.as_ref().map(|value| IndexUpdate { state: value.summary().state, before_ballot: None });
+        planted!(IndexNotReplayed => let update = None);
         if lsn > checkpointed_at {
             self.sums.change(slot, old, value.as_ref().map_or(RecordHash(0), StoredValue::hash));
         }
         if lsn > self.flushed {
             let value = value.as_ref().map(Encoded::of);
-            self.memtable.insert(slot, &key, value, state, Version { lsn, old }, || None);
+            self.memtable.insert(slot, &key, value, update, Version { lsn, old }, || None);
         }
     }
 
@@ -278,8 +279,9 @@ impl<S: Store> Engine<S> {
             (Applied::Changed { record, .. } | Applied::Adopted { record, changed: true, .. }, _) => record,
             _ => return Ok((current.lsn, applied)),
         };
-        let new_state = record.index_state();
-        let state = (stored.map(Record::index_state) != Some(new_state)).then_some(new_state);
+        let (before, state) = (stored.map(Record::index_state), record.index_state());
+        let before_ballot = before.filter(|_| record.is_unsettled());
+        let update = (before != Some(state)).then_some(IndexUpdate { state, before_ballot });
         let mut buffer = std::mem::take(&mut self.encoded);
         let large;
         let value = if record.encoded_len() > LARGE_BYTES as u64 {
@@ -291,7 +293,7 @@ impl<S: Store> Engine<S> {
         };
         let lsn = self.append(|group| group.push_put(slot, &key, current.hash, value));
         self.history.push(lsn, slot, &key, stored, Some(value));
-        self.count_and_keep(slot, &key, Some(value), state, Version { lsn, old: current.hash });
+        self.count_and_keep(slot, &key, Some(value), update, Version { lsn, old: current.hash });
         self.encoded = buffer;
         Ok((lsn, applied))
     }
@@ -386,7 +388,7 @@ impl<S: Store> Engine<S> {
         slot: Slot,
         key: &[u8],
         value: Option<Encoded<'_>>,
-        state: Option<IndexState>,
+        update: Option<IndexUpdate>,
         version: Version,
     ) {
         let hash = value.map_or(RecordHash::ABSENT, |value| claimed_hash(value.bytes()));
@@ -394,7 +396,7 @@ impl<S: Store> Engine<S> {
         let had_record = version.old.0 != 0;
         planted!(CacheKeepsRemoved => let had_record = false);
         let take_cached = || had_record.then(|| self.cache.remove(slot, key))?;
-        self.memtable.insert(slot, key, value, state, version, take_cached);
+        self.memtable.insert(slot, key, value, update, version, take_cached);
         self.cache.shrink_to(self.cache_bytes_max());
     }
 

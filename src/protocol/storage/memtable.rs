@@ -37,6 +37,14 @@ type Key = SmallVec<[u8; 24]>;
 /// The LSN of a key's latest change and its new state; `None` if the key was removed.
 type IndexEntry = (Lsn, Option<IndexState>);
 
+/// A write's change to its key's index entry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IndexUpdate {
+    pub(super) state: IndexState,
+    /// The previous entry, if the write has unsettled a register.
+    pub(super) before_ballot: Option<IndexState>,
+}
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
@@ -55,9 +63,26 @@ struct Generation {
     /// Pending updates to the store's key index.
     unindexed: BTreeMap<Key, IndexEntry>,
     unindexed_bytes: u64,
+    /// The previous entries of the registers that are in `unindexed` only because of a ballot in progress. Most ballots
+    /// end by restoring that entry, and the index then needs no write.
+    before_ballot: BTreeMap<Key, IndexState>,
 }
 
 impl Generation {
+    /// Queues an update of the key index. `None` removes the key.
+    fn update_index(&mut self, key: &[u8], update: Option<IndexUpdate>, lsn: Lsn) {
+        let (state, bytes) = (update.map(|update| update.state), key.len() as u64 + INDEX_ENTRY_OVERHEAD);
+        if self.before_ballot.remove(key).is_some_and(|before| state == Some(before)) {
+            self.unindexed.remove(key);
+            self.unindexed_bytes -= bytes;
+        } else if self.unindexed.insert(Key::from_slice(key), (lsn, state)).is_none() {
+            self.unindexed_bytes += bytes;
+            if let Some(before) = update.and_then(|update| update.before_ballot) {
+                self.before_ballot.insert(Key::from_slice(key), before);
+            }
+        }
+    }
+
     fn bytes(&self) -> u64 {
         self.records.bytes() + self.unindexed_bytes
     }
@@ -145,8 +170,8 @@ impl Memtable {
         })
     }
 
-    /// Inserts a key's latest version. A `value` of `None` removes the key. `state` is the key's new index
-    /// entry, or `None` if that is unchanged.
+    /// Inserts a key's latest version. A `value` of `None` removes the key. `update` is `None` if the key's
+    /// index entry is unchanged.
     ///
     /// `take_cached` is called on the key's first write since the last flush started. It must remove the
     /// stale record from the cache and return it, so that its allocation can be
@@ -156,17 +181,15 @@ impl Memtable {
         slot: Slot,
         key: &[u8],
         value: Option<Encoded<'_>>,
-        state: Option<IndexState>,
+        update: Option<IndexUpdate>,
         new: Version,
         take_cached: impl FnOnce() -> Option<KeyValue>,
     ) {
         planted!(FlushForgetsReplaced => self.frozen.records.remove(slot, key));
-        let Generation { records, unindexed, unindexed_bytes } = &mut self.active;
-        if (state.is_some() || value.is_none())
-            && unindexed.insert(Key::from_slice(key), (new.lsn, state)).is_none()
-        {
-            *unindexed_bytes += key.len() as u64 + INDEX_ENTRY_OVERHEAD;
+        if update.is_some() || value.is_none() {
+            self.active.update_index(key, update, new.lsn);
         }
+        let records = &mut self.active.records;
         let bytes = value.unwrap_or(Encoded::Small(&[]));
         // Overwrite in place: the previous version will never reach the store.
         let is_replaced = records.update(slot, key, |record, version| {
@@ -189,6 +212,7 @@ impl Memtable {
     /// flush ends, or `None` if there is nothing to write.
     pub(super) fn begin_flush(&mut self, last: Lsn) -> Option<Lsn> {
         if !self.is_flushing() && !self.is_empty() {
+            self.active.before_ballot.clear();
             std::mem::swap(&mut self.active, &mut self.frozen);
             self.flush_end = Some(last);
         }
@@ -244,7 +268,7 @@ impl Memtable {
         flush_batch: &FlushBatch,
         mut keep: impl FnMut(Slot, &mut Vec<KeyValue>),
     ) {
-        let Generation { records, unindexed, unindexed_bytes } = &mut self.frozen;
+        let Generation { records, unindexed, unindexed_bytes, .. } = &mut self.frozen;
         let mut flushed = Vec::new();
         for of_slot in flush_batch.records.chunk_by(|a, b| a.slot == b.slot) {
             let slot = of_slot[0].slot;

@@ -225,6 +225,13 @@ impl Record {
         self.accepted().is_some() && self.accepted() == self.promised()
     }
 
+    /// Whether the key is a register that is not [settled](Record::is_settled). Its state may never be chosen, even if
+    /// all replicas hold it: they may have received it after promising a higher ballot.
+    #[must_use]
+    pub fn is_unsettled(&self) -> bool {
+        self.is_register() && !self.is_settled()
+    }
+
     /// Makes the register writable again if its marks [are ahead](Operations::are_ahead_of) of node time. Only
     /// a proposer may do this, as part of computing the [next state](Record::next_state).
     ///

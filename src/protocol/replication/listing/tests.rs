@@ -28,27 +28,43 @@ fn listed(keys: &[&'static str], undecided: &[u32], through: Option<&'static str
 
 use KeyState::{Deleted, Mixed, Unexpired, Values};
 
+/// Merges the pages of `OWN` and `B`, when keys have these sets of replicas.
+fn merged(pages: &[KeyPage], ask: ListKeys, sets: &[&[NodeId]]) -> ListedKeys {
+    let pages = [OWN, B].into_iter().zip(pages.iter().cloned()).collect();
+    merge(pages, &ask, |_| Quorum::over(sets.iter().copied(), Level::Majority))
+}
+
 #[test]
 fn pages_are_merged_up_to_the_end_of_the_shortest() {
-    let one = || page(&[("a", Values), ("c", Values), ("d", Deleted), ("e", Mixed)], Some("e"));
-    let other = || page(&[("b", Values), ("c", Deleted), ("d", Deleted), ("f", Values)], None);
-    let merged = |keys_max| merge(vec![one(), other()], keys_max, None);
+    let one = page(&[("a", Values), ("b", Values), ("c", Values), ("d", Deleted), ("e", Mixed)], Some("e"));
+    let other = page(&[("a", Values), ("b", Values), ("c", Deleted), ("d", Deleted), ("f", Values)], None);
+    let pages = [one, other];
+    let first = |keys_max| merged(&pages, ListKeys { keys_max, ..ask() }, &[&[OWN, B, C]]);
     assert_eq!(
-        merged(9),
+        first(9),
         listed(&["a", "b", "c", "e"], &[2, 3], Some("e")),
         "only one replica has listed all keys after e"
     );
-    assert_eq!(merged(3), listed(&["a", "b", "c"], &[2], Some("c")));
-    assert_eq!(merge(vec![other()], 9, None), listed(&["b", "f"], &[], None));
-    assert_eq!(merge(vec![page(&[("a", Deleted)], Some("a"))], 9, None), listed(&[], &[], Some("a")));
+    assert_eq!(first(3), listed(&["a", "b", "c"], &[2], Some("c")));
+    assert_eq!(merged(&pages[1..], ask(), &[&[OWN]]), listed(&["a", "b", "f"], &[], None));
+    assert_eq!(merged(&[page(&[("a", Deleted)], Some("a"))], ask(), &[&[OWN]]), listed(&[], &[], Some("a")));
+}
+
+#[test]
+fn key_is_decided_only_by_a_majority_of_each_replica_set() {
+    let pages = [page(&[("a", Values), ("b", Values)], None), page(&[("a", Values), ("c", Deleted)], None)];
+    assert_eq!(merged(&pages, ask(), &[&[OWN, B, C]]), listed(&["a", "b", "c"], &[1, 2], None));
+    assert_eq!(merged(&pages, ask(), &[&[OWN, B, C], &[OWN, C]]).undecided, [0, 1, 2]);
 }
 
 #[test]
 fn key_with_a_ttl_is_decided_only_on_request_and_by_a_majority() {
-    let one = || page(&[("a", Unexpired), ("b", Unexpired), ("c", Unexpired), ("d", Unexpired)], None);
-    let other = || page(&[("a", Unexpired), ("c", Mixed), ("d", Values)], None);
-    assert_eq!(merge(vec![one(), other()], 9, Some(2)).undecided, [1, 2, 3]);
-    assert_eq!(merge(vec![one(), other()], 9, None).undecided, [0, 1, 2, 3]);
+    let one = page(&[("a", Unexpired), ("b", Unexpired), ("c", Unexpired), ("d", Unexpired)], None);
+    let pages = [one, page(&[("a", Unexpired), ("c", Mixed), ("d", Values)], None)];
+    let undecided =
+        |judges_expiry| merged(&pages, ListKeys { judges_expiry, ..ask() }, &[&[OWN, B, C]]).undecided;
+    assert_eq!(undecided(true), [1, 2, 3]);
+    assert_eq!(undecided(false), [0, 1, 2, 3]);
 }
 
 fn ask() -> ListKeys {
@@ -100,8 +116,8 @@ fn listing_needs_replies_from_a_majority_of_replicas() {
     let request = asked[0].1;
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), [], "a duplicate reply is ignored");
-    let expected = Answer::Keys(listed(&["a", "b"], &[], None));
-    assert_eq!(reply(&mut harness, C, request, &[("b", Values)]), [expected]);
+    let expected = Answer::Keys(listed(&["a", "b"], &[1], None));
+    assert_eq!(reply(&mut harness, C, request, &[("a", Values), ("b", Values)]), [expected]);
 }
 
 #[test]
@@ -109,7 +125,7 @@ fn local_page_counts_once_it_is_durable() {
     let mut harness = Harness::new();
     let request = asked(&start(&mut harness))[0].1;
     assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
-    assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&["a"], &[], None))]);
+    assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&["a"], &[0], None))]);
     assert_eq!(reply(&mut harness, C, request, &[]), [], "the listing has finished");
 }
 

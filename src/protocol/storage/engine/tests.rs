@@ -1,8 +1,10 @@
 mod crashes;
 mod due_keys;
 
+use starling_core::causality::KeyState::{Mixed, Values};
 use starling_core::causality::{Dot, OperationId, Put, PutKind, RecordAge};
-use starling_core::id::{Actor, NodeId};
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::rng::Rng;
 use starling_core::time::{Timestamp, WallTime};
 
@@ -147,6 +149,36 @@ fn listings_stay_complete_while_a_flush_writes_the_key_index() {
         (flush_batches, engine.flushed_through(), engine.unflushed_bytes()),
         (8 + 3, engine.last(), 0)
     );
+}
+
+#[test]
+fn register_is_listed_as_mixed_during_a_ballot_without_an_extra_index_write() {
+    let ballot = |round| Ballot { round, actor: Actor(1) };
+    let promise = |round| Record::promise(ballot(round), GcEpoch::default());
+    let accept = |round| record(1, b"v").next_state(ballot(round), None, WallTime(0)).0;
+    let mut engine = fresh();
+    // Returns the listed state after each record, and the index entries that a flush then writes.
+    let mut apply = |records: Vec<Record>| {
+        let listed = Vec::from_iter(records.into_iter().map(|record| {
+            update(&mut engine, b"k", merge(record));
+            engine.key_page(&Default::default(), 9, None).unwrap().1.keys[0].1
+        }));
+        sync(&mut engine);
+        let batch = engine.take_flush_batch(100).unwrap();
+        let written = Vec::from_iter(batch.states.iter().map(|(_, state)| state.at(None)));
+        batch.write_to(engine.store_mut()).unwrap();
+        engine.flushed(batch);
+        assert_eq!(engine.unflushed_bytes(), 0);
+        (listed, written)
+    };
+    assert_eq!(apply(vec![promise(2), accept(2)]), (vec![Mixed, Values], vec![Values]));
+    assert_eq!(apply(vec![promise(3), accept(3)]), (vec![Mixed, Values], vec![]));
+    assert_eq!(
+        apply(vec![promise(5), accept(4)]),
+        (vec![Mixed, Mixed], vec![Mixed]),
+        "a late accept is no vote"
+    );
+    assert_eq!(apply(vec![accept(5)]), (vec![Values], vec![Values]));
 }
 
 #[test]
