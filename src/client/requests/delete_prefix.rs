@@ -111,8 +111,7 @@ impl DeletePrefix {
         DeletePrefix { limit: keys.max(1), ..self }
     }
 
-    /// Sets how many replicas must have each delete on disk. Default: a majority. Listing the keys always
-    /// needs a majority.
+    /// Sets how many replicas must have each delete on disk. Default: a majority, which is also the minimum.
     pub fn w(self, w: Level) -> DeletePrefix {
         DeletePrefix { w, ..self }
     }

@@ -136,7 +136,8 @@ impl Put {
     /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
     ///
     /// [`Level::All`], or a count of at least the number of replicas, implies a [strict](Put::strict) quorum
-    /// for every kind of write, unless you call [`sloppy`](Put::sloppy).
+    /// for every kind of write, unless you call [`sloppy`](Put::sloppy). A delete without a context always waits for
+    /// at least a majority of the replicas.
     pub fn w(mut self, level: Level) -> Put {
         self.options.w = level;
         self

@@ -167,7 +167,7 @@ impl Operation for Listing {
 /// Merges pages into one. The result ends where the page that ends first does. Beyond that key, the remaining
 /// pages might come from too few replicas to form a quorum.
 ///
-/// A key is undecided unless a majority of its replicas report it. Fewer may hold a register's state that will never be
+/// A key is undecided unless a majority of its replicas report it. A minority may hold a register's state that is never
 /// chosen (`listing_with_a_lone_vote`), or have a node time that is behind (`listing_with_ttls`).
 fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]) -> Quorum) -> ListedKeys {
     let ends = || pages.iter().map(|(_, page)| page.through.clone());

@@ -366,7 +366,12 @@ impl Put {
     /// replied too.
     fn answer_if_committed(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
         let State::Replicating { quorum, .. } = &self.state else { return Progress::Pending };
-        if !self.is_answered && self.withdrawal.is_none() && quorum.status() == QuorumStatus::Reached {
+        // A delayed attempt of a delete without a context removes newer values unless its majority read finds the
+        // operation's mark (`late_delete_below_a_majority`).
+        let needs_majority = self.write.mutation.is_blind_delete();
+        let is_reached =
+            quorum.status() == QuorumStatus::Reached && (!needs_majority || quorum.has_strict_majority());
+        if !self.is_answered && self.withdrawal.is_none() && is_reached {
             return self.answer(Outcome::Committed, None, env);
         }
         self.progress()

@@ -115,6 +115,14 @@ impl Quorum {
         }
     }
 
+    /// Whether a majority of every set has agreed, not counting hints.
+    #[must_use]
+    pub fn has_strict_majority(&self) -> bool {
+        self.sets.iter().all(|set| {
+            set.count(|node| self.accepted.contains(&node)) >= Level::Majority.of(set.members.len())
+        })
+    }
+
     /// Whether a quorum can still be reached, assuming that every remaining replica will agree, unless it has
     /// declined or `can_agree` returns false for it.
     pub fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool {
@@ -236,6 +244,17 @@ mod tests {
         assert_eq!((quorum.status(), quorum.accepted()), (QuorumStatus::Pending, &[B][..]));
         quorum.accept(A);
         assert_eq!(quorum.status(), QuorumStatus::Reached);
+    }
+
+    #[test]
+    fn strict_majority_counts_no_hints_and_needs_each_set() {
+        let mut quorum = Quorum::over([&[A, B, C][..], &[A, B, D][..]], Level::One);
+        quorum.accept(A);
+        quorum.accept_hint_for(B);
+        quorum.accept(C);
+        assert!(quorum.status() == QuorumStatus::Reached && !quorum.has_strict_majority());
+        quorum.accept(D);
+        assert!(quorum.has_strict_majority());
     }
 
     #[test]
