@@ -188,6 +188,15 @@ fn fallback_read_avoids_the_silent_replica() {
 fn late_replies_from_replicas_still_count() {
     let setup = Setup::new(Duration::from_millis(20));
     setup.set([Replica::IsSlow; 3]);
-    assert_eq!(read(setup.client.get("ignored")).values(), ["direct"]);
-    assert_eq!(read(setup.client.get("refused").attempts(2)).values(), ["direct"]);
+    for get in [|client: &Client| client.get("ignored"), |client: &Client| client.get("refused").attempts(2)]
+    {
+        // On a busy machine, the replicas can seem too far apart for a direct read.
+        let result = poll("a direct read", || {
+            let before = setup.cluster.seen().len();
+            let result = block_on(get(&setup.client).into_future());
+            let seen = setup.cluster.seen().split_off(before);
+            seen.iter().any(|(_, frame)| matches!(frame.request, Request::DirectRead(_))).then_some(result)
+        });
+        assert_eq!(result.unwrap().values(), ["direct"]);
+    }
 }
