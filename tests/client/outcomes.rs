@@ -282,10 +282,10 @@ fn late_commit_of_the_first_attempt_counts_if_the_retries_were_too_old() {
 
 /// Writes a value with a TTL to nodes that give these responses in turn, and then commit. Returns whether each request
 /// asked its node to check the client's estimate of node time.
-fn checked_requests(responses: Vec<starling_core::wire::client::Answer>) -> Vec<bool> {
+fn checked_requests(nodes: usize, responses: Vec<starling_core::wire::client::Answer>) -> Vec<bool> {
     let responses = std::sync::Mutex::new(responses.into_iter());
     let next = move || responses.lock().unwrap().next().unwrap_or_else(|| committed(1));
-    let cluster = Cluster::start(3, move |_, _| Reaction::Answer(next()));
+    let cluster = Cluster::start(nodes, move |_, _| Reaction::Answer(next()));
     let mut options = cluster.options();
     options.deadlines.patience = Duration::from_secs(30);
     let put = cluster.dialled_client(options).put_blind("k", "v").ttl(Duration::from_secs(60));
@@ -296,12 +296,13 @@ fn checked_requests(responses: Vec<starling_core::wire::client::Answer>) -> Vec<
 #[test]
 fn other_nodes_check_a_time_that_the_client_has_adopted_from_one() {
     let responses = vec![refused(Code::OperationExpired, "ahead"), scripted::not_applied(Code::Unavailable)];
-    assert_eq!(checked_requests(responses), [true, false, true]);
+    assert_eq!(checked_requests(3, responses), [true, false, true]);
 }
 
 #[test]
 fn client_adopts_the_time_of_a_node_that_keeps_finding_its_writes_too_old() {
-    let checked = checked_requests(vec![scripted::not_applied(Code::OperationExpired); 20]);
+    // With more nodes, a failover on a busy machine would use up two responses in one operation.
+    let checked = checked_requests(1, vec![scripted::not_applied(Code::OperationExpired); 20]);
     assert_eq!(checked.iter().position(|is_checked| !is_checked), Some(20));
 }
 
