@@ -79,6 +79,15 @@ impl Setup {
         let reading = read(get);
         (reading, self.cluster.seen().drain(before..).map(|(node, frame)| (node, frame.request)).collect())
     }
+
+    /// Like [`Setup::watch`], but repeats the read until it is sent directly. On a busy machine, the replicas can seem
+    /// too far apart for that.
+    fn watch_direct(&self, get: impl Fn() -> Get) -> (Reading, Vec<(usize, Request)>) {
+        let is_direct = |(_, request): &(usize, Request)| matches!(request, Request::DirectRead(_));
+        poll("a direct read", || {
+            Some(self.watch(get())).filter(|(_, requests)| requests.iter().any(is_direct))
+        })
+    }
 }
 
 /// Longer than any test runs.
@@ -103,7 +112,7 @@ fn read(get: Get) -> Reading {
 #[test]
 fn one_replica_sends_the_values_and_another_the_hash() {
     let setup = Setup::new(NO_HEDGING);
-    let (reading, requests) = setup.watch(setup.get());
+    let (reading, requests) = setup.watch_direct(|| setup.get());
     assert_eq!(reading.values(), ["direct"]);
     let role = |(node, request): &(usize, Request)| match request {
         Request::DirectRead(read) => (read.wants_values, NodeId(*node as u64 + 1)),
@@ -126,8 +135,8 @@ fn only_majority_reads_are_direct() {
         let (_, requests) = setup.watch(get);
         assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
     }
-    assert_eq!(read(get().r(Level::Count(2))).values(), ["direct"]);
-    let (_, requests) = setup.watch(get().atomic());
+    assert_eq!(setup.watch_direct(|| get().r(Level::Count(2))).0.values(), ["direct"]);
+    let (_, requests) = setup.watch_direct(|| get().atomic());
     assert!(
         matches!(&requests[..], [(_, Request::DirectRead(a)), (_, Request::DirectRead(b))] if a.atomic && b.atomic)
     );
@@ -190,7 +199,7 @@ fn late_replies_from_replicas_still_count() {
     setup.set([Replica::IsSlow; 3]);
     for get in [|client: &Client| client.get("ignored"), |client: &Client| client.get("refused").attempts(2)]
     {
-        // On a busy machine, the replicas can seem too far apart for a direct read.
+        // Unlike `watch_direct`, this accepts that a coordinated read fails.
         let result = poll("a direct read", || {
             let before = setup.cluster.seen().len();
             let result = block_on(get(&setup.client).into_future());
