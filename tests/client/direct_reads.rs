@@ -27,6 +27,8 @@ struct Setup {
     replicas: Arc<Mutex<[Replica; 3]>>,
 }
 
+type Watched = (Result<Reading, ReadError>, Vec<(usize, Request)>);
+
 impl Setup {
     /// The client hedges after `hedge_after`. Coordinators serve the key `k`, reject `refused`, and ignore
     /// all others.
@@ -74,15 +76,15 @@ impl Setup {
     }
 
     /// Runs a read, and returns its result with the requests that the nodes received during it.
-    fn watch(&self, get: Get) -> (Reading, Vec<(usize, Request)>) {
+    fn watch(&self, get: Get) -> Watched {
         let before = self.cluster.seen().len();
-        let reading = read(get);
+        let reading = block_on(get.into_future());
         (reading, self.cluster.seen().drain(before..).map(|(node, frame)| (node, frame.request)).collect())
     }
 
     /// Like [`Setup::watch`], but repeats the read until it is sent directly. On a busy machine, the replicas can seem
     /// too far apart for that.
-    fn watch_direct(&self, get: impl Fn() -> Get) -> (Reading, Vec<(usize, Request)>) {
+    fn watch_direct(&self, get: impl Fn() -> Get) -> Watched {
         let is_direct = |(_, request): &(usize, Request)| matches!(request, Request::DirectRead(_));
         poll("a direct read", || {
             Some(self.watch(get())).filter(|(_, requests)| requests.iter().any(is_direct))
@@ -113,6 +115,7 @@ fn read(get: Get) -> Reading {
 fn one_replica_sends_the_values_and_another_the_hash() {
     let setup = Setup::new(NO_HEDGING);
     let (reading, requests) = setup.watch_direct(|| setup.get());
+    let reading = reading.unwrap();
     assert_eq!(reading.values(), ["direct"]);
     let role = |(node, request): &(usize, Request)| match request {
         Request::DirectRead(read) => (read.wants_values, NodeId(*node as u64 + 1)),
@@ -132,11 +135,13 @@ fn only_majority_reads_are_direct() {
     let setup = Setup::new(NO_HEDGING);
     let get = || setup.get();
     for get in [get().coordinated(), get().r(Level::One), get().r(Level::All), get().attempts(1)] {
-        let (_, requests) = setup.watch(get);
+        let (reading, requests) = setup.watch(get);
+        assert_eq!(reading.unwrap().values(), ["coordinated"]);
         assert!(matches!(requests[..], [(_, Request::Read(_))]), "{requests:?}");
     }
-    assert_eq!(setup.watch_direct(|| get().r(Level::Count(2))).0.values(), ["direct"]);
-    let (_, requests) = setup.watch_direct(|| get().atomic());
+    assert_eq!(setup.watch_direct(|| get().r(Level::Count(2))).0.unwrap().values(), ["direct"]);
+    let (reading, requests) = setup.watch_direct(|| get().atomic());
+    assert_eq!(reading.unwrap().values(), ["direct"]);
     assert!(
         matches!(&requests[..], [(_, Request::DirectRead(a)), (_, Request::DirectRead(b))] if a.atomic && b.atomic)
     );
@@ -174,7 +179,9 @@ fn direct_reads_back_off_when_replicas_decline() {
     setup.set([Replica::Declines; 3]);
     poll("a read without a direct attempt", || {
         read(setup.get());
-        matches!(setup.watch(setup.get()).1[..], [(_, Request::Read(_))]).then_some(())
+        let (reading, requests) = setup.watch(setup.get());
+        assert_eq!(reading.unwrap().values(), ["coordinated"]);
+        matches!(requests[..], [(_, Request::Read(_))]).then_some(())
     });
     setup.set([Replica::Has(1); 3]);
     poll("direct reads again", || (read(setup.get()).values() == ["direct"]).then_some(()));
@@ -189,7 +196,7 @@ fn fallback_read_avoids_the_silent_replica() {
     let (reading, requests) = poll("a read sent to the silent replica", || {
         Some(setup.watch(setup.get())).filter(|(_, requests)| requests.iter().any(is_direct_to_silent))
     });
-    assert_eq!(reading.values(), ["coordinated"]);
+    assert_eq!(reading.unwrap().values(), ["coordinated"]);
     assert_eq!(requests.iter().filter(|(node, _)| *node == 0).count(), 1, "{requests:?}");
 }
 
@@ -199,13 +206,7 @@ fn late_replies_from_replicas_still_count() {
     setup.set([Replica::IsSlow; 3]);
     for get in [|client: &Client| client.get("ignored"), |client: &Client| client.get("refused").attempts(2)]
     {
-        // Unlike `watch_direct`, this accepts that a coordinated read fails.
-        let result = poll("a direct read", || {
-            let before = setup.cluster.seen().len();
-            let result = block_on(get(&setup.client).into_future());
-            let seen = setup.cluster.seen().split_off(before);
-            seen.iter().any(|(_, frame)| matches!(frame.request, Request::DirectRead(_))).then_some(result)
-        });
+        let (result, _) = setup.watch_direct(|| get(&setup.client));
         assert_eq!(result.unwrap().values(), ["direct"]);
     }
 }
