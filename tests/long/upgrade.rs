@@ -93,10 +93,10 @@ impl Cluster {
     }
 }
 
-/// Whether this binary is release 0.4.0 or later.
-fn has_maps(program: &Path) -> bool {
+/// Whether this binary is release 0.`minor`.0 or later.
+fn is_at_least(program: &Path, minor: u32) -> bool {
     let version = Command::new(program).arg("--version").output().unwrap().stdout;
-    !["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(format!("starling {old}").as_bytes()))
+    !(1..minor).any(|old| version.starts_with(format!("starling 0.{old}.").as_bytes()))
 }
 
 /// Adds keys until told to stop, and returns how many. Every write must commit.
@@ -144,14 +144,16 @@ fn nodes_of_two_versions_serve_together() {
         cluster.serves_client(&old);
         if round == 1 {
             let edit = cluster.put_field();
-            assert_eq!(edit.code, Some(if has_maps(&old) { 0 } else { 1 }), "{edit:?}");
-            cluster.finish_upgrade().failed(1, "n3");
+            assert_eq!(edit.code, Some(if is_at_least(&old, 4) { 0 } else { 1 }), "{edit:?}");
+            if !is_at_least(&old, 5) {
+                cluster.finish_upgrade().failed(1, "n3");
+            }
         }
     }
     let status = || cluster.place.run(&["status", "--connect", &cluster.addresses[0]]);
-    eventually("the cluster is healthy, and mentions the next step", || {
+    eventually("the cluster is healthy, and mentions the next step if there is one", || {
         let out = status().out;
-        out.contains("verdict: healthy") && out.contains("finish-upgrade")
+        out.contains("verdict: healthy") && out.contains("finish-upgrade") != is_at_least(&old, 5)
     });
     cluster.finish_upgrade().ok();
     eventually("the upgrade is finished", || !status().out.contains("finish-upgrade"));

@@ -13,7 +13,7 @@ pub enum Release {
     V0_2,
     V0_3,
     V0_4,
-    /// This release, or a later one.
+    /// 0.5.0, or a later release.
     V0_5,
 }
 

@@ -56,7 +56,7 @@ Examples:
   starling init prod --revoke shop && prod/install
 
   # Restart or upgrade one host at a time
-  prod/install --upgrade starling_0.5.0_amd64.deb
+  prod/install --upgrade starling_0.6.0_amd64.deb
 
   # Run the bundles on this machine
   starling init prod --rehearse")]
