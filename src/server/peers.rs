@@ -206,6 +206,15 @@ impl Peers {
         self.lock().pending_connections.values().any(has_failed_recently)
     }
 
+    /// Adds the errors of failed dials to the reason why a node has no cluster, because the protocol only sees
+    /// silence.
+    pub(super) fn with_dial_problems(&self, reason: &str) -> String {
+        let table = self.lock();
+        let problems = table.pending_connections.values().map(|pending| pending.problem.as_str());
+        let problems = problems.filter(|problem| !problem.is_empty()).take(3);
+        Vec::from_iter(std::iter::once(reason).chain(problems)).join("; ")
+    }
+
     /// Sends a message immediately, or as soon as there is a connection. Never blocks: if a queue is full,
     /// the message is dropped. `addresses` returns all addresses of a node, and is called only if the node
     /// must be dialled.

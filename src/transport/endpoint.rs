@@ -33,6 +33,7 @@ use starling_core::wire::envelope::ProtocolVersion;
 use self::acceptor::Acceptor;
 use self::greeting::{GreetingError, close, dialler_greeting};
 use self::link_limit::LinkLimit;
+use super::address::explain_missing_route;
 use super::admission::Admission;
 use super::certificate::Credentials;
 use super::closed_connections::{RandomConnectionIds, ResetKey, ResetSecret};
@@ -301,6 +302,7 @@ impl Endpoint {
                 clients: LinkLimit::new("client", options.links_max),
                 handshakes: Admission::default(),
                 backlog,
+                warned_at: Mutex::default(),
             };
             async_std::task::spawn(Arc::new(acceptor).run(quinn.clone()));
         }
@@ -372,7 +374,10 @@ impl Endpoint {
         let limit = self.inner.options.handshake_timeout;
         match within(limit, self.dial(address, protocol, config)).await {
             Some(result) => result,
-            None => Err(ConnectError::NobodyAnswers { address, waited: limit }),
+            None => Err(match explain_missing_route(self.local_address(), address) {
+                Some(problem) => ConnectError::BadAddress { address, problem },
+                None => ConnectError::NobodyAnswers { address, waited: limit },
+            }),
         }
     }
 

@@ -20,8 +20,8 @@ const CRYPTO_ERRORS: u64 = 0x100;
 pub enum BindError {
     /// The port is already in use.
     #[error(
-        "UDP port {} at {} is in use: stop the process that is using it, or choose another port (0 picks a \
-         free one)",
+        "UDP port {} at {} is in use: stop the process that is using it, or choose another port with --listen \
+         (0 picks a free one)",
         address.port(), address.ip()
     )]
     InUse {
@@ -140,7 +140,7 @@ pub enum ConnectError {
         found: String,
     },
     /// The address cannot be dialled from this endpoint.
-    #[error("cannot connect to {address} from this socket: {problem}")]
+    #[error("cannot connect to {address}: {problem}")]
     BadAddress {
         /// The requested address.
         address: SocketAddr,
@@ -220,6 +220,15 @@ impl ConnectError {
                 other => broken(other.to_string()),
             },
         }
+    }
+}
+
+/// Explains a handshake that failed because either side rejected the other's certificate; `None` for other failures.
+pub(super) fn explain_rejected_certificate(error: &ConnectionError) -> Option<&'static str> {
+    match error {
+        ConnectionError::TransportError(here) => tls::explain_alert(alert(here.code)?),
+        ConnectionError::ConnectionClosed(there) => tls::explain_alert(alert(there.error_code)?),
+        _ => None,
     }
 }
 

@@ -17,6 +17,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
+pub mod address;
 pub mod admission;
 pub mod authority;
 pub mod certificate;

@@ -196,7 +196,7 @@ pub(super) fn explain_certificate_error(error: &rustls::Error, usage: &str) -> S
 pub(super) const NO_CERTIFICATE: &str = "no certificate was presented: specify --ca, --cert and --key";
 
 const UNKNOWN_AUTHORITY: &str = "the certificate is signed by an untrusted CA: both sides need certificates \
-     from the same CA (--ca, --cert, --key)";
+     from the same CA (--ca, --cert, --key; a new node can get one from `starling invite`)";
 
 /// Explains a received TLS alert (RFC 8446, 6.2); `None` if it is not about certificates.
 pub(super) fn explain_alert(alert: u8) -> Option<&'static str> {

@@ -100,7 +100,7 @@ pub(super) fn no_cluster(seeds: &[SocketAddr]) -> String {
         return "no cluster to join: the seed host names have not resolved yet".to_owned();
     }
     let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();
-    format!("no cluster to join: none of the seeds ({}) belongs to a cluster yet", seeds.join(", "))
+    format!("no cluster to join: none of the seeds ({}) has responded as a member of one", seeds.join(", "))
 }
 
 pub(super) fn missing_entries(known: usize, initial_members: usize) -> String {

@@ -62,6 +62,9 @@ impl Driver {
                 let name = state.node.membership().own().name.clone();
                 let _ = self.failed.0.try_send(RunError::Retired { name, has_handed_over: *has_handed_over });
             }
+            Notice::Trouble(trouble) if state.node.cluster().is_none() => {
+                tracing::warn!("{}", self.peers.with_dial_problems(trouble))
+            }
             Notice::Trouble(trouble) => tracing::warn!("{trouble}"),
             Notice::Stopped => {
                 let _ = self.stopped.0.try_send(());

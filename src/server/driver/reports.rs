@@ -33,6 +33,9 @@ impl Driver {
 
     /// Adds what the protocol does not know, and sorts the counts by name.
     pub(super) fn complete_status(&self, status: &mut Status, state: &DriverState) {
+        if let Some(reason) = status.waiting_for.as_mut().filter(|_| status.cluster.is_none()) {
+            *reason = self.peers.with_dial_problems(reason);
+        }
         let syncs = state.sync_times();
         let mut counts = vec![
             (

@@ -1,7 +1,7 @@
 //! The accepting side of an endpoint: connection limits, handshakes and protocol authorisation.
 
-use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use async_std::channel::{Sender, TrySendError};
@@ -11,12 +11,16 @@ use super::greeting::{GreetingError, acceptor_greeting, close};
 use super::link_limit::LinkLimit;
 use super::{EndpointOptions, NO_PROTOCOL_REASON, QuietConfig, Refusal, quiet};
 use crate::admission::Admission;
+use crate::error::explain_rejected_certificate;
 use crate::http3::{self, Http3Connection};
 use crate::identity::Identity;
 use crate::link::{CloseCode, Link, LinkParts, LinkSide};
 use crate::tls::{self, Protocol};
 
 const TOO_BUSY_REASON: &str = "too busy to accept the connection";
+
+/// Anyone can cause a failed handshake, so at most one is logged in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// State shared by the accept loop and the handshakes.
 pub(super) struct Acceptor {
@@ -31,6 +35,8 @@ pub(super) struct Acceptor {
     pub(super) handshakes: Admission,
     /// Established links that [`Endpoint::accept`](super::Endpoint::accept) has not returned yet.
     pub(super) backlog: Sender<Link>,
+    /// When a rejected certificate was last logged.
+    pub(super) warned_at: Mutex<Option<Instant>>,
 }
 
 impl Acceptor {
@@ -73,7 +79,10 @@ impl Acceptor {
         let connection = match until(deadline, async { connecting?.await }).await {
             Some(Ok(connection)) => connection,
             Some(Err(error)) => {
-                tracing::debug!(%address, %error, "handshake failed");
+                match explain_rejected_certificate(&error).filter(|_| self.may_warn()) {
+                    Some(problem) => tracing::warn!(%address, "a peer or client cannot connect: {problem}"),
+                    None => tracing::debug!(%address, %error, "handshake failed"),
+                }
                 return;
             }
             None => {
@@ -146,6 +155,15 @@ impl Acceptor {
             Err(TrySendError::Full(link)) => link.close(CloseCode::BUSY, TOO_BUSY_REASON),
             Err(TrySendError::Closed(link)) => link.close(CloseCode::DONE, "the endpoint was dropped"),
         }
+    }
+
+    fn may_warn(&self) -> bool {
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *warned_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Checks whether this identity may use this protocol on this endpoint.
