@@ -7,7 +7,8 @@ use starling_text::request::Options;
 /// Which nodes must acknowledge a write.
 #[derive(Debug, clap::Args)]
 pub(crate) struct QuorumArgs {
-    /// How many replicas must have the write on disk: one, majority, all or a number
+    /// How many replicas must have the write on disk: one, majority, all or a number. A number above
+    /// the number of replicas means all of them, with a warning
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = parse_level)]
     w: Level,
     /// Use a sloppy quorum, in which a hint stored on another node counts in place of an unreachable replica.

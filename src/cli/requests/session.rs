@@ -11,7 +11,7 @@ use starling_client::{AskError, Client, Condition, Context, ReadError, UnknownOu
 use starling_core::causality::{ContextToken, Refusal};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{Code, Outcome, Problem, Written};
+use starling_core::wire::client::{Code, Level, Outcome, Problem, Written};
 use starling_text::request::{Action, LAST_CONTEXT, Operation, Options};
 
 use super::answer::Answer;
@@ -130,6 +130,7 @@ impl Session {
             Ok(client) => client,
             Err(problem) => return Answer::failed(operation, problem),
         };
+        self.warn_of_lowered_levels(operation.options.r, operation.options.w);
         let wait = self.wait_for_owners(&operation.options, is_interactive);
         let answer = match &self.interrupted {
             None => block_on(run(&client, operation, wait)),
@@ -151,11 +152,27 @@ impl Session {
                     .collect();
             }
         };
+        self.warn_of_lowered_levels(first.options.r, first.options.w);
         let wait = self.wait_for_owners(&first.options, is_interactive);
         let runs = operations.iter().map(|operation| run(&client, operation, wait));
         let answers = block_on(client.batch(runs));
         answers.iter().for_each(|answer| self.learn_names(answer, &client));
         answers
+    }
+
+    /// Nodes lower a numeric level to the number of replicas, which gives less than the user asked for.
+    pub(crate) fn warn_of_lowered_levels(&self, r: Level, w: Level) {
+        for (name, level) in [("r", r), ("w", w)] {
+            if let Level::Count(count) = level
+                && let replicas @ 1.. = self.client.owners("").len()
+                && usize::from(count) > replicas
+            {
+                let noun = if replicas == 1 { "replica" } else { "replicas" };
+                eprintln!(
+                    "warning: {name}={count} is lowered to {replicas}, because each key has only {replicas} {noun}"
+                );
+            }
+        }
     }
 
     fn wait_for_owners(&self, options: &Options, is_interactive: bool) -> Duration {
