@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use starling_core::id::NodeId;
-use starling_core::ring::entry::Name;
 use starling_core::wire::client::MemberView;
 
 /// Node names by ID. A node whose name is unknown is shown by its ID.
@@ -36,10 +35,10 @@ impl NodeNames {
 /// Finds a member by exact name, or else by a case-insensitive match if there is exactly one.
 pub(crate) fn find_member<'a>(
     members: impl Iterator<Item = &'a MemberView> + Clone,
-    name: &Name,
+    name: &str,
 ) -> Option<&'a MemberView> {
-    let same = members.clone().find(|member| member.entry.name == *name);
-    let mut alike = members.filter(|member| member.entry.name.as_str().eq_ignore_ascii_case(name.as_str()));
+    let same = members.clone().find(|member| member.entry.name.as_str() == name);
+    let mut alike = members.filter(|member| member.entry.name.as_str().eq_ignore_ascii_case(name));
     same.or_else(|| alike.next().filter(|_| alike.next().is_none()))
 }
 

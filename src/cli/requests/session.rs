@@ -198,7 +198,7 @@ impl Session {
     /// Corrects the case of `name` if it matches exactly one member case-insensitively.
     fn with_known_case(&self, name: &Name) -> Name {
         let members = self.client.members();
-        find_member(members.iter(), name).map_or(name, |member| &member.entry.name).clone()
+        find_member(members.iter(), name.as_str()).map_or(name, |member| &member.entry.name).clone()
     }
 
     /// Returns the client to use, which is a pinned one if the options have a `via`.

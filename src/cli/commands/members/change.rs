@@ -5,16 +5,17 @@ use std::io::{IsTerminal, Write, stdin};
 use futures_lite::future::block_on;
 use starling_core::id::NodeId;
 use starling_core::ring::edit::{self, RingEdit};
-use starling_core::ring::entry::{Entry, Name};
+use starling_core::ring::entry::Entry;
 use starling_core::ring::member::{RingMember, Weight, Zone};
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::{RingStage, RingVersion, VersionedRing};
 use starling_core::wire::client::{MemberView, RingAnswer, RingRequest, Topology};
 use starling_scenario::command;
 
+use super::address::{parse_member, resolve};
 use super::leader::{ask_leader, await_joins, cancel, follow};
 use super::preview::Preview;
-use crate::args::connection::{ConnectionArgs, parse_name};
+use crate::args::connection::ConnectionArgs;
 use crate::cluster::status::ask_reachable;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
@@ -72,7 +73,7 @@ Examples:
     Replace {
         /// The member to replace and its replacement, such as n3=n6
         #[arg(value_name = "OLD=NEW", required = true, value_parser = parse_pair)]
-        pairs: Vec<(Name, Name)>,
+        pairs: Vec<(String, String)>,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -110,9 +111,9 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Nodes {
-    /// Node names
-    #[arg(value_name = "NODE", required = true, value_parser = parse_name)]
-    nodes: Vec<Name>,
+    /// Node names or addresses
+    #[arg(value_name = "NODE", required = true, value_parser = parse_member)]
+    nodes: Vec<String>,
     #[command(flatten)]
     options: ChangeOptions,
 }
@@ -134,14 +135,14 @@ pub(crate) struct ChangeOptions {
 }
 
 impl ChangeOptions {
-    fn await_joins(&self, nodes: &[Name]) -> CommandResult {
+    fn await_joins(&self, nodes: &[String]) -> CommandResult {
         if self.dry_run { Ok(()) } else { await_joins(&self.connection, nodes) }
     }
 }
 
-fn parse_pair(text: &str) -> Result<(Name, Name), String> {
+fn parse_pair(text: &str) -> Result<(String, String), String> {
     let (old, new) = text.split_once('=').ok_or("expected OLD=NEW, such as n3=n6")?;
-    Ok((Name::new(old)?, Name::new(new)?))
+    Ok((parse_member(old)?, parse_member(new)?))
 }
 
 impl Change {
@@ -191,7 +192,7 @@ impl Change {
 /// The arguments of `members set`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Settings {
-    names: Vec<Name>,
+    names: Vec<String>,
     zone: Option<Zone>,
     weight: Option<Weight>,
 }
@@ -201,7 +202,7 @@ impl Settings {
         let mut settings = Settings::default();
         for word in words {
             match word.split_once('=') {
-                None => settings.names.push(Name::new(word)?),
+                None => settings.names.push(parse_member(word)?),
                 Some((what, text)) if what.eq_ignore_ascii_case("zone") => {
                     settings.zone = Some(Zone::new(text).map_err(|error| error.to_string())?);
                 }
@@ -233,9 +234,9 @@ pub(super) struct Members<'a> {
 }
 
 impl Members<'_> {
-    /// Finds a node by name. The match is case-insensitive if that is unambiguous.
-    fn find(&self, name: &Name) -> Result<&MemberView, String> {
-        let members = self.topology.members.iter();
+    /// Finds a node by name or address. The match is case-insensitive if that is unambiguous.
+    fn find(&self, name: &str) -> Result<&MemberView, String> {
+        let (name, members) = (&resolve(&self.topology.members, name)?, self.topology.members.iter());
         // A node that has left the ring may still be listed alongside a new node with the same name. Prefer
         // the new node.
         let staying = members.clone().filter(|member| !self.ring.is_retired(member.entry.id));
@@ -246,7 +247,7 @@ impl Members<'_> {
         })
     }
 
-    fn add(&self, name: &Name) -> Result<RingEdit, String> {
+    fn add(&self, name: &str) -> Result<RingEdit, String> {
         let member = self.find(name)?;
         if !member.reachable && !self.ring.members().contains(member.entry.id) {
             return Err(format!("{name} is unreachable: start it first"));
@@ -254,7 +255,7 @@ impl Members<'_> {
         Ok(RingEdit::Add { node: member.entry.id })
     }
 
-    fn leave(&self, name: &Name) -> Result<RingEdit, String> {
+    fn leave(&self, name: &str) -> Result<RingEdit, String> {
         let member = self.find(name)?;
         if member.reachable {
             Ok(RingEdit::Remove { node: member.entry.id, is_lost: false })
@@ -266,7 +267,7 @@ impl Members<'_> {
         }
     }
 
-    fn remove(&self, name: &Name, data_lost: bool) -> Result<RingEdit, String> {
+    fn remove(&self, name: &str, data_lost: bool) -> Result<RingEdit, String> {
         let member = self.find(name)?;
         let node = member.entry.id;
         if member.reachable {
@@ -284,7 +285,7 @@ impl Members<'_> {
     /// `pairs` is the number of replacements in the command.
     fn replace(
         &self,
-        (old_name, new_name): &(Name, Name),
+        (old_name, new_name): &(String, String),
         pairs: usize,
         is_confirmed: bool,
     ) -> Result<RingEdit, String> {
@@ -314,7 +315,7 @@ impl Members<'_> {
         Ok(RingEdit::Remove { node: old.entry.id, is_lost })
     }
 
-    fn set(&self, name: &Name, settings: &Settings) -> Result<RingEdit, String> {
+    fn set(&self, name: &str, settings: &Settings) -> Result<RingEdit, String> {
         let (zone, weight) = (settings.zone.clone(), settings.weight);
         Ok(RingEdit::Set { node: self.find(name)?.entry.id, zone, weight })
     }

@@ -11,6 +11,7 @@ use starling_core::ring::version::{RingStage, VersionedRing};
 use starling_core::wire::client::{Code, MemberView, Problem, RingAnswer, RingRequest, Topology};
 use starling_core::wire::ring::RingWait;
 
+use super::address::resolve;
 use super::change::Members;
 use crate::args::connection::ConnectionArgs;
 use crate::cluster::ring_change::{ask, progress_text, wait_text};
@@ -55,9 +56,11 @@ fn is_refusal(problem: &Problem) -> bool {
 }
 
 /// Waits for any of these nodes that is in the middle of joining by itself.
-pub(super) fn await_joins(connection: &ConnectionArgs, nodes: &[Name]) -> CommandResult {
+pub(super) fn await_joins(connection: &ConnectionArgs, nodes: &[String]) -> CommandResult {
     let (session, mut leader) = (Session::connect(connection)?, connection.via.clone());
     let (client, mut last_text) = (session.client(), String::new());
+    let nodes = nodes.iter().map(|node| resolve(&client.members(), node));
+    let nodes: Vec<String> = nodes.collect::<Result<_, _>>().map_err(Failure::Failed)?;
     let progress = output::spinner("");
     loop {
         let (answer, members) = (ask_leader(client, &mut leader)?, client.members());

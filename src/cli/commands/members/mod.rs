@@ -1,5 +1,6 @@
 //! `starling members`: shows one node's view of the membership, and changes the membership.
 
+mod address;
 mod change;
 mod finish_upgrade;
 mod leader;
@@ -36,6 +37,8 @@ runs, if the queried node knows it.
 With --matrix, each row is one node's view of the others. `unreachable` means alive, but not reachable \
 from that node. `suspect` becomes down unless the member is heard from soon. A row of ? is a node that did \
 not reply.
+
+The subcommands accept a node's address in place of its name.
 
 Examples:
   starling members --lab ./lab

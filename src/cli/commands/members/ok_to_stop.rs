@@ -4,12 +4,13 @@ use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use starling_client::{Client, MemberView, Name, NodeId, Topology};
+use starling_client::{Client, MemberView, NodeId, Topology};
 use starling_core::ring::view::RingView;
 use starling_core::ring::{SLOTS, Slot};
 use starling_text::parse_wait;
 
-use crate::args::connection::{ConnectionArgs, parse_name};
+use super::address::{parse_member, resolve};
+use crate::args::connection::ConnectionArgs;
 use crate::cluster::replicas::ReplicaStates;
 use crate::cluster::status::connector;
 use crate::cluster::wait::wait_for;
@@ -34,8 +35,8 @@ Examples:
   starling members ok-to-stop --wait 1h --stable 5s")]
 pub(crate) struct OkToStopArgs {
     /// The nodes to stop together [default: the node whose certificate is given with --cert]
-    #[arg(value_name = "NODE", value_parser = parse_name)]
-    nodes: Vec<Name>,
+    #[arg(value_name = "NODE", value_parser = parse_member)]
+    nodes: Vec<String>,
     /// Check all nodes that advertise this IP address, or an address of this host name
     #[arg(long, conflicts_with = "nodes")]
     host: Option<String>,
@@ -58,12 +59,9 @@ impl OkToStopArgs {
                 let message = "specify the node, such as `starling members ok-to-stop n2`, or use --host";
                 return Err(Failure::Usage(message.to_owned()));
             }
-            self.nodes.push(Name::new(identity.name()).map_err(Failure::Usage)?);
+            self.nodes.push(identity.name().to_owned());
         }
-        let node = self
-            .host
-            .clone()
-            .unwrap_or_else(|| Vec::from_iter(self.nodes.iter().map(Name::as_str)).join(", "));
+        let node = self.host.clone().unwrap_or_else(|| self.nodes.join(", "));
         let (progress, mut reported) = (output::spinner(""), String::new());
         let report = |why: &str| {
             if progress.is_hidden() && why != reported {
@@ -96,10 +94,11 @@ impl OkToStopArgs {
     /// The members to stop. A mistyped name must not pass as a node that owns nothing.
     fn members<'a>(&self, topology: &'a Topology) -> Result<Vec<&'a MemberView>, String> {
         let Some(host) = &self.host else {
-            let find = |name| {
-                find_member(topology.members.iter(), name).ok_or("the cluster has no node of that name")
+            let find = |node: &String| {
+                find_member(topology.members.iter(), &resolve(&topology.members, node)?)
+                    .ok_or_else(|| "the cluster has no node of that name or address".to_owned())
             };
-            return Ok(self.nodes.iter().map(find).collect::<Result<_, _>>()?);
+            return self.nodes.iter().map(find).collect();
         };
         let resolved = (host.trim_matches(['[', ']']), 0).to_socket_addrs();
         let addresses = Vec::from_iter(
