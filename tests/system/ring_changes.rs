@@ -161,7 +161,7 @@ fn single_node_cluster_adds_and_removes_a_second_member_by_command() {
     let keys = write_keys(&client, 100, Level::Majority);
     cluster.add();
     eventually("the new node logs why it is waiting", || {
-        cluster.nodes[1].log().contains("two new nodes have to join together")
+        cluster.nodes[1].log().contains("a third node is needed")
     });
     let added = cluster.members(&["add", "n2"]).ok();
     assert!(added.err.contains("with two members, both must be up"), "{}", added.err);

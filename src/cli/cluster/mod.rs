@@ -1,5 +1,6 @@
 //! The state of a cluster, for the commands that show it or wait for it to change.
 
+pub(crate) mod admission;
 pub(crate) mod copying;
 pub(crate) mod replicas;
 pub(crate) mod ring_change;

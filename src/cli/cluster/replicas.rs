@@ -17,6 +17,19 @@ pub(crate) struct ReplicaState {
     pub(crate) status: Option<Status>,
     /// Why the node could not start again, if it was asked.
     reload_error: Option<String>,
+    pub(crate) is_reached_only_by_peers: bool,
+}
+
+pub(crate) const REACHED_ONLY_BY_PEERS: &str = "its peers reach it, but this client cannot";
+
+/// Whether a node did not reply, although all that did can reach it. A node behind NAT serves its peers over the
+/// connections that it dials.
+pub(crate) fn is_reached_only_by_peers(member: &MemberView, answers: &Answers) -> bool {
+    let (id, mut statuses) =
+        (member.entry.id, answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).peekable());
+    member.reachable
+        && statuses.peek().is_some()
+        && statuses.all(|status| status.node != id && !status.unreachable.contains(&id))
 }
 
 fn replicas_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
@@ -38,8 +51,9 @@ impl ReplicaStates {
 
     pub(crate) fn of(topology: &Topology, answers: &Answers) -> ReplicaStates {
         let statuses = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-        let replicas = replicas_in(topology).map(|MemberView { entry, .. }| ReplicaState {
+        let replicas = replicas_in(topology).map(|member @ MemberView { entry, .. }| ReplicaState {
             id: entry.id,
+            is_reached_only_by_peers: is_reached_only_by_peers(member, answers),
             reload_error: None,
             name: entry.name.clone(),
             status: statuses().find(|status| status.node == entry.id).cloned(),
@@ -107,7 +121,11 @@ impl ReplicaStates {
         replicas.into_iter().filter_map(|replica| self.outage(replica, ignored)).collect()
     }
 
-    fn outage(&self, ReplicaState { name, status, .. }: &ReplicaState, ignored: &[NodeId]) -> Option<String> {
+    fn outage(&self, replica: &ReplicaState, ignored: &[NodeId]) -> Option<String> {
+        let ReplicaState { name, status, .. } = replica;
+        if replica.is_reached_only_by_peers {
+            return Some(format!("the state of {name} is unknown: {REACHED_ONLY_BY_PEERS}"));
+        }
         let Some(status) = status else { return Some(format!("{name} is not responding")) };
         // A replica that does not reply is reported once, not once for every node that cannot reach it.
         let mut others = self.0.iter().filter(|other| !ignored.contains(&other.id) && other.status.is_some());
@@ -187,6 +205,7 @@ pub(crate) mod tests {
                     name: name(id),
                     status: Some(status(id)),
                     reload_error: None,
+                    is_reached_only_by_peers: false,
                 })
                 .collect(),
         )

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use futures_lite::future::block_on;
 use starling_client::Client;
 
+use super::admission::check_settled;
 use super::replicas::ReplicaStates;
 use super::status::ask_reachable;
 use crate::args::connector::Connector;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until all replicas are ready, reach each other, and have caught up. See [`wait_for`] for
+/// Waits until no node is about to be admitted, and all replicas are ready, reach each other, and have caught up. See [`wait_for`] for
 /// `keep_waiting`.
 pub(crate) fn wait_until_caught_up(
     connector: &Connector,
@@ -19,7 +19,7 @@ pub(crate) fn wait_until_caught_up(
     keep_waiting: impl FnMut(&str) -> bool,
 ) -> Result<(), String> {
     wait_for(connector, timeout, Duration::ZERO, keep_waiting, |client| {
-        let topology = block_on(client.topology()).map_err(|error| error.to_string())?;
+        let topology = check_settled(client)?.topology;
         ReplicaStates::ask(client, &topology).check_caught_up().map_err(|why| {
             let answers = if topology.cluster.is_none() { ask_reachable(client) } else { Vec::new() };
             match answers.into_iter().find_map(|(name, status)| Some((name, status.ok()?.waiting_for?))) {

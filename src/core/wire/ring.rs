@@ -214,8 +214,8 @@ impl RingWait {
                 "allowing a few seconds for more nodes to join in the same change".to_owned()
             }
             RingWait::SecondNewcomer => {
-                "two new nodes have to join together, because a two-member cluster needs both members for \
-                 every write; run `starling members add` to admit just one"
+                "a third node is needed, because a two-member cluster needs both members for every write; start \
+                 or invite one, or run `starling members add` to admit the second alone"
                     .to_owned()
             }
             RingWait::Command => "run `starling members add` to admit it".to_owned(),

@@ -180,6 +180,7 @@ impl Node {
             ("repair_debt_keys", self.antientropy.backlog_keys() + self.handoff.store.len() as u64),
             ("repair_keys_per_second", keys_per_second),
             ("repair_rate_per_mille", self.antientropy.ease_per_mille()),
+            ("ring_awaiting_admission", u64::from(self.ring.awaits_admission(now.monotonic))),
             ("ring_changing", u64::from(self.ring().is_some_and(|ring| *ring.stage() != RingStage::Stable))),
             ("ring_copying_paused", u64::from(self.antientropy.is_paused())),
             ("ring_join_needs_bytes", self.ring.space_needed_to_join(now.monotonic).unwrap_or(0)),

@@ -33,7 +33,7 @@ const REFUSAL_VALID: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Joiner {
     /// Whether the node asks to join. Otherwise it only follows the ring versions.
-    wants_to_join: bool,
+    pub(super) wants_to_join: bool,
     next_request_at: Moment,
     next_notice_at: Moment,
     name_conflict_since: Option<Moment>,

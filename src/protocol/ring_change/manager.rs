@@ -112,6 +112,18 @@ impl RingManager {
         self.current().filter(|ring| !ring.concerns(self.own)).and(self.joiner.space_needed(now))
     }
 
+    /// Whether this node is outside the ring, and would be admitted without an operator's help.
+    #[must_use]
+    pub fn awaits_admission(&self, now: Moment) -> bool {
+        let own = self.own;
+        let is_eligible = |ring: &VersionedRing| {
+            !ring.members().contains(own) && !ring.is_retired(own) && !ring.is_on_hold(own)
+        };
+        self.joiner.wants_to_join
+            && self.current().is_none_or(is_eligible)
+            && self.space_needed_to_join(now).is_none()
+    }
+
     /// Whether the node has a proposal in flight.
     #[must_use]
     pub fn is_proposing(&self) -> bool {

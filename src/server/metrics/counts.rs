@@ -123,6 +123,11 @@ pub(super) const COUNTS: &[(&str, &str, &str)] = &[
         "ring_copied_bytes",
         "Bytes received since the node began copying for the current ring change, including anti-entropy.",
     ),
+    (
+        "ring_awaiting_admission",
+        "ring_awaiting_admission",
+        "1 while the node is waiting to be admitted to the ring automatically.",
+    ),
     ("ring_changing", "ring_changing", "1 while a ring change is in progress."),
     (
         "ring_copying_paused",

@@ -20,8 +20,9 @@ use self::health::ClusterHealth;
 use self::settings::SettingsReport;
 use self::verdict::Verdict;
 use crate::args::connection::ConnectionArgs;
+use crate::cluster::admission::check_settled;
 use crate::cluster::copying::CopyProgress;
-use crate::cluster::replicas::ReplicaStates;
+use crate::cluster::replicas::{REACHED_ONLY_BY_PEERS, ReplicaStates, is_reached_only_by_peers};
 use crate::cluster::ring_change::change_text;
 use crate::cluster::status::{Answers, ask_nodes, connector, counter, is_well, state};
 use crate::cluster::wait::wait_until_caught_up;
@@ -59,8 +60,8 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1",
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     watch: Option<u64>,
-    /// First wait until all nodes are ready and have caught up, so that it is safe to stop one. Fails after
-    /// TIME (10m if omitted)
+    /// First wait until all nodes have joined, are ready and have caught up, so that it is safe to stop one. Warns
+    /// if the cluster is too small for that. Fails after TIME (10m if omitted)
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "10m", value_parser = parse_wait)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -79,6 +80,11 @@ impl StatusArgs {
             .map_err(Failure::Failed)?;
         }
         let session = Session::open(connector)?;
+        if self.wait.is_some()
+            && let Ok(Err(warning)) = check_settled(session.client()).map(|cluster| cluster.tolerance())
+        {
+            eprintln!("warning: {warning}");
+        }
         let Some(pause) = self.watch else {
             output::line(&self.report(session.client(), &mut 0));
             return Ok(());
@@ -101,8 +107,16 @@ impl StatusArgs {
             return render(&ask_nodes(client, vec![via.clone()]), self.json);
         }
         let names = client.members().iter().map(|member| member.entry.name.clone()).collect();
-        let answers = ask_nodes(client, names);
+        let mut answers = ask_nodes(client, names);
         let topology = block_on(client.topology()).ok();
+        for member in topology.iter().flat_map(|topology| &topology.members) {
+            if is_reached_only_by_peers(member, &answers)
+                && let Some((_, Err(problem))) =
+                    answers.iter_mut().find(|(name, _)| *name == member.entry.name)
+            {
+                problem.message = format!("{REACHED_ONLY_BY_PEERS} (behind NAT?): {}", problem.message);
+            }
+        }
         let health = topology.as_ref().and_then(|topology| ClusterHealth::of(topology, &answers));
         let nodes = render(&answers, self.json);
         let (Some(topology), Some(health)) = (&topology, health) else {

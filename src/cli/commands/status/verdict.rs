@@ -51,7 +51,9 @@ impl Verdict {
             settings.nodes_with_reload_errors().map(|node| format!("{node} rejected a changed file")),
         );
 
-        let up = format!("{} of {} nodes up", replicas.statuses().count(), replicas.0.len());
+        let up =
+            replicas.0.iter().filter(|replica| replica.status.is_some() || replica.is_reached_only_by_peers);
+        let up = format!("{} of {} nodes up", up.count(), replicas.0.len());
         let summary = match &problems[..] {
             [] if replicas.statuses().all(|status| counter(status, "upgrade_unfinished") == Some(1)) => {
                 format!("{up}; once you will not roll back, run `starling members finish-upgrade`")
