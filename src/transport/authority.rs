@@ -10,6 +10,7 @@ mod renewal;
 use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
+use std::net::IpAddr;
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use etcetera::BaseStrategy;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use rustls::pki_types::UnixTime;
 use thiserror::Error;
@@ -297,6 +298,19 @@ impl Authority {
     }
 
     fn issue(&self, identity: &Identity, scope: &Scope, hosts: &[String]) -> Result<Issued, AuthorityError> {
+        let key = KeyPair::generate()?;
+        let chain = self.certify(&key, identity, scope, hosts)?;
+        Ok(Issued { ca: self.certificate.clone(), chain, key: key.serialize_pem() })
+    }
+
+    /// Signs a certificate for a public key, and returns it as PEM.
+    pub(crate) fn certify(
+        &self,
+        key: &impl PublicKeyData,
+        identity: &Identity,
+        scope: &Scope,
+        hosts: &[String],
+    ) -> Result<String, AuthorityError> {
         // A common name holds 64 bytes, which is also our limit for names. The full identity goes in the URI.
         let mut params = params(identity.name(), self.issued_days);
         let end = OffsetDateTime::from_unix_timestamp(self.validity.end).map_err(|_| rcgen::Error::Time)?;
@@ -312,9 +326,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(Issued { ca: self.certificate.clone(), chain: certificate.pem(), key: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 }
 
@@ -348,6 +360,12 @@ impl Issued {
         write_new(&paths.certificate, &self.chain, 0o644)?;
         Ok(paths)
     }
+}
+
+/// The hosts for a node's certificate: these addresses, and the names that HTTP clients on the same machine use.
+pub fn with_local_hosts(addresses: impl IntoIterator<Item = IpAddr>) -> Vec<String> {
+    let addresses = addresses.into_iter().map(|address| address.to_string());
+    ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().chain(addresses).collect()
 }
 
 /// The development CA's directory: `authority` in the [configuration directory](config_directory).

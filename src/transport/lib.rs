@@ -28,6 +28,7 @@ pub mod error;
 pub mod faults;
 pub mod http3;
 pub mod identity;
+pub mod invitation;
 #[cfg(unix)]
 mod key_file;
 pub mod latch;
