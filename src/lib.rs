@@ -1,5 +1,5 @@
 //! Starling is a leaderless, replicated key-value store modelled on Amazon's Dynamo. This crate contains the
-//! `starling` binary and the [`client`] library. See the README for how to start a cluster.
+//! `starling` binary, the [`client`] library, and a [`node`] that you can embed. See the README for how to start a cluster.
 //!
 //! # Using the client library
 //!
@@ -34,7 +34,8 @@
 //! }
 //! ```
 //!
-//! [`client`] re-exports every type that its functions take or return. The other modules are public only for
+//! [`client`] re-exports every type that its functions take or return. The feature `node` adds [`node`], which runs a
+//! node inside your program. The other modules are public only for
 //! this repository's tests and benchmarks. They are hidden from the documentation and change without notice.
 //!
 //! # Working on Starling
@@ -47,6 +48,9 @@
 pub use starling_client as client;
 #[doc(hidden)]
 pub use starling_core::units;
+#[cfg(feature = "node")]
+#[doc(inline)]
+pub use starling_node::embedded as node;
 #[cfg(feature = "transport")]
 #[doc(hidden)]
 pub use starling_transport as transport;

@@ -3,12 +3,17 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use starling_transport::invitation::holds_invitation;
 use starling_transport::pem::holds_private_key;
 
 /// Printed instead of a message that contains a private key.
 const WITHHELD: &str = "the error message is hidden because it contains a private key. Save the key in a \
                         file that only you can read, and pass the file name instead (--key FILE): \
                         command-line arguments are visible to every user of this machine";
+
+/// Printed instead of a message that contains an invitation's secret.
+const MISPLACED_INVITATION: &str =
+    "an invitation belongs after --invite: starling node --data DIR --invite TEXT";
 
 /// Why a command failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,7 +50,12 @@ impl Failure {
             Failure::Usage(message) => (message, 2),
             Failure::Superseded(message) => (message, 3),
         };
-        eprintln!("starling: {}", if holds_private_key(&message) { WITHHELD } else { &message });
+        let shown = match &message {
+            message if holds_private_key(message) => WITHHELD,
+            message if holds_invitation(message) => MISPLACED_INVITATION,
+            message => message,
+        };
+        eprintln!("starling: {shown}");
         ExitCode::from(code)
     }
 }

@@ -38,12 +38,13 @@ mod prompt;
 mod requests;
 
 use starling_job::watchdog::{WATCHDOG_COMMAND, WatchdogArgs};
+use starling_transport::invitation::holds_invitation;
 use starling_transport::pem::holds_private_key;
 
 use self::commands::{
     backup, bench, cert, completions, delete, expire, explain, export, gateway, get, import, increment, init,
-    lab, lease, list, man_pages, map, members, node, put, restore, ring, set, shell, sim, soak, status,
-    token, top, watch,
+    invite, lab, lease, list, man_pages, map, members, node, put, restore, ring, set, shell, sim, soak,
+    status, token, top, watch,
 };
 use self::failure::{CommandResult, Failure};
 
@@ -75,6 +76,7 @@ enum Command {
     Lab(Box<lab::LabArgs>),
     Init(init::InitArgs),
     Node(Box<node::NodeArgs>),
+    Invite(invite::InviteArgs),
     Gateway(gateway::GatewayArgs),
     Set(set::SetArgs),
     Put(put::PutArgs),
@@ -120,9 +122,9 @@ enum Command {
 pub fn main() -> ExitCode {
     let command = match Cli::try_parse() {
         Ok(cli) => cli.command,
-        // clap's message quotes the invalid argument, here a private key. `Failure::report` hides such a
-        // message.
-        Err(error) if holds_private_key(&error.to_string()) => {
+        // clap's message quotes the invalid argument, here a private key or an invitation. `Failure::report` hides
+        // such a message.
+        Err(error) if holds_private_key(&error.to_string()) || holds_invitation(&error.to_string()) => {
             return Failure::Usage(error.to_string()).report();
         }
         Err(error) if error.kind() == ErrorKind::DisplayHelp && is_put_value(std::env::args_os()) => {
@@ -175,6 +177,7 @@ impl Command {
             Command::Init(args) => args.run(),
             Command::ManPages(args) => args.run(Cli::command()),
             Command::Node(args) => args.run(),
+            Command::Invite(args) => args.run(),
             Command::Gateway(args) => args.run(),
             Command::Set(args) => args.run(),
             Command::Put(args) => args.run(),

@@ -1,6 +1,5 @@
 //! Where requests go: to the node in this process, or from a sidecar to any node of the cluster.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use async_std::future::timeout;
@@ -55,7 +54,7 @@ impl Gateway {
             return Ok(client.clone());
         }
         let credentials = self.config().credentials.clone().expect("a node has credentials");
-        let options = ConnectOptions::new([local_address(&self.node()?)], credentials).via(name.clone());
+        let options = ConnectOptions::new([self.node()?.local_address()], credentials).via(name.clone());
         Ok(client.insert(Client::connect(options).await.map_err(not_ready)?).clone())
     }
 
@@ -66,25 +65,5 @@ impl Gateway {
         if let Some(credentials) = &self.config().credentials {
             client.take_if(|client| client.use_credentials(credentials).is_err());
         }
-    }
-}
-
-/// The address at which a node is reachable from its own process.
-pub fn local_address(node: &NodeHandle) -> SocketAddr {
-    let mut address = node.address();
-    match address.ip() {
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(dual_stack_loopback()),
-        _ => {}
-    }
-    address
-}
-
-/// The loopback address at which a socket bound to `[::]` is reachable. Containers often support IPv6 sockets
-/// but have no `::1`.
-fn dual_stack_loopback() -> IpAddr {
-    match UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) {
-        Ok(_) => Ipv6Addr::LOCALHOST.into(),
-        Err(_) => Ipv4Addr::LOCALHOST.into(),
     }
 }

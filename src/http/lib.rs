@@ -46,7 +46,6 @@ use starling_transport::latch::Latch;
 
 use self::access::Peer;
 use self::backend::Backend;
-pub use self::backend::local_address;
 use self::error::HttpError;
 use self::limits::Limiter;
 use self::namespace::Namespace;

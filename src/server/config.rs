@@ -14,14 +14,15 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use starling_core::config::NodeConfig;
 use starling_core::ring::entry::Name;
 use starling_core::ring::member::{Weight, Zone};
 use starling_core::ring::replicas::Replicas;
 use starling_store::DiskOptions;
 use starling_transport::Identity;
+use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::pem::holds_private_key;
 use thiserror::Error;
 
@@ -63,6 +64,14 @@ pub struct ServerConfig {
     pub http: HttpConfig,
     /// The listeners for Redis clients.
     pub redis: RedisConfig,
+}
+
+impl ServerConfig {
+    /// Reads the file of secrets, if there is one.
+    pub fn read_secrets(&mut self) -> Result<(), String> {
+        self.node.secrets = self.secrets.as_deref().map(secrets::load).transpose()?.unwrap_or_default();
+        Ok(())
+    }
 }
 
 /// The settings of the Redis gateway in a node's process. It accepts the tokens in [`HttpConfig::tokens`].
@@ -122,12 +131,23 @@ pub struct LogConfig {
 
 impl Default for LogConfig {
     fn default() -> Self {
-        LogConfig { format: LogFormat::default(), level: "info".to_owned() }
+        LogSettings::default().resolve()
+    }
+}
+
+impl LogSettings {
+    /// Fills in the defaults.
+    #[must_use]
+    pub fn resolve(self) -> LogConfig {
+        LogConfig {
+            format: self.format.unwrap_or_default(),
+            level: self.level.unwrap_or_else(|| "info".to_owned()),
+        }
     }
 }
 
 /// The format of log lines.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable lines.
@@ -138,7 +158,7 @@ pub enum LogFormat {
 }
 
 /// Whether a joining node automatically acquires its share of the data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinMode {
     /// The node joins the ring by itself.
@@ -149,7 +169,7 @@ pub enum JoinMode {
 }
 
 /// Settings from a file or from flags; `None` means unset. Combine two sources with [`or`](Settings::or).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
     /// The data directory.
@@ -293,30 +313,24 @@ impl Settings {
         }
     }
 
+    /// The data directory, which is the only required setting.
+    pub fn data(&self) -> Result<&Path, ConfigError> {
+        let reason = "a data directory is required: use --data DIR".to_owned();
+        self.data.as_deref().ok_or(ConfigError::Setting { setting: "data", reason })
+    }
+
     /// Validates all settings and fills in the defaults. Also does the first lookup of host names.
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
         let setting = |setting, reason: String| ConfigError::Setting { setting, reason };
-        let data = self
-            .data
-            .ok_or_else(|| setting("data", "a data directory is required: use --data DIR".to_owned()))?;
-        let listen = listen_address("listen", self.listen.as_deref().unwrap_or(ADDRESS_DEFAULT))?;
+        let data = self.data()?.to_owned();
+        let listen = listen_address("listen", self.listen.as_deref().unwrap_or(ADDRESS_DEFAULT), NODE_PORT)?;
         let advertise = self.advertise.unwrap_or_default();
-        if listen.ip().is_unspecified() && advertise.is_empty() {
-            let reason = format!(
-                "other nodes cannot connect to the wildcard address {listen}; add --advertise HOST:PORT"
-            );
-            return Err(setting("listen", reason));
-        }
         let names = HostNames::new(&self.seeds.unwrap_or_default(), &advertise, listen, Resolver::default())?;
         if self.found == Some(0) {
             return Err(setting("found", "a new cluster needs at least one initial member".to_owned()));
         }
-        // The default name is the listen address: it is unique, and operators recognise it.
+        // `starling_node` has better defaults for most nodes, and uses this one only for a fixed address.
         let default_name = || listen.to_string().replace([':', '[', ']'], "-").trim_matches('-').to_owned();
-        if listen.port() == 0 && self.name.is_none() {
-            let reason = "a node that listens on port 0 has no default name: use --name NAME".to_owned();
-            return Err(setting("name", reason));
-        }
         let name =
             Name::new(self.name.unwrap_or_else(default_name)).map_err(|reason| setting("name", reason))?;
         let mut node = NodeConfig::new(name, listen);
@@ -357,7 +371,6 @@ impl Settings {
                 format!("{uri:?} does not have the form starling://client/ROLE/NAME"),
             ));
         }
-        let log = LogConfig::default();
         Ok(ServerConfig {
             node,
             cluster: self.cluster.unwrap_or_else(|| CLUSTER_DEFAULT.to_owned()),
@@ -373,18 +386,15 @@ impl Settings {
             redis: self.redis.resolve()?,
             ignored: self.disk.ignored(),
             disk: self.disk.resolve(*memory_limit::MEMORY_LIMIT)?,
-            log: LogConfig {
-                format: self.log.format.unwrap_or(log.format),
-                level: self.log.level.unwrap_or(log.level),
-            },
+            log: self.log.resolve(),
         })
     }
 }
 
 /// Resolves the `HOST:PORT` to listen on.
-fn listen_address(setting: &'static str, text: &str) -> Result<SocketAddr, ConfigError> {
+fn listen_address(setting: &'static str, text: &str, default_port: u16) -> Result<SocketAddr, ConfigError> {
     let wrong = |reason| ConfigError::Setting { setting, reason };
-    let found = text
+    let found = complete(text, default_port)
         .to_socket_addrs()
         .map_err(|error| wrong(format!("{text:?} is not a valid HOST:PORT: {error}")))?;
     let mut found: Vec<_> = found.collect();

@@ -1,6 +1,6 @@
 //! The interface that the rest of the process has to a running node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 
 use prometheus::proto::MetricFamily;
@@ -30,6 +30,20 @@ impl NodeHandle {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The address at which a client on this machine reaches the node.
+    #[must_use]
+    pub fn local_address(&self) -> SocketAddr {
+        let ip = match self.address.ip() {
+            // Containers often support IPv6 sockets but have no `::1`.
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() => {
+                Ipv6Addr::LOCALHOST.into()
+            }
+            ip if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            _ => return self.address,
+        };
+        SocketAddr::new(ip, self.address.port())
     }
 
     /// The node's status; `None` if it has stopped or failed.

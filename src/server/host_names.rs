@@ -1,5 +1,6 @@
 //! Resolves the host names of seeds and advertised addresses, at startup and periodically while the node
-//! runs.
+//! runs. A node that listens on a wildcard address and advertises nothing follows its machine's addresses in the
+//! same way.
 //!
 //! ```text
 //!  seeds, advertise ──▶ HostNames ──▶ addresses for the node's configuration
@@ -10,14 +11,16 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use starling_protocol::input::Input;
+use starling_transport::address::{NODE_PORT, complete};
 
 use super::config::ConfigError;
 use super::driver::Driver;
+use super::machine;
 
 /// The lookup interval while a name is unresolved or a node is unreachable.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -90,6 +93,8 @@ pub struct HostNames {
     seeds: Vec<HostName>,
     advertise: Vec<HostName>,
     listen: Option<SocketAddr>,
+    /// The machine's last known addresses, if the node advertises those.
+    machine: Option<Vec<IpAddr>>,
 }
 
 impl HostNames {
@@ -101,10 +106,14 @@ impl HostNames {
         listen: SocketAddr,
         resolver: Resolver,
     ) -> Result<HostNames, ConfigError> {
-        let resolve = |setting, texts: &[String]| -> Result<Vec<HostName>, ConfigError> {
-            texts.iter().map(|text| HostName::new(setting, text.trim(), listen, &resolver)).collect()
+        let resolve = |setting, texts: &[String], port| -> Result<Vec<HostName>, ConfigError> {
+            texts
+                .iter()
+                .map(|text| HostName::new(setting, &complete(text, port), listen, &resolver))
+                .collect()
         };
-        let (seeds, advertise) = (resolve("seeds", seeds)?, resolve("advertise", advertise)?);
+        let seeds = resolve("seeds", seeds, NODE_PORT)?;
+        let advertise = resolve("advertise", advertise, listen.port())?;
         // If the node listens on port 0, port 0 in an advertised address means the port that the OS picks.
         let is_port_picked = listen.port() == 0;
         let mut addresses = advertise.iter().flat_map(|name| &name.addresses);
@@ -112,7 +121,15 @@ impl HostNames {
         {
             return Err(ConfigError::Setting { setting: "advertise", reason });
         }
-        Ok(HostNames { resolver, seeds, advertise, listen: Some(listen) })
+        let machine = (listen.ip().is_unspecified() && advertise.is_empty())
+            .then(|| machine::addresses(listen.is_ipv6()));
+        Ok(HostNames { resolver, seeds, advertise, listen: Some(listen), machine })
+    }
+
+    /// Whether the node advertises its machine's addresses.
+    #[must_use]
+    pub fn follows_machine(&self) -> bool {
+        self.machine.is_some()
     }
 
     /// The addresses of the seeds.
@@ -120,9 +137,14 @@ impl HostNames {
         distinct(self.seeds.iter().flat_map(|name| &name.addresses).copied())
     }
 
-    /// The addresses to give to other nodes: the advertised ones, or else the listen address.
+    /// The addresses to give to other nodes: the advertised ones, or else the listen address or the machine's.
     pub(super) fn own_addresses(&self) -> Vec<SocketAddr> {
         let port = self.listen.map_or(0, |listen| listen.port());
+        match self.machine.as_deref() {
+            Some([]) => return vec![(Ipv4Addr::LOCALHOST, port).into()],
+            Some(ips) => return distinct(ips.iter().map(|ip| SocketAddr::new(*ip, port))),
+            None => {}
+        }
         let with_port = |address: &SocketAddr| {
             SocketAddr::new(address.ip(), if address.port() == 0 { port } else { address.port() })
         };
@@ -157,6 +179,15 @@ impl HostNames {
     /// logged once.
     fn refresh(&mut self) {
         let Some(listen) = self.listen else { return };
+        let found = self.machine.as_ref().map(|_| machine::addresses(listen.is_ipv6()));
+        // A machine that is offline keeps its addresses, because it will probably get them back.
+        if found != self.machine && found.as_ref().is_some_and(|found| !found.is_empty()) {
+            self.machine = found;
+            tracing::info!(
+                "this machine's addresses changed; advertising {}",
+                join_addresses(&self.own_addresses())
+            );
+        }
         let all = self.seeds.iter_mut().chain(&mut self.advertise);
         let changes: BTreeSet<LookupChange> =
             all.filter_map(|name| name.refresh(listen, &self.resolver)).collect();
@@ -177,14 +208,20 @@ impl HostNames {
                 "cannot resolve {name} ({problem}); continuing without it, and retrying in the background"
             );
         }
+        match self.machine.as_deref() {
+            Some([]) => tracing::warn!(
+                "this machine has no network address yet, so no other machine can reach the node"
+            ),
+            Some(_) => tracing::info!("advertising {}", join_addresses(&self.own_addresses())),
+            None => {}
+        }
         let is_local = |address: &SocketAddr| address.ip().is_loopback();
         let Some(listen) = self.listen.filter(is_local) else { return };
         if let Some(seed) = self.seed_addresses().iter().find(|seed| !is_local(seed)) {
             tracing::warn!(
                 "this node listens on the loopback address {listen} and cannot reach other machines: if the \
-                 seed {seed} is on another machine, restart with --listen 0.0.0.0:{port} --advertise \
-                 HOST:{port}",
-                port = listen.port()
+                 seed {seed} is on another machine, restart with --listen 0.0.0.0:{}",
+                listen.port()
             );
         }
     }
@@ -244,10 +281,10 @@ impl HostName {
 }
 
 /// Resolves the names periodically and passes the addresses to the node, until the driver is dropped. Returns
-/// immediately if there are no names.
+/// immediately if no address can change.
 pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
     names.log_problems();
-    if names.all().all(|name| name.text.parse::<SocketAddr>().is_ok()) {
+    if !names.follows_machine() && names.all().all(|name| name.text.parse::<SocketAddr>().is_ok()) {
         return;
     }
     let (started, mut looked_up) = (Instant::now(), Instant::now());
@@ -256,7 +293,7 @@ pub(super) async fn keep_resolved(driver: Weak<Driver>, mut names: HostNames) {
         let Some(strong) = driver.upgrade() else { return };
         let has_problem = names.has_unresolved_name() || strong.peers().has_recent_dial_failure();
         drop(strong);
-        if !is_lookup_due(started.elapsed(), looked_up.elapsed(), has_problem) {
+        if !names.follows_machine() && !is_lookup_due(started.elapsed(), looked_up.elapsed(), has_problem) {
             continue;
         }
         looked_up = Instant::now();
@@ -277,8 +314,7 @@ fn is_lookup_due(uptime: Duration, since_lookup: Duration, has_problem: bool) ->
 
 /// Whether a `HOST:PORT` contains a host name, which may resolve later, rather than an address.
 fn is_host_name(text: &str) -> Result<bool, String> {
-    let (host, port) =
-        text.rsplit_once(':').ok_or_else(|| format!("the port is missing (for example, {text}:7400)"))?;
+    let (host, port) = text.rsplit_once(':').ok_or("it is empty")?;
     port.parse::<u16>().map_err(|_| format!("{port:?} is not a valid port"))?;
     let is_address = text.parse::<SocketAddr>().is_ok() || host.parse::<Ipv6Addr>().is_ok();
     // Host names do not end in a number: `10.0.0` is an address in an old notation, or a mistake.
@@ -286,7 +322,10 @@ fn is_host_name(text: &str) -> Result<bool, String> {
     if is_address || (!last.is_empty() && last.chars().all(|c| c.is_ascii_digit())) {
         return Ok(false);
     }
-    if host.is_empty() || !host.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.')) {
+    let is_label = |label: &str| {
+        label.len() < 64 && label.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_'))
+    };
+    if host.is_empty() || !host.split('.').all(is_label) {
         return Err(format!("{host:?} is not a valid host name"));
     }
     Ok(true)
@@ -304,7 +343,7 @@ fn filter_by_family(listen: SocketAddr, mut found: Vec<SocketAddr>) -> Vec<Socke
 /// Explains why no node can send to an address, and what to do; `None` if nodes can.
 pub(super) fn explain_unusable_address(address: SocketAddr, is_port_picked: bool) -> Option<String> {
     if let Some(what) = explain_unusable_ip(address.ip()) {
-        let port = if address.port() == 0 { 7_400 } else { address.port() };
+        let port = if address.port() == 0 { NODE_PORT } else { address.port() };
         return Some(format!(
             "{address} {what}; use an address that other nodes can reach, as in --advertise 192.0.2.1:{port}"
         ));

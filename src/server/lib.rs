@@ -1,4 +1,4 @@
-//! Runs a protocol node in a process, connecting it to the disk, the network, clocks and signals.
+//! Runs a protocol node in a process, connecting it to the disk, the network and clocks.
 //!
 //! ```text
 //!  peers ──┐                       ┌──▶ peers      one QUIC connection per pair of nodes
@@ -11,18 +11,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_std::channel::{Sender, bounded};
+use async_std::channel::{Receiver, Sender, bounded};
 use bytes::Bytes;
 use futures_lite::future;
-use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_core::codec;
 use starling_core::config::NodeConfig;
-use starling_core::id::NodeId;
+use starling_core::id::{ClusterId, NodeId};
 use starling_core::ring::entry::{Entry, Name};
 use starling_core::rng::Rng;
 use starling_core::wire::boot::{BootClaim, BootRecord};
@@ -49,6 +48,7 @@ mod handle;
 mod history_check;
 pub mod host_names;
 mod lab_tap;
+pub mod machine;
 mod metrics;
 mod peer_frames;
 mod peers;
@@ -72,7 +72,6 @@ use host_names::HostNames;
 pub use lab_tap::LabTap;
 use peers::Peers;
 use sessions::AdminHandler;
-use signals::Signals;
 pub use version::{program_version, set_commit};
 
 /// How long a stopping node waits for requests in flight.
@@ -137,9 +136,6 @@ pub enum RunError {
     /// The data directory is empty, and the node must not start as a new one.
     #[error("the data directory {} is empty", .0.display())]
     NoData(PathBuf),
-    /// The signal handlers cannot be installed.
-    #[error("cannot install signal handlers: {0}")]
-    Signals(#[source] std::io::Error),
     /// The OS random number generator failed.
     #[error("the system's random number generator failed: {0}")]
     Randomness(getrandom::Error),
@@ -267,13 +263,15 @@ impl<F: FnMut(SocketAddr) + Send> Observer for F {
     }
 }
 
-/// Runs a node until it is stopped by SIGTERM, SIGINT or an admin request, or until `until` completes. The
-/// node then rejects new requests, finishes those in flight, announces its shutdown to the other members and
-/// syncs its disk before this function returns.
+/// Runs a node until an admin stops it, or until `stop_requests` has a message or is closed. The node then rejects
+/// new requests, finishes those in flight, announces its shutdown to the other members and syncs its disk before
+/// this function returns. After another message it no longer waits for requests.
+///
+/// Opening and closing the data directory block the calling thread.
 pub async fn run(
     server_options: ServerOptions,
     mut observer: impl Observer,
-    until: impl Future<Output = ()>,
+    stop_requests: &Receiver<()>,
 ) -> Result<(), RunError> {
     let ServerOptions {
         mut node,
@@ -286,7 +284,6 @@ pub async fn run(
         recovery,
         http3,
     } = server_options;
-    let mut signals = Signals::listen(&[SIGTERM, SIGINT]).map_err(RunError::Signals)?;
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(RunError::Randomness)?;
     let mut rng = Rng::from_seed(seed);
@@ -295,7 +292,8 @@ pub async fn run(
     let wake = move || {
         let _ = wake.try_send(());
     };
-    let disk = match Disk::open_with_interrupt(&data, disk_options, wake, || signals.has_received_any()) {
+    let is_interrupted = || !stop_requests.is_empty() || stop_requests.is_closed();
+    let disk = match Disk::open_with_interrupt(&data, disk_options, wake, is_interrupted) {
         Err(interrupted @ OpenError::Interrupted) => {
             tracing::info!("{interrupted}");
             return Ok(());
@@ -352,13 +350,7 @@ pub async fn run(
     observer.listening(NodeHandle::new(&driver));
 
     let stop_requested = async {
-        let admin_stop = async {
-            let _ = stop_asked.recv().await;
-        };
-        let signal = async {
-            signals.next().await;
-        };
-        future::or(future::or(signal, admin_stop), until).await;
+        let _ = future::or(stop_requests.recv(), stop_asked.recv()).await;
         Ok(())
     };
     let driver_failed = async { Err(driver.failure().await) };
@@ -374,8 +366,13 @@ pub async fn run(
         endpoint.close("the node has failed").await;
         return outcome;
     }
+    let next_stop_request = || async {
+        if stop_requests.recv().await.is_err() {
+            future::pending().await
+        }
+    };
     if let Err(RunError::Retired { .. }) = outcome {
-        future::or(observer.drain(), signals.next()).await;
+        future::or(observer.drain(), next_stop_request()).await;
     }
     let superseded = match &outcome {
         Err(RunError::Retired { .. }) => Some("the node has left the cluster"),
@@ -409,7 +406,7 @@ pub async fn run(
         driver.stop(DRAIN_TIMEOUT).await;
     };
     let second_signal = async {
-        signals.next().await;
+        next_stop_request().await;
         tracing::warn!("received another stop signal; not waiting for requests in flight");
     };
     future::or(stop, second_signal).await;
@@ -422,6 +419,14 @@ pub async fn run(
     endpoint.close(STOPPING_REASON).await;
     tracing::info!("stopped");
     outcome
+}
+
+/// The node and its cluster, as far as a data directory has stored them.
+pub fn stored_identity(data: &Path) -> Result<(Option<node::Identity>, Option<ClusterId>), OpenError> {
+    let meta = starling_store::read_meta(data)?;
+    let own = meta.get(&MetaKey::Identity).and_then(|bytes| codec::decode(bytes).ok());
+    let cluster = Recovered::parse(&meta).ok().and_then(|recovered| recovered.cluster);
+    Ok((own, cluster.map(|cluster| cluster.id)))
 }
 
 /// Returns the id of an older member that has the same name as this node. Such a member exists if this node

@@ -2,41 +2,28 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_io::Async;
 use futures_lite::AsyncReadExt;
+use signal_hook::SigId;
 use signal_hook::low_level::{pipe, unregister};
-use signal_hook::{SigId, flag};
 
 /// Receives signals until it is dropped.
 #[derive(Debug)]
 pub struct Signals {
     /// Receives one byte per signal.
     received: Async<UnixStream>,
-    has_received_any: Arc<AtomicBool>,
     handlers: Vec<SigId>,
 }
 
 impl Signals {
     pub fn listen(numbers: &[i32]) -> io::Result<Signals> {
         let (received, sender) = UnixStream::pair()?;
-        let mut signals = Signals {
-            received: Async::new(received)?,
-            has_received_any: Arc::default(),
-            handlers: Vec::new(),
-        };
+        let mut signals = Signals { received: Async::new(received)?, handlers: Vec::new() };
         for &signal in numbers {
             signals.handlers.push(pipe::register(signal, sender.try_clone()?)?);
-            signals.handlers.push(flag::register(signal, Arc::clone(&signals.has_received_any))?);
         }
         Ok(signals)
-    }
-
-    /// Whether any signal has arrived. For long-running work that cannot await.
-    pub(crate) fn has_received_any(&self) -> bool {
-        self.has_received_any.load(Ordering::Relaxed)
     }
 
     /// Waits for the next signal.

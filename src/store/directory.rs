@@ -8,6 +8,7 @@
 //! DIR/current  which store is in use
 //! DIR/cluster  the name of the cluster that the data belongs to (`starling_server::cluster_name`)
 //! DIR/failed   left by a disk failure: the page cache may hold data that never reached the disk
+//! DIR/peer.*   the settings and credentials of a peer, with `ca.pem` and `client.toml` (`starling_node::peer`)
 //! DIR/reset    the secret for resetting connections to the previous process (`starling_server::reset_secret`)
 //! ```
 
@@ -207,30 +208,7 @@ pub(super) struct Directory {
 impl Directory {
     /// Locks the directory, and creates it if it does not exist.
     pub(super) fn open(path: &Path) -> Result<Directory, OpenError> {
-        if path.exists() && !path.is_dir() {
-            return Err(OpenError::NotADirectory(path.to_owned()));
-        }
-        fs::create_dir_all(path).map_err(|source| OpenError::io("create", path, source))?;
-        if !path.join("format").exists() {
-            check_no_foreign_files(path)?;
-        }
-        let lock_path = path.join("lock");
-        let mut options = OpenOptions::new();
-        let lock = options.create(true).truncate(false).write(true).open(&lock_path);
-        let lock = lock.map_err(|source| OpenError::io("open", &lock_path, source))?;
-        let started = Instant::now();
-        loop {
-            match lock.try_lock() {
-                Ok(()) => break,
-                // Retry, because the lock may be released soon. A killed process may not have exited yet, and
-                // a child process holds its parent's lock between fork and exec.
-                Err(TryLockError::WouldBlock) if started.elapsed() < LOCK_TIMEOUT => {
-                    thread::sleep(LOCK_RETRY_INTERVAL)
-                }
-                Err(TryLockError::WouldBlock) => return Err(OpenError::InUse(path.to_owned())),
-                Err(TryLockError::Error(source)) => return Err(OpenError::io("lock", &lock_path, source)),
-            }
-        }
+        let lock = lock_directory(path)?;
         let (format, log) = read_format(path)?;
         Ok(Directory { path: path.to_owned(), log, format, _lock: lock })
     }
@@ -278,6 +256,34 @@ impl Directory {
 
     pub(super) fn log_folder(&self) -> PathBuf {
         self.path.join("log")
+    }
+}
+
+/// Locks a data directory until the file is closed, and creates the directory if it does not exist.
+pub fn lock_directory(path: &Path) -> Result<File, OpenError> {
+    if path.exists() && !path.is_dir() {
+        return Err(OpenError::NotADirectory(path.to_owned()));
+    }
+    fs::create_dir_all(path).map_err(|source| OpenError::io("create", path, source))?;
+    if !path.join("format").exists() {
+        check_no_foreign_files(path)?;
+    }
+    let lock_path = path.join("lock");
+    let mut options = OpenOptions::new();
+    let lock = options.create(true).truncate(false).write(true).open(&lock_path);
+    let lock = lock.map_err(|source| OpenError::io("open", &lock_path, source))?;
+    let started = Instant::now();
+    loop {
+        match lock.try_lock() {
+            Ok(()) => return Ok(lock),
+            // Retry, because the lock may be released soon. A killed process may not have exited yet, and
+            // a child process holds its parent's lock between fork and exec.
+            Err(TryLockError::WouldBlock) if started.elapsed() < LOCK_TIMEOUT => {
+                thread::sleep(LOCK_RETRY_INTERVAL)
+            }
+            Err(TryLockError::WouldBlock) => return Err(OpenError::InUse(path.to_owned())),
+            Err(TryLockError::Error(source)) => return Err(OpenError::io("lock", &lock_path, source)),
+        }
     }
 }
 

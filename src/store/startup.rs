@@ -5,15 +5,18 @@ pub(crate) mod opening;
 pub(crate) mod salvage;
 pub(crate) mod warm_up;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
+use bytes::Bytes;
 use starling_core::id::Lsn;
 use starling_core::ring::slot::Slot;
 use starling_protocol::storage::engine::Engine;
+use starling_protocol::storage::log::Entry;
+use starling_protocol::storage::op::MetaKey;
 use starling_protocol::storage::suspect_slots::SuspectSlots;
 
 use self::opening::Opening;
@@ -30,6 +33,24 @@ use super::store_thread::scrub::Scrub;
 use super::sync_timer::SyncTimer;
 use super::worker::{self, Reporter};
 use super::{Disk, DiskOptions, store_thread};
+
+/// Reads a node's metadata from its log, without opening the store or changing anything. It is empty if the
+/// directory is new or does not exist.
+pub fn read_meta(path: &Path) -> Result<BTreeMap<MetaKey, Bytes>, OpenError> {
+    if !path.join("format").exists() {
+        return Ok(BTreeMap::new());
+    }
+    let directory = Directory::open(path)?;
+    let (_, scan) = FoundLog::read(&directory.log_folder(), directory.log, 0)?;
+    let (checkpointed_at, checkpoint) = scan.checkpoint();
+    let mut meta = BTreeMap::from_iter(checkpoint.meta.into_iter().map(|(key, value)| (key, Some(value))));
+    for (_, entry) in scan.entries.into_iter().filter(|(lsn, _)| *lsn > checkpointed_at) {
+        if let Entry::Meta(changes) = entry {
+            meta.extend(changes);
+        }
+    }
+    Ok(meta.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+}
 
 impl Disk {
     /// Opens or creates the data directory and recovers its contents.

@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use async_io::Async;
 use socket2::{SockAddr, Socket, Type};
@@ -20,15 +19,13 @@ pub enum Address {
     Unix(PathBuf),
 }
 
-impl FromStr for Address {
-    type Err = String;
-
+impl Address {
     /// Parses a loopback `HOST:PORT`, or a path that contains a slash.
-    fn from_str(text: &str) -> Result<Address, String> {
+    pub fn parse(text: &str, default_port: u16) -> Result<Address, String> {
         if text.contains('/') && !text.contains("://") {
             return std::path::absolute(text).map(Address::Unix).map_err(|error| error.to_string());
         }
-        match text.to_socket_addrs().ok().and_then(Iterator::min) {
+        match super::address::complete(text, default_port).to_socket_addrs().ok().and_then(Iterator::min) {
             Some(address) if address.ip().is_loopback() => Ok(Address::Tcp(address)),
             Some(_) => {
                 Err("the gateway has no TLS, so it listens only on a loopback address or a Unix socket; \
@@ -38,9 +35,7 @@ impl FromStr for Address {
             None => Err("expected HOST:PORT, or the path of a Unix socket such as ./gateway.sock".to_owned()),
         }
     }
-}
 
-impl Address {
     /// The URL that clients use. A Unix socket has the scheme `unix`, whatever its protocol.
     pub fn url(&self, scheme: &str) -> String {
         match self {
@@ -116,11 +111,12 @@ mod tests {
             ("[::1]:0", "redis://[::1]:0"),
             ("/run/redis.sock", "unix:///run/redis.sock"),
         ] {
-            assert_eq!(text.parse::<Address>().unwrap().url("redis"), url);
+            assert_eq!(Address::parse(text, 9).unwrap().url("redis"), url);
         }
         for text in ["0.0.0.0:6379", "[::]:6379", "192.0.2.1:6379"] {
-            assert!(text.parse::<Address>().unwrap_err().contains("no TLS"));
+            assert!(Address::parse(text, 9).unwrap_err().contains("no TLS"));
         }
-        assert!("6379".parse::<Address>().unwrap_err().contains("HOST:PORT"));
+        assert_eq!(Address::parse("6379", 9).unwrap().url("redis"), "redis://127.0.0.1:6379");
+        assert!(Address::parse("localhost:redis", 9).unwrap_err().contains("HOST:PORT"));
     }
 }

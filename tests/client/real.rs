@@ -37,13 +37,10 @@ pub(super) async fn start(authority: &Authority, dir: &Path, node: &str, seeds: 
         recovery: Default::default(),
     };
     let ((told, heard), (stop, stopped)) = (bounded(1), bounded::<()>(1));
-    let until = async move {
-        let _ = stopped.recv().await;
-    };
     let observer = move |address| {
         let _ = told.try_send(address);
     };
-    let ended = async_std::task::spawn(async move { run(launch, observer, until).await });
+    let ended = async_std::task::spawn(async move { run(launch, observer, &stopped).await });
     Running { address: heard.recv().await.unwrap(), stop, ended }
 }
 

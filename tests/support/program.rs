@@ -73,7 +73,7 @@ impl Place {
         Place::run_command(command, "")
     }
 
-    fn run_command(mut command: Command, input: &str) -> Ran {
+    pub(crate) fn run_command(mut command: Command, input: &str) -> Ran {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
@@ -288,6 +288,23 @@ pub(crate) fn signal(pid: u64, signal: &str) {
 pub(crate) fn is_installed(command: &[&str], remedy: &str) -> bool {
     let works = Command::new(command[0]).args(&command[1..]).output().is_ok_and(|ran| ran.status.success());
     is_available(works, command[0], remedy)
+}
+
+/// Whether the current test runs in a network namespace that has only loopback, where it may use wildcard addresses. If
+/// not, this runs the test again in one, and the caller should return.
+pub(crate) fn is_in_own_network() -> bool {
+    const VARIABLE: &str = "STARLING_TEST_HAS_OWN_NETWORK";
+    if std::env::var_os(VARIABLE).is_some() {
+        return true;
+    }
+    let unshare = ["unshare", "--map-root-user", "--net", "sh", "-c", r#"ip link set lo up && "$0" "$@""#];
+    if is_installed(&[&unshare[..], &["true"]].concat(), "apt install iproute2, and allow user namespaces") {
+        let mut command = Command::new(unshare[0]);
+        command.args(&unshare[1..]).arg(std::env::current_exe().unwrap()).env(VARIABLE, "1");
+        command.args(["--exact", std::thread::current().name().unwrap()]);
+        assert!(Place::run_command(command, "").ok().out.contains("1 passed"));
+    }
+    false
 }
 
 /// Returns `works`. If it is false, reports that a test is skipped, or fails the test if all tools are required.

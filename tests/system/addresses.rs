@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use crate::cluster::Cluster;
-use crate::program::{Node, PATIENCE, Place, eventually, free_address, runs, signal};
+use crate::program::{Node, PATIENCE, Place, eventually, free_address, is_in_own_network, runs, signal};
 use futures_lite::future::block_on;
 use starling::client::{Client, ConnectOptions, Level};
 use starling::protocol::ring::entry::Name;
@@ -85,6 +85,9 @@ fn waiting_for(place: &Place, at: &str) -> String {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs loopback addresses other than 127.0.0.1")]
 fn node_is_reached_at_another_address_when_the_first_is_lost() {
+    if !is_in_own_network() {
+        return;
+    }
     let place = Place::new();
     let port = free_address().port();
     let (lost, working) = (format!("127.0.0.2:{port}"), format!("127.0.0.3:{port}"));
@@ -267,7 +270,11 @@ fn pre_stop_hook_holds_a_rollout_while_a_pod_is_down_or_advertises_a_stale_addre
     let stale = std::mem::replace(&mut cluster.addresses[2], free_address_text());
     let n3 = cluster.start(2, &["--advertise", &stale]);
     eventually("n2 reaches n3", || reaches_members(&cluster.place, &cluster.addresses[1], 3));
-    on_n2(&cluster, &hook("1ms")).failed(1, "n3 is not responding");
+    verdict_is(
+        &cluster,
+        "verdict: degraded - 3 of 3 nodes up; the state of n3 is unknown: its peers reach it",
+    );
+    on_n2(&cluster, &hook("1ms")).failed(1, "its peers reach it, but this client cannot");
 
     drop(n3);
     let _n3 = cluster.start(2, &[]);

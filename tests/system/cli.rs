@@ -392,7 +392,6 @@ fn node_that_cannot_start_says_why() {
     let config = place.write("node.toml", b"data = 'x'\nseed = ['a:1']\n");
     place.run(&["node", "--config", &config]).failed(1, "unknown field `seed`").failed(1, "`seeds`");
     place.run(&["node", "--listen", &free]).failed(1, "--data DIR");
-    place.run(&["node", "--data", &other, "--listen", "0.0.0.0:1"]).failed(1, "--advertise");
     place.run(&["node", "--data", &other, "--log", "x=y=z"]).failed(2, "--log");
 }
 

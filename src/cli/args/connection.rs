@@ -9,6 +9,7 @@ use starling_core::ring::entry::Name;
 use starling_lab::record::LabRecord;
 use starling_server::config::ADDRESS_DEFAULT;
 use starling_text::parse_duration;
+use starling_transport::address::{NODE_PORT, complete};
 use starling_transport::authority::Authority;
 use starling_transport::certificate::Credentials;
 use starling_transport::identity::Role;
@@ -22,7 +23,7 @@ use crate::failure::Failure;
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
     /// Addresses of one or more nodes; the rest are discovered [env: STARLING_CONNECT] [default: from
-    /// client.toml, or 127.0.0.1:7400]
+    /// client.toml, or this machine's peer, or 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR,..", value_delimiter = ',')]
     pub(crate) connect: Vec<String>,
     /// CA certificate (PEM) [env: STARLING_CA] [default: this user's development CA]
@@ -57,6 +58,7 @@ impl ConnectionArgs {
         let given = ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key };
         let ConnectionSettings { connect: Addresses(connect), lab, ca, cert, key: private_key } =
             given.or_defaults()?;
+        let connect = connect.iter().map(|text| complete(text, NODE_PORT)).collect();
         Ok(ConnectionArgs { connect, ca, cert, private_key, lab, via, deadline })
     }
 
@@ -86,13 +88,16 @@ impl ConnectionArgs {
 
     /// Resolves the addresses in `--connect`. A name that does not resolve is reported and skipped. Fails
     /// only if none of the names resolves.
-    fn seeds(&self) -> Result<Vec<SocketAddr>, Failure> {
+    pub(crate) fn seeds(&self) -> Result<Vec<SocketAddr>, Failure> {
+        if let Some(dir) = &self.lab {
+            return Ok(LabRecord::load(dir).map_err(Failure::failed)?.addresses());
+        }
         if self.connect.is_empty() {
             return resolve(ADDRESS_DEFAULT).map_err(Failure::Usage);
         }
         let (mut seeds, mut problems) = (Vec::new(), Vec::new());
         for text in &self.connect {
-            match resolve(text.trim()) {
+            match resolve(text) {
                 Ok(found) => seeds.extend(found),
                 Err(problem) => problems.push(problem),
             }

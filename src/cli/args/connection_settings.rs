@@ -8,18 +8,19 @@
 //!
 //! The file is in the configuration directory. Settings form two groups: the location (`connect` or `lab`,
 //! never both) and the credentials (all three files). Each group is taken as a whole from the first source
-//! that sets any part of it.
+//! that sets any part of it. If no source sets anything, the [default peer](super::default_peer) is used.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use starling_server::config::{ConfigError, load_toml};
-use starling_transport::authority::config_directory;
+use starling_transport::authority::{config_directory, development_directory};
 
+use super::default_peer;
 use crate::failure::Failure;
 
-const FILE_NAME: &str = "client.toml";
+pub(super) const FILE_NAME: &str = "client.toml";
 
 /// The settings from one source: flags, environment or file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -56,8 +57,21 @@ impl From<AddressesText> for Addresses {
 }
 
 impl ConnectionSettings {
-    /// Fills in missing settings from the environment, then from the file.
+    /// Fills in missing settings from the environment, the file and the default peer.
     pub(super) fn or_defaults(self) -> Result<ConnectionSettings, Failure> {
+        let named = self.or_named()?;
+        // An address alone means the development CA. But no running node can trust a CA that does not exist yet.
+        let lacks_ca = || development_directory().is_ok_and(|directory| !directory.exists());
+        match default_peer::directory() {
+            Some(peer) if !named.has_identity() && (!named.has_place() || lacks_ca()) => {
+                named.or_else(|| ConnectionSettings::of_file(&peer.join(FILE_NAME)))
+            }
+            _ => Ok(named),
+        }
+    }
+
+    /// Fills in missing settings from the environment, then from the file.
+    pub(super) fn or_named(self) -> Result<ConnectionSettings, Failure> {
         let settings = self.or_else(ConnectionSettings::of_environment)?;
         settings.or_else(|| match config_directory() {
             Ok(directory) => ConnectionSettings::of_file(&directory.join(FILE_NAME)),
@@ -108,7 +122,9 @@ impl ConnectionSettings {
     /// Reads a settings file. Paths in it are relative to the file's directory.
     fn of_file(file: &Path) -> Result<ConnectionSettings, Failure> {
         let settings: ConnectionSettings = match load_toml(file) {
-            Err(ConfigError::File { error, .. }) if error.kind() == ErrorKind::NotFound => {
+            Err(ConfigError::File { error, .. })
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
                 return Ok(ConnectionSettings::default());
             }
             settings => settings.map_err(|error| Failure::Usage(error.to_string()))?,

@@ -5,6 +5,7 @@ pub(crate) mod condition;
 pub(crate) mod connection;
 pub(crate) mod connection_settings;
 pub(crate) mod connector;
+pub(crate) mod default_peer;
 pub(crate) mod entry;
 pub(crate) mod local_path;
 pub(crate) mod quorum;

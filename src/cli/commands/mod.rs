@@ -13,6 +13,7 @@ pub(crate) mod get;
 pub(crate) mod import;
 pub(crate) mod increment;
 pub(crate) mod init;
+pub(crate) mod invite;
 pub(crate) mod lab;
 pub(crate) mod lease;
 pub(crate) mod list;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, MembershipConfig, ReplicationConfig};
 use starling_store::DiskOptions;
+use starling_transport::address::{HTTP_PORT, NODE_PORT, REDIS_PORT};
 
 use super::table_macros::{settings_table, tuning_table};
 use super::{ConfigError, HttpConfig, LogFormat, RedisConfig, listen_address};
@@ -156,8 +157,11 @@ impl HttpSettings {
         };
         Ok(HttpConfig {
             http3: self.http3.unwrap_or(true),
-            listen: self.listen.map(|text| listen_address("http.listen", &text)).transpose()?,
-            listen_tls: self.listen_tls.map(|text| listen_address("http.listen_tls", &text)).transpose()?,
+            listen: self.listen.map(|text| listen_address("http.listen", &text, HTTP_PORT)).transpose()?,
+            listen_tls: self
+                .listen_tls
+                .map(|text| listen_address("http.listen_tls", &text, NODE_PORT))
+                .transpose()?,
             tokens: self.tokens,
             public_metrics: self.public_metrics.unwrap_or(true),
             origins: self.origins.into_iter().flatten().map(origin).collect::<Result<_, _>>()?,
@@ -198,8 +202,11 @@ impl RedisSettings {
         };
         Ok(RedisConfig {
             has_concurrent_pipelines,
-            listen: self.listen.map(|text| listen_address("redis.listen", &text)).transpose()?,
-            listen_tls: self.listen_tls.map(|text| listen_address("redis.listen_tls", &text)).transpose()?,
+            listen: self.listen.map(|text| listen_address("redis.listen", &text, REDIS_PORT)).transpose()?,
+            listen_tls: self
+                .listen_tls
+                .map(|text| listen_address("redis.listen_tls", &text, REDIS_PORT))
+                .transpose()?,
             prefix: self.prefix.unwrap_or_default(),
             connections_max: self.connections_max.unwrap_or(1_000),
         })

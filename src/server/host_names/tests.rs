@@ -82,16 +82,22 @@ fn listen_address_is_advertised_when_no_other_is_usable() {
 }
 
 #[test]
+fn host_without_a_port_is_a_seed_on_the_default_port_or_advertised_on_the_listen_port() {
+    let (_, resolver) = hosts(&[("db1", &["10.0.0.1"])]);
+    let names = names(&["db1", ":7401"], &["10.0.0.2"], "0.0.0.0:7500", &resolver).unwrap();
+    assert_eq!(names.seed_addresses(), addresses(&["10.0.0.1:7400", "127.0.0.1:7401"]));
+    assert_eq!(names.own_addresses(), addresses(&["10.0.0.2:7500"]));
+}
+
+#[test]
 fn malformed_addresses_are_errors() {
     let (_, resolver) = hosts(&[]);
     let system = Resolver::default();
     for (text, reason) in [
-        ("nowhere", "the port is missing (for example, nowhere:7400)"),
-        ("127.0.0.1", "the port is missing"),
+        ("", "it is empty"),
         ("db1:http", "\"http\" is not a valid port"),
         ("db1:70000", "\"70000\" is not a valid port"),
         ("http://db1:7400", "is not a valid host name"),
-        (":7400", "is not a valid host name"),
         ("10.0.0.256:7400", "is not a valid HOST:PORT"),
     ] {
         for resolver in [&resolver, &system] {

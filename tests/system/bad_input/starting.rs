@@ -34,8 +34,8 @@ fn invalid_settings_fail_before_the_node_starts() {
     let place = Place::new();
     let data = place.text("data");
     for (arguments, words) in [
-        (&["--seed", "nowhere"][..], "seeds: "),
-        (&["--listen", "127.0.0.1"], "listen: "),
+        (&["--seed", "nowhere:port"][..], "seeds: "),
+        (&["--listen", "127.0.0.1:70000"], "listen: "),
         (&["--name", "not a name"], "name: "),
         (&["--found", "0"], "found: "),
         (&["--weight", "0"], "weight: "),

@@ -16,6 +16,7 @@ use starling_http::tokens::Tokens;
 use starling_redis::{Access, Address, Listener, Options, Pipelines};
 use starling_server::config::{LogConfig, LogFormat};
 use starling_server::signals::Signals;
+use starling_transport::address::{HTTP_PORT, REDIS_PORT};
 use starling_transport::latch::Latch;
 
 use self::startup::{parse_any_address, parse_socket_mode, with_socket_mode};
@@ -55,13 +56,13 @@ Examples:
 }))]
 pub(crate) struct GatewayArgs {
     /// Where to serve Redis: a loopback HOST:PORT (port 0 picks a free one), or the path of a Unix socket
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6379")]
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:6379", value_parser = |text: &str| Address::parse(text, REDIS_PORT))]
     redis: Address,
     /// Whether a Redis connection's commands on different keys may overlap: ordered or concurrent
     #[arg(long, value_name = "MODE", default_value_t)]
     pipelines: Pipelines,
     /// Also serve the HTTP API, on a loopback HOST:PORT or a Unix socket
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", value_parser = |text: &str| Address::parse(text, HTTP_PORT))]
     http: Option<Address>,
     /// Also serve /metrics, /health and /ready, and no keys, on any HOST:PORT
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_any_address)]

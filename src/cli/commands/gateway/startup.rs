@@ -9,6 +9,7 @@ use nix::sys::stat::{Mode, umask};
 use starling_client::Client;
 use starling_redis::Address;
 use starling_server::signals::Signals;
+use starling_transport::address::{METRICS_PORT, complete};
 
 use crate::args::connection::ConnectionArgs;
 use crate::failure::Failure;
@@ -74,6 +75,6 @@ pub(super) fn parse_socket_mode(text: &str) -> Result<u32, String> {
 }
 
 pub(super) fn parse_any_address(text: &str) -> Result<Address, String> {
-    let address = text.to_socket_addrs().ok().and_then(Iterator::min);
+    let address = complete(text, METRICS_PORT).to_socket_addrs().ok().and_then(Iterator::min);
     address.map(Address::Tcp).ok_or_else(|| "expected HOST:PORT, such as 0.0.0.0:7481".to_owned())
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use starling_redis::Pipelines;
+use starling_transport::address::{METRICS_PORT, complete};
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
 #[group(requires = "app")]
@@ -14,7 +15,7 @@ pub(super) struct GatewayOptions {
     #[arg(long, value_name = "MODE")]
     pipelines: Option<Pipelines>,
     /// Where the gateway serves its metrics, such as 0.0.0.0:7481 [default: nowhere]
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", value_parser = |text: &str| complete(text, METRICS_PORT).parse::<SocketAddr>())]
     metrics: Option<SocketAddr>,
 }
 

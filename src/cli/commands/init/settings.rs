@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use starling_http::tokens::Tokens;
 use starling_server::config::{Settings, load_toml, secrets};
+use starling_transport::address::complete;
 use toml::{Table, Value};
 
 use super::bundles::{Directory, HOST_ETC, replace};
@@ -68,8 +69,9 @@ fn check_node(
     let listeners =
         [listen, &mut http.listen, &mut http.listen_tls, &mut redis.listen, &mut redis.listen_tls];
     for address in listeners.into_iter().flatten().chain([advertise, seeds].into_iter().flatten().flatten()) {
-        if let (Err(_), Some((_, port))) = (address.parse::<SocketAddr>(), address.rsplit_once(':')) {
-            *address = format!("127.0.0.1:{port}");
+        let completed = complete(address, 0);
+        if let (Err(_), Some((host, port))) = (completed.parse::<SocketAddr>(), completed.rsplit_once(':')) {
+            *address = if host == address { "127.0.0.1".to_owned() } else { format!("127.0.0.1:{port}") };
         }
     }
     let config = settings.resolve().map_err(|error| error.to_string())?;

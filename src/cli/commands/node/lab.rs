@@ -8,14 +8,14 @@ use async_std::channel::Sender;
 use starling_lab::process::CLOCK_FILE_VARIABLE;
 use starling_server::LabTap;
 
-/// Closes `ended` when stdin reaches EOF. A lab passes a socket as stdin, and the node then also reports its
+/// Asks the node to stop when stdin reaches EOF. A lab passes a socket as stdin, and the node then also reports its
 /// messages there. The lab may also shift the node's clock.
-pub(super) fn watch_stdin(ended: Sender<()>) -> Option<LabTap> {
+pub(super) fn watch_stdin(stop: Sender<()>) -> Option<LabTap> {
     if let Some(file) = std::env::var_os(CLOCK_FILE_VARIABLE) {
         starling_server::follow_clock_offset(file.into());
     }
     let close = move || {
-        ended.close();
+        let _ = stop.try_send(());
     };
     if let Some(socket) = stdin_socket() {
         return Some(LabTap::start(socket.into(), close));

@@ -1,22 +1,31 @@
 //! `starling node`: runs one node in the foreground.
 
+mod invitation;
 mod lab;
 mod loading;
-mod recovery;
 mod redis;
 mod reload;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use async_std::channel::{Sender, bounded};
 use futures_lite::future::{block_on, zip};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use starling_http::Gateway;
-use starling_server::config::{HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, Settings};
-use starling_server::{LabTap, NodeHandle, Observer, Recovery, ServerOptions};
+use starling_http::tokens::Tokens;
+use starling_node::startup::{PeerStart, Startup};
+use starling_server::config::{
+    HttpSettings, JoinMode, LogFormat, LogSettings, RedisSettings, ServerConfig, Settings,
+};
+use starling_server::signals::Signals;
+use starling_server::{LabTap, NodeHandle, Observer, ServerOptions};
 
+use self::invitation::InvitationArgs;
 use self::loading::{Loaded, Sources};
 use self::redis::RedisService;
 use self::reload::Reloader;
+use crate::args::default_peer;
 use crate::args::local_path::local_path;
 use crate::failure::{CommandResult, Failure};
 use crate::{log, open_files};
@@ -31,6 +40,10 @@ Without --seed and --found, the node bootstraps a single-node cluster. To bootst
 start all of its initial members with the same --found and with each other as seeds. A node with --seed \
 but without --found joins the cluster of its seeds and takes over its share of the data.
 
+With --invite, or with a wildcard address and no --advertise, the node is a peer: it follows its machine's \
+addresses and remembers its flags in DIR/peer.toml, so later starts need only --data. An address may be a \
+host without a port, or a port alone, which means loopback.
+
 Settings can also be given in a file (--config), mostly under the same names; see \
 deploy/node.example.toml. Flags override the file, which overrides the one that STARLING_SHARED_SETTINGS \
 names. A running node reloads both files, its certificates, its \
@@ -40,6 +53,10 @@ which case it stops the node.
 Examples:
   # A single-node cluster
   starling node --data ./n1
+
+  # The first peer of a cluster, and a peer that `starling invite` invited
+  starling node --data cluster --listen 0.0.0.0
+  starling node --data cluster --invite TEXT
 
   # One of three initial members
   starling node --data ./n1 --name n1 --listen 10.0.0.1:7400 \\
@@ -62,9 +79,11 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// Addresses to advertise to other nodes and clients, in order of preference [default: the listen
-    /// address]
+    /// address, or for a wildcard this machine's addresses]
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',')]
     advertise: Vec<String>,
+    #[command(flatten)]
+    invitation: InvitationArgs,
     /// Address of another node to contact; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT", value_delimiter = ',')]
     seeds: Vec<String>,
@@ -75,7 +94,8 @@ pub(crate) struct NodeArgs {
     /// until `starling members add` or `replace` admits it [default: auto]
     #[arg(long, value_name = "MODE", value_parser = parse_join_mode)]
     join: Option<JoinMode>,
-    /// Node name, unique in the cluster [default: derived from the address]
+    /// Node name, unique in the cluster [default: the name in its certificate or data; for a new node, its
+    /// address, or the host name with a random suffix if the address is a wildcard]
     #[arg(long)]
     name: Option<String>,
     /// Failure domain, such as a rack or a room. Applies only when the node first joins; change it later with
@@ -150,7 +170,8 @@ fn parse_join_mode(text: &str) -> Result<JoinMode, String> {
     match text.to_ascii_lowercase().as_str() {
         "auto" => Ok(JoinMode::Auto),
         "manual" => Ok(JoinMode::Manual),
-        _ => Err("expected auto or manual".to_owned()),
+        _ => Err("expected auto or manual; to join the cluster of another node, use --seed HOST or --invite"
+            .to_owned()),
     }
 }
 
@@ -167,23 +188,41 @@ impl NodeArgs {
         let _ = nix::sys::prctl::set_thp_disable(true);
         open_files::raise_limit(OPEN_FILES_MIN);
         let exit_with_stdin = self.exit_with_stdin;
-        let sources = self.sources();
-        let (settings, config) = sources.load().map_err(Failure::Failed)?;
-        let (_log, log_filter) = log::start_log(&config.log)?;
+        // The nodes of a lab inherit the environment, but an invitation there is not meant for them.
+        let invitation = if exit_with_stdin { None } else { self.invitation.read()? };
+        let mut sources = self.sources();
+        let files = sources.read_files().map_err(Failure::Failed)?;
+        let (_log, log_filter) = log::start_log(&sources.merge(files.clone()).log.resolve())?;
+        let startup = Startup::prepare(&sources.flags, files.clone(), invitation.as_ref(), None)
+            .map_err(Failure::failed)?;
+        let options = startup.server_options();
+        let Startup { defaults, config, credentials, peer } = startup;
+        sources.defaults = defaults;
         config.ignored.warn();
-        let loaded = Loaded::new(settings, config).map_err(Failure::Failed)?;
-        let gateway = Gateway::start(loaded.config.node.name.clone(), loaded.for_gateway(None))
-            .map_err(Failure::Failed)?;
+        let mut loaded = Loaded {
+            settings: sources.merge(files),
+            config: config.clone(),
+            credentials,
+            tokens: Tokens::default(),
+        };
+        loaded.read_tokens().map_err(Failure::Failed)?;
+        let gateway =
+            Gateway::start(config.node.name.clone(), loaded.for_gateway(None)).map_err(Failure::Failed)?;
         let redis = RedisService::start(&loaded)?;
-        let launch = launch(loaded.clone(), &gateway);
         let reloader = Reloader::start(sources, loaded, log_filter, Arc::clone(&gateway), redis.clone())
             .map_err(Failure::failed)?;
-        let (stdin_ended, ended) = async_std::channel::bounded::<()>(1);
-        let tap = exit_with_stdin.then(|| lab::watch_stdin(stdin_ended.clone())).flatten();
-        let until = async move {
-            let _ = ended.recv().await;
-        };
-        block_on(recovery::run(launch, Services { reloader, gateway, redis, tap }, until))
+        let (stop, stop_requests) = bounded(2);
+        let tap = exit_with_stdin.then(|| lab::watch_stdin(stop.clone())).flatten();
+        stop_on_signals(stop)?;
+        let options = ServerOptions { http3: gateway.http3.clone(), ..options };
+        let services = Services { config, peer, reloader, gateway, redis, tap };
+        block_on(starling_node::recovery::run(options, services, &stop_requests)).map_err(|error| {
+            if error.is_superseded() {
+                Failure::Superseded(error.to_string())
+            } else {
+                Failure::failed(error)
+            }
+        })
     }
 
     fn sources(self) -> Sources {
@@ -226,13 +265,28 @@ impl NodeArgs {
             flags,
             file: self.config,
             shared_file: std::env::var_os(SHARED_SETTINGS_VARIABLE).map(PathBuf::from),
+            defaults: Settings::default(),
         }
     }
+}
+
+fn stop_on_signals(stop: Sender<()>) -> CommandResult {
+    let mut signals = Signals::listen(&[SIGTERM, SIGINT])
+        .map_err(|error| Failure::Failed(format!("cannot install signal handlers: {error}")))?;
+    async_std::task::spawn(async move {
+        loop {
+            signals.next().await;
+            let _ = stop.try_send(());
+        }
+    });
+    Ok(())
 }
 
 /// The services that start and stop with the node.
 #[derive(Clone)]
 struct Services {
+    config: ServerConfig,
+    peer: Option<PeerStart>,
     reloader: Reloader,
     gateway: Arc<Gateway>,
     redis: Option<Arc<RedisService>>,
@@ -241,6 +295,13 @@ struct Services {
 
 impl Observer for Services {
     fn listening(&mut self, node: NodeHandle) {
+        match &self.peer {
+            Some(peer) => {
+                peer.remember();
+                default_peer::on_peer_started(&self.config, node.local_address(), peer.is_first);
+            }
+            None => default_peer::on_other_node_started(&self.config),
+        }
         if let Some(tap) = &self.tap {
             node.set_tap(tap.clone());
         }
@@ -254,19 +315,5 @@ impl Observer for Services {
             }
         };
         zip(self.gateway.drain(), redis).await;
-    }
-}
-
-fn launch(Loaded { config, credentials, .. }: Loaded, gateway: &Gateway) -> ServerOptions {
-    ServerOptions {
-        node: config.node,
-        listen: config.listen,
-        names: config.names,
-        data: config.data,
-        disk: config.disk,
-        credentials,
-        faults: config.faults,
-        http3: gateway.http3.clone(),
-        recovery: if config.recover { Recovery::Wanted } else { Recovery::Off },
     }
 }

@@ -83,7 +83,7 @@ impl RedisService {
         let mut state = self.lock();
         state.tokens = loaded.tokens.clone();
         state.credentials = loaded.credentials.clone();
-        state.seed = node.map(starling_http::local_address);
+        state.seed = node.map(NodeHandle::local_address);
         state.renew_client();
     }
 

@@ -13,12 +13,13 @@ use signal_hook::consts::SIGHUP;
 use starling_core::wire::client::NodeSettings;
 use starling_http::Gateway;
 use starling_http::tokens::Tokens;
+use starling_node::credentials;
 use starling_server::signals::Signals;
 use starling_server::{NodeHandle, Observer};
 use starling_transport::pem::holds_private_key;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::loading::{self, Loaded, Sources};
+use super::loading::{Loaded, Sources};
 use super::redis::RedisService;
 use crate::expiry::ExpiryWarnings;
 use crate::log::{FilterHandle, log_filter};
@@ -129,9 +130,9 @@ impl State {
     fn reload(&mut self) {
         let (old, lifetime) = (self.describe(), self.current.credentials.lifetime());
         let mut results = vec![self.reload_config(), self.reload_credentials()];
-        self.current.apply_revocations();
+        self.current.credentials.revoke(self.current.config.revoked.clone());
         if !self.current.config.secrets.as_deref().is_some_and(is_read_once) {
-            results.push(self.current.read_secrets());
+            results.push(self.current.config.read_secrets());
         }
         if !self.current.config.http.tokens.as_deref().is_some_and(is_read_once) {
             results.push(self.reload_tokens());
@@ -162,7 +163,8 @@ impl State {
         if files.is_empty() || files.iter().any(|file| is_read_once(file)) {
             return Ok(());
         }
-        let (settings, mut config) = self.sources.load()?;
+        let settings = self.sources.merge(self.sources.read_files()?);
+        let mut config = settings.clone().resolve().map_err(|error| error.to_string())?;
         if config.credentials.is_none() && self.current.config.credentials.is_some() {
             return Err(
                 "ca, cert and key are missing: switching back to the development CA requires a restart"
@@ -179,7 +181,8 @@ impl State {
         if let Some(files) = &self.current.config.credentials
             && !self.credential_files().any(|file| is_read_once(file))
         {
-            self.current.credentials = loading::credentials_in(files, &self.at_start.config)?;
+            self.current.credentials =
+                credentials::check(credentials::load(files)?, Some(files), &self.at_start.config)?;
         }
         Ok(())
     }

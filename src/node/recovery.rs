@@ -6,11 +6,12 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use async_std::channel::Receiver;
+use futures_lite::future::or;
 use starling_client::{Client, ConnectOptions};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Name, Stage};
@@ -18,7 +19,8 @@ use starling_core::wire::client::Topology;
 use starling_server::{Observer, Recovery, RunError, ServerOptions};
 use starling_store::{LOST_FOLDER_PREFIX, is_node_file};
 
-use crate::failure::{CommandResult, Failure};
+use crate::error::Error;
+use crate::peer::SETTINGS_FILE;
 
 /// How long to wait for the other members to notice that the node is down. Its previous process may have been
 /// killed only a moment ago.
@@ -32,28 +34,34 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node. If its data is lost and recovery was requested, it rejoins as the existing member with the
 /// same name. Anything left in its data directory is moved aside first, never deleted.
-pub(super) async fn run(
+pub async fn run(
     launch: ServerOptions,
     observer: impl Observer + Clone,
-    until: impl Future<Output = ()>,
-) -> CommandResult {
+    stop_requests: &Receiver<()>,
+) -> Result<(), Error> {
     let (name, seeds) = (&launch.node.name, &launch.node.seeds);
-    let mut until = std::pin::pin!(until);
-    let lost = match starling_server::run(launch.clone(), observer.clone(), until.as_mut()).await {
+    let lost = match starling_server::run(launch.clone(), observer.clone(), stop_requests).await {
         Err(error) if matches!(launch.recovery, Recovery::Wanted) && error.is_data_loss() => error,
         outcome => return outcome.map_err(failure),
     };
     tracing::warn!("{lost}; looking up {name} on the other members");
-    let known = find_lost_member(&launch, name, seeds).await.map_err(|refusal| {
-        let explain = |why| format!("{lost}, and {name} cannot be recovered: {why}. Nothing was changed");
-        match refusal {
-            Refusal::StillAlive(why) if lost.is_superseded() => Failure::Superseded(explain(why)),
-            // A later start may succeed, for example once the other process has been stopped.
-            Refusal::StillAlive(why) | Refusal::Other(why) => Failure::Failed(explain(why)),
+    let stopped = async {
+        let _ = stop_requests.recv().await;
+        Ok(None)
+    };
+    let known = or(stopped, async { find_lost_member(&launch, name, seeds).await.map(Some) }).await;
+    let known = known.map_err(|refusal| {
+        // Unless the directory is outdated, a later start may succeed, for example once the other process has stopped.
+        let is_superseded = matches!(refusal, Refusal::StillAlive(_)) && lost.is_superseded();
+        let (Refusal::StillAlive(why) | Refusal::Other(why)) = refusal;
+        Error {
+            message: format!("{lost}, and {name} cannot be recovered: {why}. Nothing was changed"),
+            is_superseded,
         }
     })?;
+    let Some(known) = known else { return Ok(()) };
     if !matches!(lost, RunError::NoData(_)) {
-        let aside = move_aside(&launch.data).map_err(Failure::failed)?;
+        let aside = move_aside(&launch.data).map_err(Error::new)?;
         tracing::warn!(from = %launch.data.display(), to = %aside.display(), "moved the old data aside");
     }
     tracing::info!(
@@ -62,11 +70,11 @@ pub(super) async fn run(
         "rejoining the cluster under this node's previous identity"
     );
     let launch = ServerOptions { recovery: Recovery::As(Box::new(known)), ..launch };
-    starling_server::run(launch, observer, until).await.map_err(failure)
+    starling_server::run(launch, observer, stop_requests).await.map_err(failure)
 }
 
-fn failure(error: RunError) -> Failure {
-    if error.is_superseded() { Failure::Superseded(error.to_string()) } else { Failure::failed(error) }
+fn failure(error: RunError) -> Error {
+    Error { message: error.to_string(), is_superseded: error.is_superseded() }
 }
 
 /// Why recovery was refused.
@@ -164,7 +172,8 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
     let (entry, other) = (known.next(), known.next());
     let Some(entry) = entry else {
         return Err(format!(
-            "the cluster has no member named {name}; to join as a new member, start without --recover"
+            "the cluster has no member named {name}; give the lost member's --name, or start without --recover to \
+             join as a new member"
         ));
     };
     if let Some(other) = other {
@@ -191,9 +200,10 @@ fn decide(name: &Name, views: &[Topology]) -> Result<Decision, String> {
 }
 
 /// Renames a directory to the first unused `NAME.lost-N`. If it cannot be renamed, for example because it is
-/// a mount point, its contents are moved into the first unused `NAME/lost-N` instead.
+/// a mount point, its contents are moved into the first unused `NAME/lost-N` instead. So are a peer's, whose
+/// settings and credentials must stay.
 fn move_aside(data: &Path) -> Result<PathBuf, String> {
-    let renamed = data.file_name().and_then(|file| {
+    let renamed = data.file_name().filter(|_| !data.join(SETTINGS_FILE).exists()).and_then(|file| {
         let aside = first_free(|number| {
             let mut name = file.to_os_string();
             name.push(format!(".lost-{number}"));

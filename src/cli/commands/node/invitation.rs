@@ -1,0 +1,46 @@
+//! Where `starling node` finds an invitation: in a flag, a file or the environment.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use starling_transport::invitation::{BadInvitation, Invitation, TEXT_BYTES_MAX};
+
+use crate::failure::Failure;
+
+const VARIABLE: &str = "STARLING_INVITE";
+
+// The text is not parsed by clap, whose errors would quote it.
+#[derive(Debug, clap::Args)]
+pub(super) struct InvitationArgs {
+    /// Join with the text that `starling invite` printed; implies --listen 0.0.0.0. Ignored once the node has
+    /// accepted it [env: STARLING_INVITE]
+    #[arg(long, value_name = "TEXT")]
+    invite: Option<String>,
+    /// Read the invitation from a file, which other users cannot see as they can a command line
+    #[arg(long, value_name = "FILE", conflicts_with = "invite")]
+    invite_file: Option<PathBuf>,
+}
+
+impl InvitationArgs {
+    pub(super) fn read(&self) -> Result<Option<Invitation>, Failure> {
+        let (source, text) = match (&self.invite, &self.invite_file, std::env::var(VARIABLE)) {
+            (Some(text), ..) => ("--invite", text.clone()),
+            (None, Some(path), _) => ("--invite-file", read_start(path)?),
+            (None, None, Ok(text)) if !text.is_empty() => (VARIABLE, text),
+            _ => return Ok(None),
+        };
+        text.parse().map(Some).map_err(|error: BadInvitation| {
+            let hint = if Path::new(&text).is_file() { ". For a file, use --invite-file" } else { "" };
+            Failure::Usage(format!("{source}: {error}{hint}"))
+        })
+    }
+}
+
+fn read_start(path: &Path) -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX as u64).read_to_end(&mut bytes)).map_err(
+        |error| Failure::Failed(format!("cannot read the invitation in {}: {error}", path.display())),
+    )?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
