@@ -255,13 +255,16 @@ fn the_architecture_lists_all_modules() {
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
 #[test]
 fn rust_examples_in_docs_are_excerpts_of_tested_files() {
-    let source = read("tests/examples/read_modify_write.rs") + &read("tests/client/manual.rs");
+    let source = read("tests/examples/read_modify_write.rs")
+        + &read("tests/client/manual.rs")
+        + &read("tests/examples/embedded/src/main.rs");
     let source: Vec<&str> = source.lines().map(str::trim).collect();
     for page in [
         "README.md",
         "docs/applications/client.md",
         "docs/applications/client-coordination.md",
         "docs/applications/maps.md",
+        "docs/operations/peers.md",
     ] {
         let text = read(page);
         let programs: Vec<&str> =
