@@ -34,6 +34,7 @@ mod lab_commands;
 mod majorities;
 mod operations;
 mod output;
+mod peers;
 mod power_cuts;
 mod process_life;
 mod prompt;

@@ -1,0 +1,93 @@
+//! `starling::node`, in the process of the tests.
+
+use std::net::UdpSocket;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use starling::client::{AdminRequest, Authority, Level, Name};
+use starling::node::{Node, Options};
+
+use super::assert_says;
+use super::invitations::Machine;
+use crate::program::{PATIENCE, Place, eventually, is_in_own_network, wait};
+
+static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| Authority::create("test").unwrap());
+
+fn options(place: &Place, name: &str) -> Options {
+    let credentials = AUTHORITY.issue_node("embedded", name).unwrap().credentials().unwrap();
+    Options::new(place.path(name)).listen("127.0.0.1:0").credentials(credentials)
+}
+
+async fn start(options: Options) -> Node {
+    let node = Node::start(options).await.unwrap();
+    node.ready(PATIENCE).await.unwrap();
+    node
+}
+
+/// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
+fn handles_signals() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap().trim();
+    u64::from_str_radix(mask, 16).unwrap() & 0b100_0000_0000_0011 != 0
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+async fn nodes_share_a_process_under_tokio_and_release_their_directory_and_port() {
+    // Other tests install signal handlers, and could take a released port.
+    if !is_in_own_network() {
+        return;
+    }
+    let place = Place::new();
+    let n1 = tokio::spawn(Node::start(options(&place, "n1").bootstrap(3))).await.unwrap().unwrap();
+    assert_says(&n1.ready(Duration::from_secs(1)).await.unwrap_err().to_string(), "the node is");
+    let n2 = Node::start(options(&place, "n2").bootstrap(3).seed(n1.address())).await.unwrap();
+    let n3 = start(options(&place, "n3").bootstrap(3).seed(n1.address())).await;
+    let client = n3.client().await.unwrap();
+    client.set("fruit", "apple").w(Level::All).deadline(PATIENCE).await.unwrap();
+    assert!(!handles_signals());
+    assert_says(&Node::start(options(&place, "n1")).await.unwrap_err().to_string(), "is in use");
+
+    let address = n3.address();
+    n3.stop().await.unwrap();
+    drop(UdpSocket::bind(address).unwrap());
+    assert_eq!(client.get("fruit").deadline(PATIENCE).await.unwrap().values(), ["apple"]);
+    drop(start(options(&place, "n3").listen(address)).await);
+    drop(UdpSocket::bind(address).unwrap());
+
+    std::fs::remove_dir_all(place.path("n3")).unwrap();
+    let refused = Node::start(options(&place, "n3").seed(n2.address())).await.unwrap();
+    assert_says(&refused.failed().await.to_string(), "already has a member named n3");
+    assert!(refused.ready(PATIENCE).await.is_err() && refused.stop().await.is_err());
+    let n3 = start(options(&place, "n3").seed(n2.address()).recover()).await;
+    let client = n3.client().await.unwrap();
+    assert_eq!(client.get("fruit").r(Level::All).deadline(PATIENCE).await.unwrap().values(), ["apple"]);
+
+    let _ = client.admin(&Name::new("n2").unwrap(), AdminRequest::Stop).await;
+    assert_says(&n2.failed().await.to_string(), "an administrator has stopped the node");
+}
+
+#[test]
+fn embedded_node_joins_by_invitation_and_learns_that_it_was_removed() {
+    let ((first, _n1), place) = (Machine::first(), Place::new());
+    let options = || Options::new(place.path("data")).listen("127.0.0.1:0");
+    assert_says(&wait(Node::start(options().invite("starling1-abc"))).unwrap_err().to_string(), "truncated");
+    let invite = first.invite(&["--name", "inside"]);
+    let text = invite.text();
+    assert!(!format!("{:?}", options().invite(&text)).contains(&text[10..30]));
+    let node = wait(start(options().invite(&text)));
+    invite.finish().ok();
+    drop(node);
+
+    let node = wait(start(options().invite(&text)));
+    wait(wait(node.client()).unwrap().set("fruit", "apple")).unwrap();
+    eventually("the node is admitted", || first.place.run(&["members", "add", "inside"]).code == Some(0));
+    first.place.run(&["members", "leave", "inside"]).ok();
+    assert!(wait(node.failed()).is_superseded());
+    let another = first.invite(&[]);
+    assert_says(
+        &wait(Node::start(options().invite(&another.text()))).unwrap_err().to_string(),
+        "has left the cluster",
+    );
+    assert_eq!(first.place.run(&["get", "fruit"]).ok().out, "apple\n");
+}

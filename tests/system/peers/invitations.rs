@@ -1,0 +1,265 @@
+//! Invitations that go wrong, and those for existing members. Each machine is a configuration directory and a
+//! loopback port.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Duration;
+
+use starling::transport::invitation::{Application, Invitation, generate_key};
+use x509_parser::extensions::GeneralName;
+
+use super::{Invite, assert_says, wait_for_log};
+use crate::program::{Node, Place, Ran, eventually, free_address, wait};
+
+pub(super) struct Machine {
+    pub(super) place: Place,
+    pub(super) address: String,
+}
+
+impl Machine {
+    pub(super) fn new() -> Machine {
+        Machine { place: Place::new(), address: free_address().to_string() }
+    }
+
+    /// A machine with the CA, and its node n1.
+    pub(super) fn first() -> (Machine, Node) {
+        let place = Place::new();
+        let (node, address) = place.lone_node();
+        place.write("config/client.toml", format!("connect = '{address}'").as_bytes());
+        (Machine { place, address }, node)
+    }
+
+    pub(super) fn invite(&self, flags: &[&str]) -> Invite {
+        Invite::start(self.place.command(&[&["invite", "--port", "0"], flags].concat()))
+    }
+
+    fn node(&self, flags: &[&str]) -> Command {
+        self.place.command(
+            &[&["node", "--data", &self.place.text("data"), "--listen", &self.address], flags].concat(),
+        )
+    }
+
+    fn start(&self, flags: &[&str]) -> Node {
+        Node::spawn(self.node(flags))
+    }
+
+    fn fail_to_start(&self, flags: &[&str]) -> Ran {
+        Place::run_command(self.node(flags), "")
+    }
+
+    /// Joins with an invitation for this name, and returns what the inviter printed too.
+    fn join(&self, inviter: &Machine, name: &str) -> (Node, Ran) {
+        let invite = inviter.invite(&["--name", name]);
+        let node = self.start(&["--invite", &invite.text()]);
+        wait_for_log(&node, "serving");
+        (node, invite.finish().ok())
+    }
+
+    fn files(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.place.path("data")).into_iter().flatten();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name != "lock").collect()
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.place.path("data").join(file)).unwrap()
+    }
+
+    fn wait_for_three(&self) {
+        assert_says(&self.place.run(&["status", "--wait", "2m"]).ok().out, "3 of 3 nodes up");
+    }
+
+    fn member_ids(&self) -> Vec<String> {
+        self.place
+            .run(&["members", "--json"])
+            .ok()
+            .json_lines()
+            .iter()
+            .map(|line| line["id"].to_string())
+            .collect()
+    }
+}
+
+#[test]
+fn bad_invitations_are_explained_and_write_nothing() {
+    let ((first, _n1), newcomer) = (Machine::first(), Machine::new());
+    let expiring = first.invite(&["--ttl", "1s"]);
+    let text = expiring.text();
+    expiring.finish().failed(1, "expired unused");
+    newcomer.fail_to_start(&["--invite", &text]).failed(1, "An invitation expires when");
+
+    let file = newcomer.place.write("invitation", text.as_bytes());
+    for (flags, code, reason) in [
+        (&["--invite", &text[..60]][..], 2, "truncated"),
+        (&["--invite", "hello"], 2, "not an invitation"),
+        (&["--invite", &file], 2, "use --invite-file"),
+        (&["--invite", &text, "--found", "3"], 1, "cannot be combined"),
+        (&["--invite", &text, "--weight", "0"], 1, "weight"),
+        (&["--invite-file", &text], 1, "belongs after --invite"),
+        (&["--join", &text], 2, "belongs after --invite"),
+        (&["--seed", &text], 1, "belongs after --invite"),
+        (&[&text], 2, "belongs after --invite"),
+        (&["--join", "db1"], 2, "--seed HOST"),
+    ] {
+        let ran = newcomer.fail_to_start(flags).failed(code, reason);
+        assert!(!ran.err.contains(&text[10..30]), "{ran:?}");
+    }
+
+    // Another invitation now has the port of the expired one.
+    let port = text.parse::<Invitation>().unwrap().addresses().next().unwrap().port().to_string();
+    let _later = Invite::start(first.place.command(&["invite", "--port", &port]));
+    newcomer.fail_to_start(&["--invite-file", &file]).failed(1, "its key does not match this invitation");
+    assert_eq!(newcomer.files(), [""; 0]);
+}
+
+#[test]
+fn refusals_leave_the_invitation_unused() {
+    let ((first, _n1), (foreign, other_node), newcomer) =
+        (Machine::first(), Machine::first(), Machine::new());
+    let invite = first.invite(&[]);
+    let text = invite.text();
+    foreign.fail_to_start(&["--invite", &text]).failed(1, "in use by another process");
+    drop(other_node);
+    let before = foreign.files();
+    foreign.fail_to_start(&["--invite", &text]).failed(1, "data belongs to another cluster");
+    assert_eq!(foreign.files(), before);
+    newcomer.fail_to_start(&["--invite", &text, "--name", "n1"]).failed(1, "starling invite --name n1");
+    newcomer.fail_to_start(&["--invite", &text, "--cluster", "prod"]).failed(1, "is for cluster starling");
+    assert_eq!(newcomer.files(), [""; 0]);
+
+    let mut command = newcomer.node(&["--name", "n2"]);
+    command.env("STARLING_INVITE", &invite.line);
+    let _n2 = Node::spawn(command);
+    let invited = invite.finish().ok();
+    assert!(invited.out.starts_with("n2 has joined\n"), "{invited:?}");
+    assert_says(&invited.err, "the name n1 is taken");
+    assert_eq!(
+        fs::metadata(newcomer.place.path("data/peer.key")).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let pem = x509_parser::pem::parse_x509_pem(newcomer.read("peer.pem").as_bytes()).unwrap().1;
+    let certificate = pem.parse_x509().unwrap();
+    let names = &certificate.subject_alternative_name().unwrap().unwrap().value.general_names;
+    assert!(names.contains(&GeneralName::DNSName("localhost")), "{names:?}");
+
+    foreign
+        .place
+        .run(&["invite", "--connect", &first.address])
+        .failed(1, "Only the key of the cluster's CA can invite");
+    // With the CA's directory, any machine can invite.
+    let authority = first.place.text("config/authority");
+    foreign
+        .invite(&["--connect", &first.address, "--authority", &authority, "--ttl", "1ms"])
+        .finish()
+        .failed(1, "expired");
+}
+
+#[test]
+fn newcomer_that_lost_the_reply_resumes_and_no_other_key_can_use_its_invitation() {
+    let ((first, _n1), newcomer, latecomer) = (Machine::first(), Machine::new(), Machine::new());
+    let invite = first.invite(&[]);
+    let (text, key) = (invite.text(), generate_key().unwrap());
+    let application =
+        Application { name: None, default_name: "early".into(), cluster: None, stored_ids: None };
+    wait(wait(text.parse::<Invitation>().unwrap().connect()).unwrap().apply(&key, application)).unwrap();
+    // This is what a crash leaves while the grant is being saved.
+    fs::create_dir(newcomer.place.path("data")).unwrap();
+    newcomer.place.write("data/peer.key", key.as_bytes());
+    newcomer.place.write("data/.peer.pem.new", b"-----BEGIN CERT");
+
+    latecomer.fail_to_start(&["--invite", &text]).failed(1, "early has already used this invitation");
+    assert_eq!(latecomer.files(), [""; 0]);
+    newcomer.fail_to_start(&[]).failed(1, "add --invite again to resume");
+    let _node = newcomer.start(&["--invite", &text]);
+    assert!(invite.finish().ok().out.starts_with("early has joined"));
+    assert!(!newcomer.files().iter().any(|name| name.ends_with(".new")));
+}
+
+#[test]
+fn newcomer_that_is_killed_at_any_step_joins_once() {
+    let ((first, _n1), newcomer) = (Machine::first(), Machine::new());
+    let invite = first.invite(&[]);
+    let flags = ["--invite", &invite.text()];
+    for file in ["lock", "peer.key", "ca.pem", "peer.pem", "peer.toml", "format", "cluster"] {
+        let _killed = newcomer.start(&flags);
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
+        // The steps are too close together for `eventually`.
+        while !newcomer.place.path("data").join(file).exists() {
+            assert!(std::time::Instant::now() < deadline, "{file}: {}", _killed.log());
+            std::thread::yield_now();
+        }
+    }
+    let node = newcomer.start(&flags);
+    wait_for_log(&node, "serving");
+    invite.finish().ok();
+    eventually("both nodes are known", || first.member_ids().len() == 2);
+    newcomer.place.run(&["set", "fruit", "apple"]).ok();
+}
+
+#[test]
+fn member_is_renewed_rebuilt_and_recovered_under_its_name() {
+    let ((first, _n1), second, third) = (Machine::first(), Machine::new(), Machine::new());
+    let ((n2, _), (_n3, _)) = (second.join(&first, "n2"), third.join(&first, "n3"));
+    first.wait_for_three();
+    second.place.run(&["set", "fruit", "apple", "--w", "all"]).ok();
+    let ids = first.member_ids();
+    let is_whole_again = || {
+        second.wait_for_three();
+        assert_eq!(first.member_ids(), ids);
+        assert_eq!(second.place.run(&["get", "fruit", "--r", "one", "--via", "n2"]).ok().out, "apple\n");
+    };
+
+    drop(n2);
+    let (certificate, without_consent) = (second.read("peer.pem"), first.invite(&[]));
+    second.fail_to_start(&["--invite", &without_consent.text()]).failed(1, "the name n2 is taken");
+    let for_another = first.invite(&["--name", "n3"]);
+    second
+        .fail_to_start(&["--invite", &for_another.text()])
+        .failed(1, "is for n3, but the node's name is n2");
+    assert_eq!(second.read("peer.pem"), certificate);
+    let (n2, invited) = second.join(&first, "n2");
+    assert_says(&invited.err, "Stop n2 if it is running");
+    assert_ne!(second.read("peer.pem"), certificate);
+    assert!(!n2.log().contains("previous identity") && !second.read("peer.toml").contains("recover"));
+    is_whole_again();
+
+    drop(n2);
+    fs::remove_dir_all(second.place.path("data")).unwrap();
+    let (n2, _) = second.join(&first, "n2");
+    assert_says(&n2.log(), "previous identity");
+    is_whole_again();
+
+    drop(n2);
+    let certificate = second.read("peer.pem");
+    second.place.write("data/format", b"starling-data 13 00 00\n");
+    second.fail_to_start(&[]).failed(1, "--recover");
+    let n2 = second.start(&["--recover"]);
+    wait_for_log(&n2, "serving");
+    is_whole_again();
+    assert!(second.place.path("data/lost-1/log").exists());
+    assert_eq!(second.read("peer.pem"), certificate);
+}
+
+/// Follows "Shut a peer out" in `docs/operations/peers.md`.
+#[test]
+fn new_ca_and_secret_shut_a_peer_out() {
+    let ((first, n1), second, third) = (Machine::first(), Machine::new(), Machine::new());
+    let ((n2, _), (n3, _)) = (second.join(&first, "n2"), third.join(&first, "n3"));
+    first.wait_for_three();
+    first.place.run(&["set", "fruit", "apple"]).ok();
+    drop(n3);
+    eventually("n3 is removed", || first.place.run(&["members", "remove", &third.address]).code == Some(0));
+
+    let secrets = first.place.write("secrets", first.place.run(&["cert", "secret"]).ok().out.as_bytes());
+    drop((n1, n2));
+    fs::rename(first.place.path("config/authority"), first.place.path("old-authority")).unwrap();
+    let n1 = first.start(&["--secrets", &secrets]);
+    wait_for_log(&n1, "started");
+    let invite = first.invite(&["--name", "n2"]);
+    let _n2 = second.start(&["--invite", &invite.text(), "--secrets", &secrets]);
+    invite.finish().ok();
+    eventually("the remaining peers serve", || second.place.run(&["get", "fruit"]).out == "apple\n");
+    assert_says(&second.read("peer.toml"), "secrets = ");
+    third.place.run(&["get", "fruit"]).failed(1, "untrusted CA");
+}

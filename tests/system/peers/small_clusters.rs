@@ -1,0 +1,87 @@
+//! What a cluster of one to three nodes says about itself, and about nodes that cannot join.
+
+use super::{assert_says, wait_for_log};
+use crate::cluster::Cluster;
+use crate::program::{Place, Ran, eventually, free_address};
+
+fn run(cluster: &Cluster, line: &str) -> Ran {
+    cluster.place.run(&Vec::from_iter(line.split(' ').chain(["--connect", &cluster.addresses[0]])))
+}
+
+fn wait_for_members(cluster: &Cluster, count: usize) {
+    eventually("the nodes meet", || {
+        cluster.members(&["--json"]).out.matches(r#""reachable":true"#).count() == count
+    });
+}
+
+#[test]
+fn wait_covers_nodes_that_will_be_admitted_and_warns_of_the_others() {
+    let mut cluster = Cluster::of(1);
+    let wait = |cluster: &Cluster| run(cluster, "status --wait 2m").ok().err;
+    assert_says(&wait(&cluster), "warning: only n1 stores data");
+    cluster.add();
+    wait_for_members(&cluster, 2);
+    assert_says(&wait(&cluster), "A third node is needed; n2 stores nothing");
+    for (line, level) in
+        [("set k v --w 2", "w=2"), ("get k --r 3", "r=3"), ("delete --prefix k --yes --w 2", "w=2")]
+    {
+        assert_says(&run(&cluster, line).ok().err, &format!("{level} is lowered to 1"));
+    }
+
+    cluster.add();
+    wait_for_members(&cluster, 3);
+    assert_eq!(wait(&cluster), "");
+    assert_eq!(run(&cluster, "set fruit apple --w 3").ok().err, "");
+    assert!(cluster.all(3, "slots_owned", &16_384.into()));
+
+    cluster.addresses.push(free_address().to_string());
+    let _n4 = cluster.start(3, &["--join", "manual"]);
+    wait_for_members(&cluster, 4);
+    assert_says(&wait(&cluster), "Waiting for `starling members add` or for disk space: n4");
+    let port = cluster.addresses[3].trim_start_matches("127.0.0.1");
+    assert_says(&cluster.members(&["add", port, "--dry-run"]).ok().out, "n4");
+    cluster.members(&["leave", "127.0.0.1"]).failed(1, "several nodes have the address");
+    cluster.members(&["leave", "127.0.0.1:1"]).failed(1, "has no node 127.0.0.1:1");
+}
+
+/// As behind NAT, the new nodes advertise addresses at which nobody reaches them.
+#[test]
+fn wait_does_not_pass_while_nodes_that_only_dial_out_are_joining() {
+    let mut cluster = Cluster::of(1);
+    let _nodes = [1, 2].map(|index| {
+        cluster.addresses.push(free_address().to_string());
+        cluster.start(index, &["--advertise", &free_address().to_string()])
+    });
+    wait_for_members(&cluster, 3);
+    run(&cluster, "status --wait 1ms --deadline 200ms").failed(1, "gave up");
+}
+
+#[test]
+fn node_without_a_name_keeps_its_stored_one_on_a_new_address() {
+    let place = Place::new();
+    let names = [free_address(), free_address()].map(|address| {
+        let port = address.port().to_string();
+        let _node = place.node(&["--data", &place.text("data"), "--listen", &port]);
+        place.run(&["status", "--wait", "2m", "--json", "--connect", &port]).ok().json_lines()[0]["node"]
+            .clone()
+    });
+    assert!(names[0] == names[1] && names[0].as_str().unwrap().starts_with("127.0.0.1-"), "{names:?}");
+}
+
+#[test]
+fn both_sides_name_the_reason_why_a_node_cannot_join() {
+    let (place, elsewhere) = (Place::new(), Place::new());
+    let (n1, seed) = place.lone_node();
+    let cases = [(&elsewhere, "starling", "untrusted CA"), (&place, "prod", "cluster prod")];
+    let nodes = cases.map(|(place, cluster, _)| {
+        let (data, address) = (place.text("joining"), free_address().to_string());
+        (place.node(&["--data", &data, "--listen", &address, "--seed", &seed, "--cluster", cluster]), address)
+    });
+    for ((place, _, reason), (node, address)) in cases.iter().zip(&nodes) {
+        wait_for_log(node, "not serving yet");
+        wait_for_log(node, reason);
+        assert_says(node.log().lines().last().unwrap(), reason);
+        assert_says(&place.run(&["status", "--connect", address]).ok().out, reason);
+        wait_for_log(&n1, reason);
+    }
+}
