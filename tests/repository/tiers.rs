@@ -102,9 +102,6 @@ impl Walk {
                     match (&module.content, value_of(&module.attrs, "path")) {
                         (Some((_, items)), _) => self.items(items, file, &inner, tier),
                         (None, Some(path)) => self.file(&file.with_file_name(path), &inner, tier),
-                        (None, None) if inner.join("mod.rs").exists() => {
-                            self.file(&inner.join("mod.rs"), &inner, tier)
-                        }
                         (None, None) => self.file(&inner.with_extension("rs"), &inner, tier),
                     }
                 }
