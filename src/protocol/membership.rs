@@ -30,15 +30,12 @@ mod bootstrap;
 mod bootstrap_diagnosis;
 mod bootstrap_messages;
 mod candidate;
-mod clock_groups;
 mod detector;
 mod dissemination;
 mod member_index;
 mod member_table;
 mod name_check;
-mod node_clock;
 mod packing;
-mod peer_times;
 mod persistence;
 mod prober;
 mod reachability;
@@ -49,6 +46,7 @@ mod seeds;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod time;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -73,19 +71,16 @@ use self::bootstrap::{Bootstrap, BootstrapAction};
 pub use self::bootstrap::{BootstrapPromise, BootstrapVote};
 use self::bootstrap_messages as messages;
 use self::candidate::Candidate;
-use self::clock_groups::ClockGroups;
 use self::detector::DetectorAction;
 use self::dissemination::Dissemination;
 use self::member_table::{MemberTable, SMALL_CLUSTER_MAX};
-use self::node_clock::NodeClock;
-pub use self::node_clock::{NodeTime, TimeSource};
-use self::peer_times::PeerTimes;
-pub use self::peer_times::ReportedTime;
 use self::persistence::{MetadataWriter, WritePurpose};
 use self::prober::Prober;
 pub use self::recovered::{RecoverError, Recovered};
 use self::ring_entries::RingEntries;
 use self::seeds::Seeds;
+use self::time::ClockGroups;
+pub use self::time::{NodeClock, NodeTime, ReportedTime, TimeSource};
 use self::warnings::Warnings;
 use crate::output::{Destination, Notice};
 use crate::storage::op::MetaKey;
@@ -188,7 +183,6 @@ pub struct Membership {
     prober: Prober,
     dissemination: Dissemination,
     clocks: NodeClock,
-    peer_times: PeerTimes,
     /// See [`take_acked_ping`](Membership::take_acked_ping).
     acked_ping: Option<(NodeId, Moment)>,
     warnings: Warnings,
@@ -262,7 +256,6 @@ impl Membership {
             prober: Prober::new(settings, rng.bits()),
             dissemination: Dissemination::default(),
             clocks: NodeClock::default(),
-            peer_times: PeerTimes::default(),
             acked_ping: None,
             warnings: Warnings::default(),
             rng,
@@ -719,10 +712,10 @@ impl Membership {
         Some(Gossip::new(Some(cluster), Body::Correction { updates: vec![update] }))
     }
 
-    /// This node's wall clock minus node time, in milliseconds: positive if this clock is ahead.
+    /// Node time, and what this node knows of the other members' clocks.
     #[must_use]
-    pub fn clock_offset(&self) -> i64 {
-        self.clocks.offset()
+    pub fn clock(&self) -> &NodeClock {
+        &self.clocks
     }
 
     /// The node time when the local clocks read `now`.
@@ -731,32 +724,10 @@ impl Membership {
         self.clocks.time(now)
     }
 
-    /// The node time that a member has last reported, if it knows the time.
-    #[must_use]
-    pub fn reported_time(&self, member: NodeId) -> Option<ReportedTime> {
-        self.peer_times.get(member)
-    }
-
-    /// The number of reachable members whose node time contradicts this node's.
-    #[must_use]
-    pub fn time_disputes(&self, now: Now) -> usize {
-        let contradicts =
-            |report: ReportedTime| report.contradiction_ms(self.time(now), now.monotonic).is_some();
-        self.peer_times
-            .iter()
-            .filter(|(node, report)| contradicts(*report) && self.is_reachable(*node))
-            .count()
-    }
-
     /// Sets the ring's members, which determine whose clocks must agree.
     pub fn set_ring_members(&mut self, members: &[RingMember], now: Now) {
         let groups = ClockGroups::of(self.id, members, |node| Some(self.address(node)?.ip()));
         self.clocks.set_members(members.len(), groups, now);
-    }
-
-    /// The other members whose clocks count towards [`clock_offset`](Membership::clock_offset).
-    pub fn sampled_clocks(&self) -> impl Iterator<Item = NodeId> {
-        self.clocks.sampled()
     }
 
     /// Changes whenever [`members`](Membership::members) does.
@@ -826,11 +797,8 @@ impl Membership {
             Body::Ping { number, incarnation, version, health } => {
                 let progress = self.boot_records.claim().now.progress();
                 self.send(from, Body::Ack { number, wall: self.now.wall, progress }, out);
-                // However long the ping took, a later time proves a difference. This is how a node that was paused
-                // finds out before it serves anything.
-                let report = time.map(|time| ReportedTime { time, at: now, delay_max: None });
-                if report.is_some_and(|report| report.contradiction_ms(self.time(self.now), now).is_some()) {
-                    self.peer_times.set(from, report);
+                if let Some(time) = time {
+                    self.clocks.on_ping(self.now, from, time);
                 }
                 self.on_ping(from, (incarnation, version), health, out);
                 return;
@@ -841,16 +809,7 @@ impl Membership {
                 }
                 let has_left = self.entry(from).is_some_and(|entry| entry.phase >= Phase::RETIRED);
                 if let Some(answer) = self.prober.links.on_ack(now, from, number).filter(|_| !has_left) {
-                    self.clocks.sample(self.now.monotonic, answer.sent, from, wall);
-                    let report = time.map(|time| ReportedTime {
-                        time,
-                        at: now,
-                        delay_max: Some(now.since(answer.sent)),
-                    });
-                    self.peer_times.set(from, report);
-                    if let Some(report) = report {
-                        self.clocks.slew(now, report.ahead_ms(self.time(self.now).now, now));
-                    }
+                    self.clocks.on_ack(self.now, answer.sent, from, wall, time);
                     self.acked_ping = Some((from, answer.sent));
                 }
                 if let Some(requester) = self.prober.take_requester(from, number) {
@@ -1153,7 +1112,6 @@ impl Membership {
     fn gossip_round(&mut self, out: &mut Vec<Effect>) {
         let now = self.now.monotonic;
         self.clocks.expire(now);
-        self.peer_times.expire(now);
         self.prober.begin_period(now, &self.table);
         let live = self.sample_live_members();
         let reachable: Vec<NodeId> =

@@ -441,7 +441,7 @@ impl Node {
 
 impl Peers for Membership {
     fn reported_time(&self, node: NodeId) -> Option<ReportedTime> {
-        Membership::reported_time(self, node)
+        self.clock().reported_by(node)
     }
 
     fn is_reachable(&self, node: NodeId) -> bool {
@@ -468,7 +468,7 @@ impl Peers for Membership {
     }
 
     fn clock_offset(&self) -> i64 {
-        Membership::clock_offset(self)
+        self.clock().offset()
     }
 
     fn time(&self, now: Now) -> NodeTime {

@@ -233,7 +233,7 @@ impl Driver {
     pub(super) fn clock_and_addresses(&self) -> Option<(i64, Vec<SocketAddr>)> {
         let state = self.lock_unless_poisoned()?;
         let membership = state.node.membership();
-        Some((membership.clock_offset(), membership.own().addresses.clone()))
+        Some((membership.clock().offset(), membership.own().addresses.clone()))
     }
 
     /// Checks whether the process that runs `incarnation` of `member` is outdated, because the member has

@@ -138,9 +138,11 @@ impl Node {
         let incarnation_of = |peer| self.membership.entry(peer).map(|entry| entry.incarnation);
         let pending =
             self.antientropy.compared().filter(|(peer, compared)| *compared != incarnation_of(*peer));
+        let disputes =
+            self.membership.clock().disputed_by(now).filter(|node| self.membership.is_reachable(*node));
         let counts = [
             ("time_unknown", u64::from(!self.membership.time(now).is_known())),
-            ("time_disputes", self.membership.time_disputes(now) as u64),
+            ("time_disputes", disputes.count() as u64),
             ("upgrade_unfinished", u64::from(self.ring().is_some_and(|ring| !ring.has_format_12()))),
             ("actor_changes", self.counts.actor_changes),
             ("exchange_bytes_received", antientropy.bytes_received),
@@ -208,7 +210,7 @@ impl Node {
             uptime_ms: u64::try_from(now.monotonic.since(self.started_at).as_millis()).unwrap_or(u64::MAX),
             slots_owned,
             requests: u32::try_from(self.coordinator.len()).unwrap_or(u32::MAX),
-            clock_offset_ms: self.membership.clock_offset(),
+            clock_offset_ms: self.membership.clock().offset(),
             counts: counts.into_iter().chain(copying).map(|(name, count)| (name.to_owned(), count)).collect(),
             dirty: Vec::new(),
             unreachable: self.unreachable_members(),

@@ -117,7 +117,7 @@ fn node_times(hosts: &Hosts, now: Moment) -> Vec<NodeTimes> {
         sampled: host
             .node()
             .into_iter()
-            .flat_map(|node| node.membership().sampled_clocks())
+            .flat_map(|node| node.membership().clock().sampled())
             .filter_map(|id| hosts.index_of(id))
             .collect(),
     });

@@ -202,6 +202,6 @@ fn node_snapshot(cluster: &Cluster, host: &Host, name: String) -> NodeSnapshot {
         keys: None,
         hints: node.hints().len() as u64,
         slots_refilling: node.slots_to_rebuild() as u64,
-        clock_offset_s: (node.membership().clock_offset() + 500).div_euclid(1_000),
+        clock_offset_s: (node.membership().clock().offset() + 500).div_euclid(1_000),
     }
 }

@@ -178,7 +178,7 @@ fn only_the_node_with_the_wrong_clock_detects_skew() {
     network.hosts.get_mut(&Network::id(2)).unwrap().wall_offset = 3_600_000;
     network.run_for(Duration::from_secs(5));
     for (id, view) in network.running() {
-        let offset = view.clock_offset();
+        let offset = view.clock().offset();
         let expected = if id == Network::id(2) { 3_600_000 } else { 0 };
         assert!((offset - expected).abs() <= 30, "{id:?}: {offset}");
     }

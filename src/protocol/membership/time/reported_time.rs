@@ -3,17 +3,12 @@
 //! Node time can be wrong although the node believes in it: a paused virtual machine stops the monotonic clock too.
 //! So the replicas of a key compare their node times before they rely on them. See `docs/design/time.md`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::config::CLOCK_SKEW_MAX;
-use starling_core::id::NodeId;
 use starling_core::time::{Moment, WallTime};
 
-use super::NodeTime;
-
-/// Reports older than this are dropped.
-const REPORT_LIFETIME: Duration = Duration::from_secs(60);
+use super::node_time::NodeTime;
 
 /// A member's node time, as of its latest report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,31 +38,5 @@ impl ReportedTime {
         planted!(ReplicaTimesIgnored => return None);
         let ahead = self.ahead_ms(own.now, now);
         (own.is_known() && u128::from(ahead.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis()).then_some(ahead)
-    }
-}
-
-/// The latest report of each member that knows the time.
-#[derive(Debug, Default)]
-pub(super) struct PeerTimes(BTreeMap<NodeId, ReportedTime>);
-
-impl PeerTimes {
-    pub(super) fn get(&self, node: NodeId) -> Option<ReportedTime> {
-        self.0.get(&node).copied()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, ReportedTime)> {
-        self.0.iter().map(|(node, report)| (*node, *report))
-    }
-
-    /// Replaces a member's report. `None` means that it does not know the time, or runs an older release.
-    pub(super) fn set(&mut self, node: NodeId, report: Option<ReportedTime>) {
-        match report {
-            Some(report) => self.0.insert(node, report),
-            None => self.0.remove(&node),
-        };
-    }
-
-    pub(super) fn expire(&mut self, now: Moment) {
-        self.0.retain(|_, report| now.since(report.at) <= REPORT_LIFETIME);
     }
 }

@@ -12,7 +12,7 @@ const GROUPS_MIN: usize = 3;
 
 /// The group of each member, as a number.
 #[derive(Clone, Debug)]
-pub(super) struct ClockGroups {
+pub(crate) struct ClockGroups {
     own: NodeId,
     groups: BTreeMap<NodeId, usize>,
     count: usize,
@@ -20,7 +20,7 @@ pub(super) struct ClockGroups {
 
 impl ClockGroups {
     /// Groups the members by zone or, failing that, by IP address. Returns `None` if each node has to vote by itself.
-    pub(super) fn of(
+    pub(crate) fn of(
         own: NodeId,
         members: &[RingMember],
         address: impl Fn(NodeId) -> Option<IpAddr>,
