@@ -103,11 +103,11 @@ pub(super) struct Bootstrap {
     pub(super) period: std::time::Duration,
     /// The durable vote.
     pub(super) vote: BootstrapVote,
-    /// The vote that is being written. No other promise is made in the meantime.
+    /// The vote that is being written.
     vote_in_flight: Option<BootstrapVote>,
     candidates: BTreeMap<NodeId, Candidate>,
     /// The candidates that have confirmed this node's proposal.
-    pub(super) confirmed: BTreeSet<NodeId>,
+    confirmed: BTreeSet<NodeId>,
     proposed_at: Moment,
     /// A competing proposer that asked this node to confirm. Its id is lower than the id of the proposer that
     /// this node is bound to.
@@ -171,16 +171,24 @@ impl Bootstrap {
         self.diagnose(now, actions);
     }
 
+    /// Whether a vote or the new cluster is being written. No other promise is made in the meantime.
+    fn is_saving(&self) -> bool {
+        self.vote_in_flight.is_some() || self.is_creating_cluster
+    }
+
+    /// The proposed members that have not confirmed this node's proposal yet.
+    pub(super) fn unconfirmed(&self, proposal: &BootstrapPromise) -> impl Iterator<Item = NodeId> {
+        proposal.initial_members.ids().filter(|id| *id != self.own.id && !self.confirmed.contains(id))
+    }
+
     /// Resends the messages that are still current.
     fn repeat_messages(&mut self, actions: &mut Vec<BootstrapAction>) {
         let Some(promise) = &self.vote.bound else { return };
-        if self.vote_in_flight.is_some() || self.is_creating_cluster {
+        if self.is_saving() {
             return;
         }
         if promise.proposer == self.own.id {
-            for id in
-                promise.initial_members.ids().filter(|id| *id != self.own.id && !self.confirmed.contains(id))
-            {
+            for id in self.unconfirmed(promise) {
                 let (ballot, replicas, initial_members) =
                     (promise.ballot, promise.replicas, promise.initial_members.clone());
                 actions.push(BootstrapAction::Send(id, Body::Propose { ballot, replicas, initial_members }));
@@ -261,17 +269,9 @@ impl Bootstrap {
             }
             let is_new = entry.id != self.own.id && !self.candidates.contains_key(&entry.id);
             if is_new && self.candidates.len() < CANDIDATES_MAX {
-                let id = entry.id;
-                self.candidates.insert(
-                    id,
-                    Candidate {
-                        entry,
-                        found,
-                        replicas,
-                        last_heard: None,
-                        heard_candidates: HeardCandidates::default(),
-                    },
-                );
+                let (id, heard_candidates) = (entry.id, HeardCandidates::default());
+                self.candidates
+                    .insert(id, Candidate { entry, found, replicas, last_heard: None, heard_candidates });
                 actions.push(BootstrapAction::Send(id, self.candidate_message(now, rng)));
             }
         }
@@ -283,12 +283,8 @@ impl Bootstrap {
             // The sender is not in `candidates` if that table was full.
             if let Some(other) = self.candidates.get(&from).filter(|_| mine != theirs) {
                 let other = &other.entry.name;
-                actions.push(BootstrapAction::Warn(messages::different_terms(
-                    &self.own.name,
-                    mine,
-                    other,
-                    theirs,
-                )));
+                let text = messages::different_terms(&self.own.name, mine, other, theirs);
+                actions.push(BootstrapAction::Warn(text));
             }
         }
         self.advance_proposal(now, rng, actions);
@@ -309,20 +305,16 @@ impl Bootstrap {
     /// Proposes a cluster if this node has the lowest id, proposes again if its proposal makes no progress, and
     /// creates the cluster when all have confirmed.
     fn advance_proposal(&mut self, now: Moment, rng: &mut Rng, actions: &mut Vec<BootstrapAction>) {
-        if self.vote_in_flight.is_some() || self.is_creating_cluster {
+        if self.is_saving() {
             return;
         }
         match &self.vote.bound {
             None => self.propose(now, &BTreeSet::new(), actions),
             Some(promise) if promise.proposer == self.own.id => {
-                if promise.initial_members.ids().all(|id| id == self.own.id || self.confirmed.contains(&id)) {
+                let missing: BTreeSet<NodeId> = self.unconfirmed(promise).collect();
+                if missing.is_empty() {
                     return self.create_cluster(rng, actions);
                 }
-                let missing: BTreeSet<NodeId> = promise
-                    .initial_members
-                    .ids()
-                    .filter(|id| *id != self.own.id && !self.confirmed.contains(id))
-                    .collect();
                 let has_moved = missing.iter().any(|id| {
                     let current = self.recent_candidates(now).find(|candidate| candidate.entry.id == *id);
                     current.is_some_and(|candidate| {
@@ -376,10 +368,7 @@ impl Bootstrap {
     }
 
     fn save_vote(&mut self, vote: BootstrapVote, actions: &mut Vec<BootstrapAction>) {
-        assert!(
-            self.vote_in_flight.is_none() && !self.is_creating_cluster,
-            "a vote or the cluster record is already being saved"
-        );
+        assert!(!self.is_saving(), "a vote or the cluster record is already being saved");
         self.vote_in_flight = Some(vote.clone());
         actions.push(BootstrapAction::SaveVote(vote));
     }
@@ -402,10 +391,7 @@ impl Bootstrap {
         promise: BootstrapPromise,
         actions: &mut Vec<BootstrapAction>,
     ) {
-        if self.vote_in_flight.is_some()
-            || self.is_creating_cluster
-            || !promise.initial_members.contains(self.own.id)
-        {
+        if self.is_saving() || !promise.initial_members.contains(self.own.id) {
             return;
         }
         match &self.vote.bound {
@@ -451,7 +437,7 @@ impl Bootstrap {
         rng: &mut Rng,
         actions: &mut Vec<BootstrapAction>,
     ) {
-        if self.vote_in_flight.is_some() || self.is_creating_cluster {
+        if self.is_saving() {
             return;
         }
         match &self.vote.bound {
@@ -463,9 +449,7 @@ impl Bootstrap {
                 // If all proposed members have confirmed, the rival is too late: they are bound to this
                 // proposal, and can never confirm the rival's.
                 self.advance_proposal(now, rng, actions);
-                if let Some(rival) =
-                    rival.filter(|_| !self.is_creating_cluster && self.vote_in_flight.is_none())
-                {
+                if let Some(rival) = rival.filter(|_| !self.is_saving()) {
                     self.yield_to(now, rival, actions);
                 }
             }
@@ -488,10 +472,7 @@ impl Bootstrap {
     ) {
         let is_mine =
             |promise: &BootstrapPromise| promise.proposer == self.own.id && promise.ballot == ballot;
-        if self.vote_in_flight.is_none()
-            && !self.is_creating_cluster
-            && self.vote.bound.as_ref().is_some_and(is_mine)
-        {
+        if !self.is_saving() && self.vote.bound.as_ref().is_some_and(is_mine) {
             self.yield_to(now, proposer, actions);
         }
     }
@@ -558,11 +539,8 @@ impl Bootstrap {
             replicas: promise.replicas,
             initial_members: promise.initial_members.clone(),
         };
-        actions.push(BootstrapAction::SaveCluster(if self.has_format_12 {
-            cluster.with_format_12()
-        } else {
-            cluster
-        }));
+        let cluster = if self.has_format_12 { cluster.with_format_12() } else { cluster };
+        actions.push(BootstrapAction::SaveCluster(cluster));
     }
 
     /// The entries of all known candidates, including the proposed members.

@@ -138,11 +138,7 @@ impl Bootstrap {
         };
         match (&self.vote.bound, self.found) {
             (Some(promise), _) if promise.proposer == self.own.id => {
-                let missing = promise
-                    .initial_members
-                    .ids()
-                    .filter(|id| *id != self.own.id && !self.confirmed.contains(id));
-                messages::unconfirmed(&missing.map(name).collect::<Vec<_>>())
+                messages::unconfirmed(&self.unconfirmed(promise).map(name).collect::<Vec<_>>())
             }
             (Some(promise), _) => messages::bound_to(&name(promise.proposer)),
             (None, Some(_)) if let Some(cluster) = self.excluded_by => messages::excluded(cluster),
