@@ -395,7 +395,7 @@ impl Node {
             id: self.membership.own().id,
             actor: self.writes.dots.actor(),
             now,
-            log_progress: self.membership.progress(),
+            log_progress: self.membership.runs().progress(),
             requests_max: self.config.replication.requests_max,
             slots: LocalSlots {
                 view: self.view.as_ref()?,
@@ -411,7 +411,7 @@ impl Node {
         };
         let env = ReplicationEnv {
             node,
-            directory: self.membership.directory(),
+            directory: self.membership.runs().directory(),
             config: &self.config.replication,
             limits: &self.config.limits,
             keyring: Keyring {

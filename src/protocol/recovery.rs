@@ -321,7 +321,7 @@ impl Recovery {
             // be logged before any later change.
             out.push(Effect::SuspectHintHolders(self.slots.unfenced().clone()));
         }
-        let durable = env.membership.durable_amnesia();
+        let durable = env.membership.ring_entries().amnesia_of(env.membership.own().id);
         let is_durable =
             |raise: &mut GenerationRaise| raise.generation.is_some_and(|raised| raised <= durable);
         if let Some(raise) = self.raise.take_if(is_durable) {
@@ -373,7 +373,7 @@ impl Recovery {
         // that has seen the generation relies on these slots staying closed.
         let is_due = self.raise.is_none() && !self.is_saving && !self.slots.corrupt().is_empty();
         // An unconfirmed run may be a clone, whose higher generation would make the original exit.
-        is_due && env.is_serving && env.membership.claim().is_confirmed
+        is_due && env.is_serving && env.membership.runs().claim().is_confirmed
     }
 
     fn raise_if_due(&mut self, now: Moment, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {

@@ -225,7 +225,7 @@ impl Driver {
 
     /// The history to send to this peer on a new link.
     pub(super) fn run_history(&self, peer: NodeId) -> Option<RunHistory> {
-        Some(self.lock_unless_poisoned()?.node.membership().run_history(peer))
+        Some(self.lock_unless_poisoned()?.node.membership().runs().history(peer))
     }
 
     /// The offset of the node's clock from node time, in milliseconds (positive: ahead), and the node's

@@ -1,7 +1,8 @@
 //! Membership's disk writes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+mod ring_entries;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_core::id::{Incarnation, NodeId};
@@ -10,11 +11,12 @@ use starling_core::time::Moment;
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{Cluster, MemberUpdate};
 
-use super::boot_records::BootRecords;
-use super::bootstrap::BootstrapVote;
-use super::member_table::MemberTable;
-use super::recovered::write;
-use super::{Effect, PersistToken};
+pub use self::ring_entries::RingEntries;
+use super::effect::{Effect, PersistToken};
+use super::env::Env;
+use super::format::write;
+use super::runs::Runs;
+use super::table::MemberTable;
 use crate::storage::op::MetaKey;
 
 /// The maximum number of members, and of boot records, in one background write of the member table.
@@ -50,7 +52,7 @@ pub(super) enum WritePurpose {
 #[derive(Debug)]
 pub(super) struct MetadataWriter {
     id: NodeId,
-    period: Duration,
+    pub(super) ring_entries: RingEntries,
     last: u64,
     pending: BTreeMap<PersistToken, WritePurpose>,
     /// The highest amnesia generation submitted for writing.
@@ -59,25 +61,60 @@ pub(super) struct MetadataWriter {
 }
 
 impl MetadataWriter {
-    /// Creates the writer of the node whose entry is `own`. `period` is the gossip period.
-    pub(super) fn new(own: &Entry, period: Duration) -> MetadataWriter {
+    /// Creates the writer for a table that was just loaded from disk.
+    pub(super) fn new(table: &MemberTable) -> MetadataWriter {
         MetadataWriter {
-            id: own.id,
-            period,
+            id: table.own().id,
+            ring_entries: RingEntries::new(table.entries()),
             last: 0,
             pending: BTreeMap::new(),
-            amnesia: own.amnesia,
+            amnesia: table.own().amnesia,
             next_table_write: Moment::default(),
         }
     }
 
-    pub(super) fn is_pending(&self, is_meant: impl Fn(&WritePurpose) -> bool) -> bool {
+    fn is_pending(&self, is_meant: impl Fn(&WritePurpose) -> bool) -> bool {
         self.pending.values().any(is_meant)
     }
 
     /// Forgets a write that has become durable, and returns its purpose.
-    pub(super) fn on_durable(&mut self, token: PersistToken) -> Option<WritePurpose> {
+    pub(super) fn take_purpose(&mut self, token: PersistToken) -> Option<WritePurpose> {
         self.pending.remove(&token)
+    }
+
+    /// Lets entries that have become durable take effect in the ring.
+    pub(super) fn on_ring_entries_durable(&mut self, entries: Vec<Entry>, env: &Env, out: &mut Vec<Effect>) {
+        for mut entry in entries {
+            if entry.id == self.id {
+                // Keep a durable amnesia generation that was raised after this write was requested.
+                entry.amnesia = entry.amnesia.max(env.table.own().amnesia);
+            }
+            self.ring_entries.insert(entry);
+        }
+        if self.ring_entries.is_complete() {
+            out.push(Effect::Changed);
+        }
+        self.serve_if_ready(env, out);
+    }
+
+    /// Publishes this node's higher amnesia generation, and lets it take effect in the ring.
+    pub(super) fn on_amnesia_durable(&mut self, generation: u32, env: &mut Env, out: &mut Vec<Effect>) {
+        env.publish(|own| own.amnesia = own.amnesia.max(generation));
+        self.ring_entries.raise_amnesia(self.id, generation);
+        if self.ring_entries.is_complete() {
+            out.push(Effect::Changed);
+        }
+    }
+
+    /// Starts serving once the entries of all initial members are durable.
+    pub(super) fn serve_if_ready(&mut self, env: &Env, out: &mut Vec<Effect>) {
+        if env
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| self.ring_entries.try_complete(&cluster.initial_members))
+        {
+            out.push(Effect::Bootstrapped);
+        }
     }
 
     pub(super) fn persist(
@@ -92,12 +129,13 @@ impl MetadataWriter {
         out.push(Effect::Persist { token, entries });
     }
 
-    pub(super) fn save_bootstrap_vote(&mut self, bootstrap_vote: &BootstrapVote, out: &mut Vec<Effect>) {
-        self.persist(
-            WritePurpose::BootstrapVote,
-            vec![(MetaKey::Bootstrap, Some(write(bootstrap_vote)))],
-            out,
-        );
+    /// Writes the confirmation of this run, unless it is confirmed or being written already.
+    pub(super) fn save_confirmation(&mut self, runs: &Runs, out: &mut Vec<Effect>) {
+        if !runs.claim().is_confirmed
+            && !self.is_pending(|purpose| matches!(purpose, WritePurpose::ConfirmRun))
+        {
+            self.persist(WritePurpose::ConfirmRun, vec![runs.confirmed_entry()], out);
+        }
     }
 
     /// Writes the cluster, the known entries of its initial members, and this node's entry.
@@ -136,12 +174,8 @@ impl MetadataWriter {
     }
 
     /// Writes entries whose ring-relevant fields changed, without delay.
-    pub(super) fn save_ring_entries(
-        &mut self,
-        ids: &BTreeSet<NodeId>,
-        table: &mut MemberTable,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn save_ring_entries(&mut self, table: &mut MemberTable, out: &mut Vec<Effect>) {
+        let ids = self.ring_entries.take_unsaved();
         let lines: Vec<MemberUpdate> = ids.iter().filter_map(|&id| table.get(id).cloned()).collect();
         if lines.is_empty() {
             return;
@@ -160,26 +194,22 @@ impl MetadataWriter {
         self.amnesia
     }
 
-    /// The earliest time for the next [`save_table`](MetadataWriter::save_table).
-    pub(super) fn next_table_write(&self) -> Moment {
-        let is_busy = self.is_pending(|purpose| matches!(purpose, WritePurpose::MemberTable));
-        if is_busy { Moment::NEVER } else { self.next_table_write }
+    /// When the next [`save_table`](MetadataWriter::save_table) is due.
+    pub(super) fn table_write_due(&self, runs: &Runs, env: &Env) -> Moment {
+        let is_needed = env.cluster.is_some()
+            && (env.table.has_unsaved() || runs.has_unsaved())
+            && !self.is_pending(|purpose| matches!(purpose, WritePurpose::MemberTable));
+        if is_needed { self.next_table_write } else { Moment::NEVER }
     }
 
     /// Writes members and boot records that changed since the last background write.
-    pub(super) fn save_table(
-        &mut self,
-        now: Moment,
-        table: &mut MemberTable,
-        boot_records: &mut BootRecords,
-        out: &mut Vec<Effect>,
-    ) {
-        let lines = table.take_unsaved(TABLE_ENTRIES_PER_WRITE);
-        let records = boot_records.take_unsaved(TABLE_ENTRIES_PER_WRITE);
+    pub(super) fn save_table(&mut self, runs: &mut Runs, env: &mut Env, out: &mut Vec<Effect>) {
+        let lines = env.table.take_unsaved(TABLE_ENTRIES_PER_WRITE);
+        let records = runs.take_unsaved(TABLE_ENTRIES_PER_WRITE);
         if lines.is_empty() && records.is_empty() {
             return;
         }
-        self.next_table_write = now + self.period * TABLE_WRITE_PERIODS;
+        self.next_table_write = env.now.monotonic + env.period * TABLE_WRITE_PERIODS;
         let saved =
             |update: Option<MemberUpdate>| update.map(|update| write(&self.with_pending_writes(update)));
         let forgotten: Vec<NodeId> =
@@ -187,7 +217,7 @@ impl MetadataWriter {
         let mut entries: Vec<_> =
             lines.into_iter().map(|(id, update)| (MetaKey::Member(id), saved(update))).collect();
         entries.extend(records);
-        entries.extend(forgotten.into_iter().filter_map(|id| boot_records.remove(id)));
+        entries.extend(forgotten.into_iter().filter_map(|id| runs.remove(id)));
         self.persist(WritePurpose::MemberTable, entries, out);
     }
 
@@ -281,7 +311,7 @@ mod tests {
     }
 
     fn own(member: &Membership) -> (u64, u32, u32) {
-        let own = member.table.own();
+        let own = member.own();
         (own.incarnation.0, own.amnesia, own.phase.generation)
     }
 
@@ -312,6 +342,6 @@ mod tests {
         assert_eq!(facts.len(), 1);
         member.persisted(NOW, amnesia[0].0, &mut Vec::new());
         member.persisted(NOW, facts[0].0, &mut Vec::new());
-        assert_eq!(member.durable_amnesia(), 1);
+        assert_eq!(member.ring_entries().amnesia_of(NodeId(1)), 1);
     }
 }

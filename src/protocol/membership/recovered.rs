@@ -4,22 +4,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use starling_core::codec::{self, DecodeError};
 use starling_core::id::{Incarnation, NodeId};
 use starling_core::ring::entry::{Entry, Stage};
 use starling_core::wire::boot::BootRecord;
 use starling_core::wire::client::Health;
-use starling_core::wire::gossip::{Cluster, MemberUpdate};
-use thiserror::Error;
+use starling_core::wire::gossip::{ADDRESSES_MAX, Cluster, MemberUpdate};
 
-use super::boot_records::OwnBootRecord;
 use super::bootstrap::BootstrapVote;
+use super::format::{RecoverError, read, write};
+use super::runs::OwnBootRecord;
 use crate::storage::op::MetaKey;
-
-/// The on-disk format version, stored as the first byte of each entry.
-const VERSION: u8 = 2;
 
 /// The durable state of a node's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,33 +30,6 @@ pub struct Recovered {
     pub own_boot_record: Option<OwnBootRecord>,
     /// The latest boot records of the other members.
     pub boot_records: BTreeMap<NodeId, BootRecord>,
-}
-
-/// The durable state cannot be read.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum RecoverError {
-    /// An entry has an unknown format version, presumably from a later release.
-    #[error("the stored {what} has format version {found}, but this release reads version {VERSION}")]
-    Version {
-        /// Which part of the state.
-        what: &'static str,
-        /// The version found.
-        found: u8,
-    },
-    /// An entry is corrupt.
-    #[error("the stored {what} is corrupt: {error}")]
-    Corrupt {
-        /// Which part of the state.
-        what: &'static str,
-        /// The decoding error.
-        error: DecodeError,
-    },
-    /// An entry is empty.
-    #[error("the stored {what} is empty")]
-    Empty {
-        /// Which part of the state.
-        what: &'static str,
-    },
 }
 
 impl Recovered {
@@ -100,6 +67,24 @@ impl Recovered {
         Ok(recovered)
     }
 
+    /// Combines this node's configured entry with its stored one.
+    pub(super) fn resume(&self, mut own: Entry) -> Entry {
+        own.addresses.truncate(ADDRESSES_MAX);
+        if let Some(stored) = self.entry(own.id) {
+            own.phase = own.phase.max(stored.phase);
+            own.amnesia = own.amnesia.max(stored.amnesia);
+            if stored.age() >= own.age() {
+                own.incarnation = stored.incarnation;
+                own.version = stored.version.saturating_add(1);
+            }
+        }
+        own
+    }
+
+    fn entry(&self, id: NodeId) -> Option<&Entry> {
+        self.members.iter().map(|update| &update.entry).find(|entry| entry.id == id)
+    }
+
     /// Encodes a member's entry as a metadata entry.
     #[must_use]
     pub fn remember(entry: &Entry) -> (MetaKey, Option<Bytes>) {
@@ -122,30 +107,13 @@ impl Recovered {
     /// second process with the same identity.
     #[must_use]
     pub fn incarnation_of(&self, id: NodeId) -> Option<Incarnation> {
-        let line = self.members.iter().find(|update| update.entry.id == id);
-        line.map(|update| update.entry.incarnation)
-    }
-}
-
-/// Encodes a value with the format version in front.
-pub(super) fn write<T: Serialize>(part: &T) -> Bytes {
-    let mut bytes = vec![VERSION];
-    codec::encode_into(part, &mut bytes);
-    bytes.into()
-}
-
-fn read<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, RecoverError> {
-    match bytes.split_first() {
-        None => Err(RecoverError::Empty { what }),
-        Some((&VERSION, rest)) => codec::decode(rest).map_err(|error| RecoverError::Corrupt { what, error }),
-        Some((&found, _)) => Err(RecoverError::Version { what, found }),
+        self.entry(id).map(|entry| entry.incarnation)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_core::wire::client::Health;
-
+    use super::super::format::VERSION;
     use super::super::testing::update;
     use super::*;
 

@@ -162,7 +162,7 @@ fn a_ping_with_an_old_entry_or_a_suspicion_is_answered_with_the_current_entry() 
 #[test]
 fn a_digest_is_answered_with_a_listing_only_if_tables_differ() {
     let mut member = member();
-    let hash = member.table.hash();
+    let hash = member.table().hash();
     assert_eq!(sent(&deliver(&mut member, Body::Digest { hash })), []);
     let effects = deliver(&mut member, Body::Digest { hash: hash ^ 1 });
     assert!(matches!(&sent(&effects)[..], [(PEER, Body::Listing { members, .. })] if members.len() == 3));
@@ -208,7 +208,8 @@ fn ring_entries_take_effect_once_durable() {
     let effects = deliver(&mut member, Body::Items { updates: vec![recovered_without_data] });
     let (token, keys) = persists(&effects).remove(0);
     assert_eq!(keys, [MetaKey::Member(NodeId(3))]);
-    let amnesia = |member: &Membership| member.ring_members().map(|entry| entry.amnesia).sum::<u32>();
+    let amnesia =
+        |member: &Membership| member.ring_entries().active().map(|entry| entry.amnesia).sum::<u32>();
     assert!(!effects.contains(&Effect::Changed));
     assert_eq!(amnesia(&member), 0);
     assert_eq!(member.entry(NodeId(3)).unwrap().amnesia, 1);
@@ -241,11 +242,11 @@ fn updates_outside_the_ring_are_written_in_batches() {
 #[test]
 fn a_change_of_health_does_not_change_the_ring() {
     let mut member = member();
-    let before: Vec<_> = member.ring_members().cloned().collect();
+    let before: Vec<_> = member.ring_entries().active().cloned().collect();
     let effects = deliver(&mut member, Body::Items { updates: vec![update(3, Health::Down)] });
     assert!(effects.contains(&Effect::Notice(Notice::Health { member: NodeId(3), health: Health::Down })));
     assert!(!effects.contains(&Effect::Changed) && persists(&effects).is_empty());
-    assert_eq!(member.ring_members().cloned().collect::<Vec<_>>(), before);
+    assert_eq!(member.ring_entries().active().cloned().collect::<Vec<_>>(), before);
 }
 
 #[test]
@@ -303,7 +304,7 @@ fn second_process_with_the_same_identity_causes_a_warning() {
     let mut member = member();
     let mut seen = false;
     for _ in 0..5 {
-        let mut other: MemberUpdate = member.table.get(OWN).cloned().unwrap();
+        let mut other: MemberUpdate = member.table().get(OWN).cloned().unwrap();
         other.entry.version += 1;
         other.entry.addresses = vec![address_of(NodeId(9))];
         seen |= has_trouble(
@@ -317,7 +318,7 @@ fn second_process_with_the_same_identity_causes_a_warning() {
 #[test]
 fn a_higher_incarnation_is_sent_only_once_durable() {
     let mut member = member();
-    let mut other: MemberUpdate = member.table.get(OWN).cloned().unwrap();
+    let mut other: MemberUpdate = member.table().get(OWN).cloned().unwrap();
     other.entry.incarnation = Incarnation(9);
     let effects = deliver(&mut member, Body::Items { updates: vec![other] });
     let (token, keys) = persists(&effects).remove(0);
@@ -426,7 +427,7 @@ fn initial_member_does_not_serve_without_the_entries_of_the_others() {
     initial_member.persisted(now(20), token, &mut out);
     assert_eq!(initial_member.own().phase.stage, Stage::Active);
     assert!(!out.contains(&Effect::Bootstrapped) && !out.contains(&Effect::Changed));
-    assert_eq!(initial_member.ring_members().count(), 0);
+    assert_eq!(initial_member.ring_entries().active().count(), 0);
     assert!(initial_member.waiting_for().unwrap().contains("1 of 3"));
 }
 
@@ -512,7 +513,7 @@ fn log_progress_in_acknowledgements_is_remembered_without_a_write() {
         assert_eq!(acknowledge(&mut member, progress(21, position)), [], "no message and no disk write");
     }
     let far = BootRecord { position: Lsn(50), ..first.claim().now };
-    assert_eq!(member.boot_record_of(PEER), Some(&far));
+    assert_eq!(member.runs().record_of(PEER), Some(&far));
     let copy = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(49), 22);
     assert_eq!(answer_to(&mut member, copy.claim()), Some(far));
     let after_a_crash = OwnBootRecord::next(Some(&first), Incarnation(2), Lsn(50), 23);
@@ -522,7 +523,7 @@ fn log_progress_in_acknowledgements_is_remembered_without_a_write() {
 #[test]
 fn a_start_is_denied_if_a_member_remembers_a_later_boot_record() {
     let mut member = member();
-    let claim = member.claim().clone();
+    let claim = member.runs().claim().clone();
     let effects = deliver(&mut member, Body::Unknown { nonce: NONCE });
     assert_eq!(sent(&effects), [(PEER, Body::BootClaim(claim.clone()))]);
     assert_eq!(deliver(&mut member, Body::Unknown { nonce: 1 }), [], "the nonce of an earlier boot");

@@ -117,7 +117,8 @@ impl NodeClock {
 
     /// Records the node time in a peer's ping, if it contradicts this node's. However long the ping took, a later
     /// time proves a difference. This is how a node that was paused finds out before it serves anything.
-    pub(super) fn on_ping(&mut self, now: Now, from: NodeId, time: WallTime) {
+    pub(super) fn on_ping(&mut self, now: Now, from: NodeId, time: Option<WallTime>) {
+        let Some(time) = time else { return };
         let report = ReportedTime { time, at: now.monotonic, delay_max: None };
         if report.contradiction_ms(self.time(now), now.monotonic).is_some() {
             self.reports.insert(from, report);

@@ -27,7 +27,7 @@ impl Node {
         }
         match reply {
             DiskReply::Applied { ticket, slot, lsn, applied } => {
-                self.membership.on_own_write(lsn);
+                self.membership.runs_mut().on_own_write(lsn);
                 let purpose = self.disk_tracker.take_purpose(ticket);
                 if let Some(DiskPurpose::Gc(token)) = purpose {
                     let reply = DiskReply::Applied { ticket, slot, lsn, applied };
@@ -65,7 +65,7 @@ impl Node {
                 }
             }
             DiskReply::Removed { ticket, lsn, is_gone } => {
-                self.membership.on_own_write(lsn);
+                self.membership.runs_mut().on_own_write(lsn);
                 match self.disk_tracker.take_purpose(ticket) {
                     Some(DiskPurpose::RemoveHint(key)) => {
                         if let Some(mut env) = self.hinted_handoff(now, out) {
@@ -138,7 +138,7 @@ impl Node {
                     page.is_steady = self.steady.covers(self.steady_ring(), page.after);
                 }
                 if let Some(DiskPurpose::History { from, request }) = self.disk_tracker.take_purpose(ticket) {
-                    let directory = self.membership.directory();
+                    let directory = self.membership.runs().directory();
                     if from == self.id() {
                         self.notify_operation(now, request, Event::History { from, directory, reply }, out);
                     } else {
@@ -148,7 +148,7 @@ impl Node {
                 }
             }
             DiskReply::CorruptDropped { ticket, lsn, dropped } => {
-                self.membership.on_own_write(lsn);
+                self.membership.runs_mut().on_own_write(lsn);
                 if let Some(DiskPurpose::DropCorrupt(slot)) = self.disk_tracker.take_purpose(ticket) {
                     self.notify_recovery(now, recovery::Event::CorruptDropped { slot, dropped }, out);
                     self.wait_for_sync(now, lsn, SyncWaiter::CorruptDropped(slot), out);
@@ -158,7 +158,7 @@ impl Node {
                 self.notify_recovery(now, recovery::Event::CorruptionFound { slots, why }, out);
             }
             DiskReply::Durable { through } => {
-                self.membership.on_log_durable(through);
+                self.membership.runs_mut().on_log_durable(through);
                 for waiter in self.disk_tracker.synced(through) {
                     self.on_synced(now, waiter, out);
                 }
@@ -252,7 +252,7 @@ impl Node {
     /// Handles a completed metadata update.
     fn on_meta_applied(&mut self, now: Now, purpose: Option<DiskPurpose>, lsn: Lsn, out: &mut Vec<Output>) {
         if !matches!(purpose, Some(DiskPurpose::Membership(_))) {
-            self.membership.on_own_write(lsn);
+            self.membership.runs_mut().on_own_write(lsn);
         }
         let waiter = match purpose {
             Some(DiskPurpose::Start(actor)) => SyncWaiter::Start(actor),

@@ -25,7 +25,7 @@ impl Node {
     /// that its data directory is not a stale copy, such as a restored backup, because a stale copy would be
     /// missing hints.
     fn may_keep_hints(&self) -> bool {
-        self.membership.claim().is_confirmed && self.recovery.is_directory_confirmed()
+        self.membership.runs().claim().is_confirmed && self.recovery.is_directory_confirmed()
     }
 
     pub(super) fn tick_hints(&mut self, now: Now, out: &mut Vec<Output>) {
@@ -81,7 +81,7 @@ impl Node {
             id: self.membership.own().id,
             actor: self.writes.dots.actor(),
             now,
-            log_progress: self.membership.progress(),
+            log_progress: self.membership.runs().progress(),
             requests_max: self.config.replication.requests_max,
             slots: LocalSlots {
                 view: self.view.as_ref()?,

@@ -53,7 +53,7 @@ impl Node {
                 self.stop_with(Notice::Fenced { generation }, out);
             }
             Effect::Denied { by, remembers } => {
-                let claim = self.membership.claim().clone();
+                let claim = self.membership.runs().claim().clone();
                 self.stop_with(Notice::Denied { by, remembers, claim }, out);
             }
             Effect::NameTaken(member) => self.stop_with(Notice::NameTaken { member: member.id }, out),

@@ -39,12 +39,12 @@ impl Node {
             PeerMessage::Hello(_) => {}
             PeerMessage::Gossip(gossip) => {
                 let is_ping = matches!(gossip.body, Body::Ping { .. });
-                self.with_membership(now, out, |membership, effects| {
-                    membership.handle(now, from, gossip, effects);
+                let ping_sent = self.with_membership(now, out, |membership, effects| {
+                    membership.handle(now, from, gossip, effects)
                 });
-                if let Some((peer, sent)) = self.membership.take_acked_ping() {
-                    self.reads.latencies.record(peer, sent, now.monotonic);
-                    self.reads.forwards.on_ping(peer, sent, now.monotonic);
+                if let Some(sent) = ping_sent {
+                    self.reads.latencies.record(from, sent, now.monotonic);
+                    self.reads.forwards.on_ping(from, sent, now.monotonic);
                 }
                 if is_ping {
                     self.notify_removed_node(from, out);

@@ -192,7 +192,7 @@ impl Node {
         match message {
             RingMessage::AskProgress { version: asked } => {
                 if let Some(ProgressReport { version, is_done, blocked_by }) = self.ring_progress(out) {
-                    let progress = self.membership.progress();
+                    let progress = self.membership.runs().progress();
                     let message = RingMessage::Progress { version, is_done, blocked_by, progress };
                     self.send(from, PeerMessage::Ring(message), out);
                 }

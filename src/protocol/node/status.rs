@@ -35,7 +35,7 @@ impl Node {
         ResourceUsage {
             requests: self.coordinator.len(),
             disk_waiters: self.disk_tracker.len(),
-            members: self.membership.entries().len(),
+            members: self.membership.table().entries().len(),
             hint_bytes: self.handoff.store.bytes(),
         }
     }

@@ -43,7 +43,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::time::Moment;
 
 use super::RecoveryEnv;
-use crate::membership::{CLAIMS_PER_BATCH, Membership};
+use crate::membership::{CLAIMS_PER_BATCH, Membership, claim_order};
 use crate::slots::table::SlotTable;
 
 /// How long the node stays out of ring changes if some members do not reply.
@@ -108,7 +108,7 @@ impl RestartCheck {
 
     /// Whether the directory's ring state can be trusted. A new directory cannot be stale.
     pub(super) fn is_ring_confirmed(&self, membership: &Membership) -> bool {
-        let claim = membership.claim();
+        let claim = membership.runs().claim();
         claim.is_confirmed && (self.is_ring_confirmed || claim.now.begins_directory())
     }
 
@@ -158,7 +158,7 @@ impl RestartCheck {
         let waited = now.since(*self.started_at.get_or_insert(now));
         self.waits_for_all &= waited < env.config.membership.silence_max;
         let silent = self.silent_members(env);
-        self.is_ring_confirmed |= env.membership.claim().is_confirmed
+        self.is_ring_confirmed |= env.membership.runs().claim().is_confirmed
             && (silent.is_empty() || (waited >= RING_SILENCE_MAX && !self.confirmed_by.is_empty()));
         // At first, this node's beliefs about who is down are as old as its directory. By the time the
         // request is repeated, it has fresh gossip and has heard from the members that are up.
@@ -181,7 +181,7 @@ impl RestartCheck {
         } else {
             SlotSet::new()
         };
-        if env.membership.claim().is_confirmed {
+        if env.membership.runs().claim().is_confirmed {
             return if open.is_empty() { Verdict::Wait } else { Verdict::Open(open) };
         }
         // A node without slots needs a confirmed run too, because it may be asked to hold hints. It has no
@@ -209,7 +209,7 @@ impl RestartCheck {
     /// The other members that have not confirmed the directory.
     fn silent_members(&self, env: &RecoveryEnv<'_>) -> Vec<NodeId> {
         let own = env.membership.own().id;
-        let members = env.membership.others_from(self.last_asked.unwrap_or(own));
+        let members = claim_order(env.membership.table(), self.last_asked.unwrap_or(own));
         let has_confirmed = |node: &NodeId| self.confirmed_by.contains(node) || env.given_up.contains(node);
         members.filter(|node| !has_confirmed(node)).collect()
     }

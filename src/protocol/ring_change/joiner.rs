@@ -80,7 +80,7 @@ impl Joiner {
         }
         // Use the gossiped entries: the members of this node's ring version may all have left since.
         let is_active = |entry: &&Entry| entry.phase.stage == Stage::Active;
-        let active = membership.entries().filter(is_active).map(|entry| entry.id);
+        let active = membership.table().entries().filter(is_active).map(|entry| entry.id);
         let others = active.filter(|node| *node != own.id && !membership.is_gone(*node));
         let (version, disk) = (ring.version(), Some(env.disk).filter(|disk| *disk != DiskSpace::UNKNOWN));
         let message =
@@ -129,6 +129,6 @@ impl Joiner {
 /// The ring member with this name. Retired entries are skipped, because `ring` may be an old version that
 /// still lists members that have since left.
 pub(super) fn namesake(membership: &Membership, ring: &VersionedRing, name: &Name) -> Option<NodeId> {
-    let present = membership.named(name).filter(|entry| entry.phase < Phase::RETIRED);
+    let present = membership.table().named(name).filter(|entry| entry.phase < Phase::RETIRED);
     present.map(|entry| entry.id).find(|node| ring.members().contains(*node))
 }

@@ -91,9 +91,10 @@ impl RingManager {
     pub fn build_view(&self, membership: &Membership, before: Option<&RingView>) -> Option<RingView> {
         let cluster = membership.cluster()?;
         let Some(ring) = self.changed() else {
-            return RingView::build(cluster.id, cluster.replicas, &membership.initial_members());
+            let entries = membership.ring_entries().initial(&cluster.initial_members);
+            return RingView::build(cluster.id, cluster.replicas, &entries);
         };
-        let amnesia = |node| membership.durable_amnesia_of(node);
+        let amnesia = |node| membership.ring_entries().amnesia_of(node);
         if let Some(view) = before.filter(|view| view.is_current(ring.version(), amnesia)) {
             return Some(view.clone());
         }
@@ -145,7 +146,7 @@ impl RingManager {
             has_never_joined(ring, entry, membership.health(entry.id))
                 && namesake(membership, ring, &entry.name).is_some()
         };
-        membership.entries().filter(is_replaced).map(|entry| entry.id).collect()
+        membership.table().entries().filter(is_replaced).map(|entry| entry.id).collect()
     }
 
     /// Reports that the node has started to use a new version.
@@ -253,7 +254,7 @@ impl RingManager {
     /// Reports that the write with this token is durable.
     pub fn persisted(&mut self, token: PersistToken, env: &RingEnv<'_>, out: &mut Vec<Effect>) {
         if let Some(agreement) = &mut self.agreement {
-            agreement.persisted(env.now, token, env.membership.progress(), out);
+            agreement.persisted(env.now, token, env.membership.runs().progress(), out);
         }
     }
 
@@ -289,7 +290,7 @@ impl RingManager {
         let agreement = self.agreement.as_mut()?;
         let members = agreement.newest().members().ids();
         let bytes: Vec<u8> =
-            members.flat_map(|id| env.membership.durable_amnesia_of(id).to_le_bytes()).collect();
+            members.flat_map(|id| env.membership.ring_entries().amnesia_of(id).to_le_bytes()).collect();
         agreement.set_generations(env.now, GenerationDigest(xxh3_64(&bytes)), out);
         Some(agreement)
     }

@@ -35,12 +35,12 @@ impl View {
         View {
             name,
             version: node.ring_view().map(RingView::version),
-            ring_members: membership.ring_members().cloned().collect(),
+            ring_members: membership.ring_entries().active().cloned().collect(),
             generations: node
                 .ring_view()
                 .into_iter()
                 .flat_map(RingView::members)
-                .map(|id| (id, membership.durable_amnesia_of(id)))
+                .map(|id| (id, membership.ring_entries().amnesia_of(id)))
                 .collect(),
             ring: node.ring_view().map(|view| view.digest().0),
             members: membership

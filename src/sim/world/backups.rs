@@ -242,7 +242,7 @@ impl Backups {
 
     /// A node reports that it has started.
     pub(super) fn node_started(&mut self, index: usize, node: &Node) {
-        self.nonces.insert(index, node.membership().progress().nonce);
+        self.nonces.insert(index, node.membership().runs().progress().nonce);
     }
 
     /// Records the dependencies that the node on `by` gained by handling an input.
@@ -253,7 +253,7 @@ impl Backups {
             // Record the dependency only if this node has the boot record of the other node's current
             // process, which takes one round trip. Until then it cannot distinguish that process's
             // acknowledgements from those of the previous process.
-            let boot_record = node.membership().boot_record_of(id);
+            let boot_record = node.membership().runs().record_of(id);
             if boot_record.is_some_and(|boot_record| self.nonces.get(&on) == Some(&boot_record.nonce))
                 && let Some(copy) = self.copies.get_mut(&on)
             {

@@ -300,7 +300,7 @@ impl DuplicateProcess {
         // the copy must still detect the clone.
         if let PeerMessage::Gossip(Gossip { body: Body::Known { nonce, boot_record: None }, .. }) = &message
             && let Kind::Clone { state: state @ CopyState::KnownOutdated, .. } = &mut self.kind
-            && *nonce == self.process.node.membership().claim().now.nonce
+            && *nonce == self.process.node.membership().runs().claim().now.nonce
             && !backups.is_outdated(&cluster.hosts, self.original)
         {
             *state = CopyState::LacksAcknowledged;
@@ -466,7 +466,7 @@ impl DuplicateProcess {
     /// Stops a clone that is about to become readable, which is a violation if any node could detect it.
     fn check_clone_unreadable(&mut self, cluster: &mut Cluster, backups: &Backups) {
         let Kind::Clone { state, dependents, started_at } = &self.kind else { return };
-        if !self.process.node.membership().claim().is_confirmed {
+        if !self.process.node.membership().runs().claim().is_confirmed {
             return;
         }
         self.has_exited = true;

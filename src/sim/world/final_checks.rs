@@ -80,7 +80,7 @@ fn unknown_hints(hosts: &mut Hosts) -> Vec<(String, Vec<Bytes>)> {
 
 /// The simulated network has no connections, so this checks only that real ones would not be refused by mistake.
 fn check_run_histories(hosts: &Hosts) -> Option<Violation> {
-    let history = |node: &Node, peer: &Node| node.membership().run_history(peer.id());
+    let history = |node: &Node, peer: &Node| node.membership().runs().history(peer.id());
     hosts.named_nodes().find_map(|(name, node)| {
         let mut peers = hosts.nodes().filter(|peer| peer.id() > node.id());
         let found = peers.find_map(|peer| {

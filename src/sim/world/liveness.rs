@@ -84,7 +84,7 @@ pub(super) fn await_ring_changes(world: &mut World) {
         // Report the amnesia generations (which count a node's data losses) too, because requests fail
         // between nodes that disagree on them.
         let generations: Vec<u32> =
-            ring.all_members().map(|member| node.membership().durable_amnesia_of(member)).collect();
+            ring.all_members().map(|member| node.membership().ring_entries().amnesia_of(member)).collect();
         format!("{} has version {version}, {stage}, generations {generations:?}", host::name(index))
     });
     let rings: Vec<String> = rings.collect();

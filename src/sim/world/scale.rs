@@ -258,9 +258,10 @@ fn is_settled(hosts: &Hosts) -> bool {
     };
     let sees_all = |node: &Node| {
         let view = node.membership();
-        view.entries()
+        view.table()
+            .entries()
             .all(|entry| view.is_reachable(entry.id) && view.health(entry.id) == Some(Health::Alive))
-            && view.entries().eq(first.membership().entries())
+            && view.table().entries().eq(first.membership().table().entries())
     };
     hosts.nodes().all(is_ready) && hosts.nodes().all(sees_all)
 }

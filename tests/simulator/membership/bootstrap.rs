@@ -25,7 +25,7 @@ fn clusters(network: &Network) -> BTreeSet<ClusterId> {
 fn three_nodes_bootstrap_a_cluster_and_agree() {
     let network = Network::bootstrapped(3, 1);
     assert_eq!(clusters(&network).len(), 1);
-    assert!(network.running().all(|(_, node)| node.ring_members().count() == 3));
+    assert!(network.running().all(|(_, node)| node.ring_entries().active().count() == 3));
     assert!(network.running().all(|(_, node)| node.waiting_for().is_none()));
 }
 
@@ -45,7 +45,7 @@ fn node_without_seeds_or_cluster_size_bootstraps_alone() {
     let mut network = Network::new(3);
     network.add(1, Network::config(1, None, &[]));
     network.run_until(1, Network::all_serve);
-    assert_eq!(network.at(Network::id(1)).ring_members().count(), 1);
+    assert_eq!(network.at(Network::id(1)).ring_entries().active().count(), 1);
 }
 
 /// For each message and write of one node in turn, crashes the node at that step and restarts it from its

@@ -248,7 +248,10 @@ impl Network {
                     let membership = host.membership.as_ref().unwrap();
                     let cluster = membership.cluster().unwrap();
                     assert!(
-                        cluster.initial_members.ids().eq(membership.ring_members().map(|entry| entry.id))
+                        cluster
+                            .initial_members
+                            .ids()
+                            .eq(membership.ring_entries().active().map(|entry| entry.id))
                     );
                     let recovered = Recovered::parse(&host.disk).unwrap();
                     assert_eq!(recovered.cluster.as_ref(), Some(cluster), "served before it was durable");
@@ -302,7 +305,7 @@ impl Network {
     }
 
     fn deliver(&mut self, from: NodeId, to: NodeId, message: Gossip) {
-        self.with(to, |membership, now, out| membership.handle(now, from, message, out));
+        self.with(to, |membership, now, out| _ = membership.handle(now, from, message, out));
     }
 
     fn wake(&mut self, id: NodeId) {

@@ -97,7 +97,7 @@ fn nodes_that_join_later_are_learners_outside_the_ring() {
     let joined = network.run_until(20, |network| network.all_serve() && network.all_agree());
     println!("47 nodes joining through one seed: converged after {joined} ms");
     for (id, view) in network.running() {
-        assert_eq!(view.ring_members().count(), 3);
+        assert_eq!(view.ring_entries().active().count(), 3);
         let is_initial_member = ids(1..=3).contains(&id);
         assert_eq!(view.own().phase.stage == Stage::Active, is_initial_member);
         assert_eq!(view.own().phase.generation, 1);

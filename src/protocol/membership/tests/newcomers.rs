@@ -34,7 +34,7 @@ fn joining_node_serves_once_it_knows_all_initial_members() {
     assert_eq!(learner.cluster(), Some(&cluster()));
     assert_eq!(learner.own().phase.stage, Stage::Learning);
     assert!(!out.contains(&Effect::Bootstrapped) && !out.contains(&Effect::Changed));
-    assert_eq!(learner.ring_members().count(), 0);
+    assert_eq!(learner.ring_entries().active().count(), 0);
     assert!(learner.waiting_for().unwrap().contains("0 of 3"));
 
     let initial_members = vec![update(1, Health::Alive), update(2, Health::Alive), update(3, Health::Down)];
@@ -43,7 +43,7 @@ fn joining_node_serves_once_it_knows_all_initial_members() {
     let mut out = Vec::new();
     learner.persisted(now(30), token, &mut out);
     assert!(out.contains(&Effect::Bootstrapped));
-    assert_eq!(learner.ring_members().count(), 3);
+    assert_eq!(learner.ring_entries().active().count(), 3);
     assert_eq!(learner.waiting_for(), None);
 }
 

@@ -93,7 +93,7 @@ impl Harness {
                     message: PeerMessage::Gossip(Gossip { body: Body::BootClaim(claim), .. }),
                 } = output
                 {
-                    assert_eq!(&claim, self.node.membership().claim());
+                    assert_eq!(&claim, self.node.membership().runs().claim());
                     asked.push(id);
                 }
             }
@@ -106,7 +106,7 @@ impl Harness {
     /// Delivers a member's reply to the boot claim, the message in which a starting node describes its data
     /// directory.
     fn answer(&mut self, from: NodeId, boot_record: Option<BootRecord>) -> Vec<Output> {
-        let nonce = self.node.membership().claim().now.nonce;
+        let nonce = self.node.membership().runs().claim().now.nonce;
         let gossip = Gossip::new(Some(CLUSTER), Body::Known { nonce, boot_record });
         let out = self.handle(Input::Peer { from, message: PeerMessage::Gossip(gossip) });
         self.run_disk();
@@ -121,7 +121,7 @@ impl Harness {
     fn slot_replicas_and_strangers(&self) -> (Slot, Vec<NodeId>, Vec<NodeId>) {
         let view = self.node.ring_view().unwrap();
         let slot = Slot::all().find(|slot| view.slot(*slot).is_replica(OWN)).unwrap();
-        let others = self.node.membership().entries().map(|entry| entry.id).filter(|id| *id != OWN);
+        let others = self.node.membership().table().entries().map(|entry| entry.id).filter(|id| *id != OWN);
         let (replicas, strangers) = others.partition(|id| view.slot(slot).is_replica(*id));
         (slot, replicas, strangers)
     }
@@ -162,9 +162,9 @@ fn slots_open_when_all_members_have_confirmed_the_directory() {
     assert!(matches!(harness.refusal_of_hint(), Some(PeerRefusal::OtherRing(_))));
     assert_eq!(harness.pass_time(Duration::from_secs(10)), [], "it stops asking");
 
-    let asked = harness.node.membership().claim().now;
+    let asked = harness.node.membership().runs().claim().now;
     let (again, _) = Harness::start(harness.meta, 2);
-    let claim = again.node.membership().claim();
+    let claim = again.node.membership().runs().claim();
     assert_eq!(claim.last.map(|last| last.nonce), Some(asked.nonce));
     assert!(!claim.is_confirmed, "this boot is not confirmed yet");
 }
@@ -254,7 +254,7 @@ fn silent_member_blocks_ring_changes_longer_than_it_keeps_slots_closed() {
     harness.answer(PEER, None);
     harness.pass_time(Duration::from_secs(3));
     harness.run_disk();
-    assert!(harness.node.membership().claim().is_confirmed);
+    assert!(harness.node.membership().runs().claim().is_confirmed);
     assert!(!harness.node.is_ring_confirmed());
     harness.pass_time(Duration::from_secs(8));
     assert!(harness.node.is_ring_confirmed());
@@ -318,7 +318,7 @@ fn acknowledgement_carries_log_position_of_the_record() {
     let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
     let (request, actor, record) = (RequestId(5), Actor(9), Record::default());
     let epoch = GcEpoch::default();
-    let before = harness.node.membership().progress();
+    let before = harness.node.membership().runs().progress();
     let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None };
     harness.handle(Input::Peer { from: PEER, message });
     harness.execute();
@@ -342,9 +342,9 @@ fn start_without_any_reply_opens_no_slot_and_stays_unconfirmed() {
     assert!(asked.iter().filter(|id| **id == PEER).count() > 10, "it keeps asking: {asked:?}");
     assert_eq!(harness.status(), SlotStatus::Closed);
     assert_eq!(harness.refusal_of_hint(), Some(PeerRefusal::NotReady));
-    let before = harness.node.membership().claim().clone();
+    let before = harness.node.membership().runs().claim().clone();
     let (again, _) = Harness::start(harness.meta.clone(), 2);
-    let claim = again.node.membership().claim();
+    let claim = again.node.membership().runs().claim();
     assert_eq!((claim.last, before.is_confirmed), (before.last, false));
     assert_ne!(claim.now.nonce, before.now.nonce);
 
@@ -357,7 +357,7 @@ fn node_stops_when_a_member_reports_its_directory_as_stale() {
     let mut harness = Harness::checking();
     harness.pass_time(Duration::from_millis(100));
     harness.answer(THIRD, None);
-    let claim = harness.node.membership().claim().clone();
+    let claim = harness.node.membership().runs().claim().clone();
     let remembers = BootRecord { nonce: 99, ..claim.now };
     let out = harness.answer(PEER, Some(remembers));
     assert_eq!(out, [Output::Notice(Notice::Denied { by: PEER, remembers, claim })]);
@@ -371,8 +371,8 @@ fn node_without_slots_does_not_confirm_itself_when_all_members_are_down() {
     let mut harness = Harness::checking_from(member_of(&[entry(PEER, "n2"), entry(THIRD, "n3")]));
     harness.pass_time(Duration::from_secs(30));
     assert!([PEER, THIRD].iter().all(|member| harness.node.membership().is_gone(*member)));
-    assert!(!harness.node.membership().claim().is_confirmed);
+    assert!(!harness.node.membership().runs().claim().is_confirmed);
     assert_eq!(harness.refusal_of_hint(), Some(PeerRefusal::NotReady));
     harness.answer(PEER, None);
-    assert!(harness.node.membership().claim().is_confirmed);
+    assert!(harness.node.membership().runs().claim().is_confirmed);
 }

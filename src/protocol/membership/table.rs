@@ -1,15 +1,17 @@
 //! The member table: every known member's entry and gossiped health.
 
+mod index;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::codec;
 use starling_core::id::NodeId;
-use starling_core::ring::entry::{Entry, Stage};
+use starling_core::ring::entry::{Entry, Name, Stage};
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::{ADDRESSES_MAX, BUCKETS, InitialMembers, MemberUpdate};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::member_index::MemberIndex;
+use self::index::MemberIndex;
 
 /// With more members than this, a node avoids contacting all of them at once.
 pub(super) const SMALL_CLUSTER_MAX: usize = 32;
@@ -51,7 +53,7 @@ pub(super) struct MergeResult {
 /// initial members are never evicted, and when other members have to be evicted, all nodes choose the same
 /// ones.
 #[derive(Clone, Debug)]
-pub(super) struct MemberTable {
+pub struct MemberTable {
     own: NodeId,
     members: BTreeMap<NodeId, Row>,
     index: MemberIndex,
@@ -124,10 +126,16 @@ impl MemberTable {
     /// Replaces this node's entry and sets its health to *alive*.
     pub(super) fn write_own(&mut self, mut entry: Entry) {
         assert_eq!(entry.id, self.own, "a node can only write its own entry");
-        if let Some(initial_members) = &self.initial_members {
-            initial_members.pin(&mut entry);
-        }
+        self.pin(&mut entry);
         self.set(MemberUpdate { entry, health: Health::Alive });
+    }
+
+    /// Changes this node's entry and raises its version.
+    pub(super) fn update_own(&mut self, change: impl FnOnce(&mut Entry)) {
+        let mut own = self.own().clone();
+        change(&mut own);
+        own.version = own.version.saturating_add(1);
+        self.write_own(own);
     }
 
     /// Marks this node as stopped.
@@ -147,7 +155,8 @@ impl MemberTable {
         }
     }
 
-    fn pin(&self, entry: &mut Entry) {
+    /// Resets the place, zone and weight of an initial member to the values agreed at bootstrap.
+    pub(super) fn pin(&self, entry: &mut Entry) {
         if let Some(initial_members) = &self.initial_members {
             initial_members.pin(entry);
         }
@@ -172,8 +181,7 @@ impl MemberTable {
         self.version += 1;
     }
 
-    /// Merges an update from another node. Updates about this node itself are handled by
-    /// [`Membership`](super::Membership) instead.
+    /// Merges an update from another node. Gossip handles updates about this node itself separately.
     pub(super) fn merge(&mut self, update: MemberUpdate) -> MergeResult {
         let mut theirs = update;
         let id = theirs.entry.id;
@@ -287,6 +295,22 @@ impl MemberTable {
         self.members.get(&id).map(|member| &member.update)
     }
 
+    pub(super) fn entry(&self, id: NodeId) -> Option<&Entry> {
+        self.get(id).map(|update| &update.entry)
+    }
+
+    /// The entries of all members, including this node, sorted by id.
+    pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
+        self.iter().map(|update| &update.entry)
+    }
+
+    /// The entries with this name, sorted by id.
+    pub(crate) fn named(&self, name: &Name) -> impl Iterator<Item = &Entry> {
+        let mut ids: Vec<NodeId> = self.index.possibly_named(name).chain([self.own]).collect();
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| self.entry(id)).filter(move |entry| entry.name == *name)
+    }
+
     pub(super) fn health(&self, id: NodeId) -> Option<Health> {
         self.get(id).map(|update| update.health)
     }
@@ -336,10 +360,7 @@ impl MemberTable {
 
     /// Takes up to `count_max` members with unsaved changes. The update is `None` for an evicted member.
     pub(super) fn take_unsaved(&mut self, count_max: usize) -> Vec<(NodeId, Option<MemberUpdate>)> {
-        let ids: Vec<NodeId> = self.unsaved.iter().copied().take(count_max).collect();
-        ids.iter().for_each(|id| {
-            self.unsaved.remove(id);
-        });
+        let ids: Vec<NodeId> = std::iter::from_fn(|| self.unsaved.pop_first()).take(count_max).collect();
         ids.into_iter().map(|id| (id, self.get(id).cloned())).collect()
     }
 

@@ -37,6 +37,22 @@ pub(super) fn duplicate_name<'a>(entries: impl Iterator<Item = &'a Entry>) -> Op
     ))
 }
 
+/// Gossip shows two processes with another member's id.
+pub(super) fn two_processes(name: &str) -> String {
+    format!(
+        "two processes are running as {name}; stop one of them, and check whether its data directory is a copy \
+         of the other's"
+    )
+}
+
+/// Gossip shows another process with this node's id.
+pub(super) fn second_process(Entry { name, id, .. }: &Entry) -> String {
+    format!(
+        "another process is running as {name} ({id}); stop one of the two, and check whether its data directory \
+         is a copy of the other's"
+    )
+}
+
 fn location(entry: &Entry) -> String {
     entry.addresses.first().map_or_else(|| "without an address".to_owned(), |address| format!("at {address}"))
 }

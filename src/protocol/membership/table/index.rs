@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// All members except this node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MemberIndex {
+pub(crate) struct MemberIndex {
     /// Alive or suspect, sorted by id.
     live: Vec<NodeId>,
     /// Down or stopped, sorted by id.
@@ -45,16 +45,16 @@ impl MemberIndex {
         if is_live(health) { &mut self.live } else { &mut self.gone }
     }
 
-    pub(super) fn live(&self) -> &[NodeId] {
+    pub(crate) fn live(&self) -> &[NodeId] {
         &self.live
     }
 
-    pub(super) fn gone(&self) -> &[NodeId] {
+    pub(crate) fn gone(&self) -> &[NodeId] {
         &self.gone
     }
 
     /// The members that precede `own` in the circle of observers, nearest first.
-    pub(super) fn predecessors(&self, own: NodeId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn predecessors(&self, own: NodeId) -> impl Iterator<Item = NodeId> {
         let (circle, here) = (&self.observer_circle, observer_position(own));
         circle.range(..here).rev().chain(circle.range(here..).rev()).map(|(_, id)| *id)
     }

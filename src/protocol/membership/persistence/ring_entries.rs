@@ -9,7 +9,7 @@ use starling_core::wire::gossip::InitialMembers;
 /// The durable entries of all ring members, and of some other members. Rings are built from these rather than
 /// from the member table, which may include changes that a crash would undo.
 #[derive(Debug, Default)]
-pub(super) struct RingEntries {
+pub struct RingEntries {
     durable: BTreeMap<NodeId, Entry>,
     /// The members that have ever lost data, usually few.
     amnesiacs: BTreeSet<NodeId>,
@@ -25,15 +25,13 @@ impl RingEntries {
         entries
     }
 
-    pub(super) fn get(&self, id: NodeId) -> Option<&Entry> {
-        self.durable.get(&id)
+    /// A member's amnesia generation as stored durably on this node.
+    #[must_use]
+    pub fn amnesia_of(&self, id: NodeId) -> u32 {
+        self.amnesiacs.get(&id).and_then(|id| self.durable.get(id)).map_or(0, |entry| entry.amnesia)
     }
 
-    pub(super) fn amnesia_of(&self, id: NodeId) -> u32 {
-        self.amnesiacs.get(&id).and_then(|id| self.get(*id)).map_or(0, |entry| entry.amnesia)
-    }
-
-    pub(super) fn mark_unsaved(&mut self, id: NodeId) {
+    pub(crate) fn mark_unsaved(&mut self, id: NodeId) {
         self.unsaved.insert(id);
     }
 
@@ -42,7 +40,7 @@ impl RingEntries {
     }
 
     /// Records an entry that has become durable.
-    pub(super) fn insert(&mut self, entry: Entry) {
+    pub(crate) fn insert(&mut self, entry: Entry) {
         self.amnesiacs.extend((entry.amnesia > 0).then_some(entry.id));
         self.durable.insert(entry.id, entry);
     }
@@ -56,12 +54,12 @@ impl RingEntries {
     }
 
     /// How many of the initial members have a durable entry.
-    pub(super) fn count_known(&self, initial_members: &InitialMembers) -> usize {
+    pub(crate) fn count_known(&self, initial_members: &InitialMembers) -> usize {
         initial_members.ids().filter(|id| self.durable.contains_key(id)).count()
     }
 
     /// Whether [`try_complete`](RingEntries::try_complete) has succeeded.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.is_complete
     }
 
@@ -75,12 +73,14 @@ impl RingEntries {
     }
 
     /// The entries of the members that store slots, sorted by id; empty until complete.
-    pub(super) fn active(&self) -> impl Iterator<Item = &Entry> {
+    pub fn active(&self) -> impl Iterator<Item = &Entry> {
         self.durable.values().filter(|entry| self.is_complete && entry.phase.stage == Stage::Active)
     }
 
-    /// The entries of the initial members, with their phases as of bootstrap; empty until complete.
-    pub(super) fn initial(&self, initial_members: &InitialMembers) -> Vec<Entry> {
+    /// The entries of the initial members, with their phases as of bootstrap; empty until complete. The current
+    /// phases cannot be used, because gossip may report that a node has joined or left before this node learns of
+    /// the matching ring version.
+    pub(crate) fn initial(&self, initial_members: &InitialMembers) -> Vec<Entry> {
         let initial =
             self.durable.values().filter(|entry| self.is_complete && initial_members.contains(entry.id));
         initial.map(|entry| Entry { phase: Phase::FOUNDED, ..entry.clone() }).collect()

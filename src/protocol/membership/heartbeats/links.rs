@@ -44,7 +44,7 @@ impl Link {
 /// pings have gone unanswered for `ack_timeout`. Reports from other nodes only trigger a ping. The one exception is
 /// [`presume_reachable`](Links::presume_reachable).
 #[derive(Clone, Debug)]
-pub(super) struct Links {
+pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
     /// Members whose reachability is uncertain, by the time of their next ping.
     unconfirmed: BTreeSet<(Moment, NodeId)>,
@@ -56,13 +56,6 @@ pub(super) struct Links {
     ack_timeout: Duration,
     /// Counts changes in reachability.
     version: u64,
-}
-
-/// A ping that was answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct AckedPing {
-    /// When the ping was sent.
-    pub(super) sent: Moment,
 }
 
 impl Links {
@@ -163,8 +156,8 @@ impl Links {
         number
     }
 
-    /// Records an ack. Returns `None` if the ping is unknown or too old.
-    pub(super) fn on_ack(&mut self, now: Moment, id: NodeId, number: u64) -> Option<AckedPing> {
+    /// Records an ack. Returns when the ping was sent, or `None` if the ping is unknown or too old.
+    pub(super) fn on_ack(&mut self, now: Moment, id: NodeId, number: u64) -> Option<Moment> {
         let period = self.period;
         let link = self.links.get(&id)?;
         let at = link.outstanding.iter().position(|&(sent, _)| sent == number)?;
@@ -182,12 +175,12 @@ impl Links {
             link.next_ping = (sent + period * (8 + tenths as u32) / 10).max(now + period / 4);
             link.reachable = true;
         });
-        Some(AckedPing { sent })
+        Some(sent)
     }
 
     /// Records a message that came directly from the member. That only proves that the member can reach this
     /// node, so a member that is marked unreachable is pinged soon. Returns when that ping is due.
-    pub(super) fn on_message(&mut self, now: Moment, id: NodeId) -> Moment {
+    pub(crate) fn on_message(&mut self, now: Moment, id: NodeId) -> Moment {
         let retry = self.period / 4;
         self.update(id, |link| {
             link.last_message = Some(now);
@@ -201,7 +194,7 @@ impl Links {
     }
 
     /// Pings the member soon, since something suggests that its reachability has changed.
-    pub(super) fn probe_soon(&mut self, now: Moment, id: NodeId) {
+    pub(crate) fn probe_soon(&mut self, now: Moment, id: NodeId) {
         let retry = self.period / 4;
         self.update(id, |link| {
             link.is_confirmed = false;
@@ -211,7 +204,7 @@ impl Links {
     }
 
     /// Marks members as unreachable if their pings have gone unanswered for too long.
-    pub(super) fn mark_unreachable(&mut self, now: Moment) {
+    pub(crate) fn mark_unreachable(&mut self, now: Moment) {
         while let Some(&(since, id)) = self.unanswered.first()
             && now.since(since) >= self.ack_timeout
         {
@@ -230,7 +223,7 @@ impl Links {
     }
 
     /// Whether this node can reach the member now.
-    pub(super) fn is_reachable(&self, id: NodeId) -> bool {
+    pub(crate) fn is_reachable(&self, id: NodeId) -> bool {
         self.links.get(&id).is_some_and(|link| link.reachable)
     }
 
@@ -251,7 +244,7 @@ impl Links {
     }
 
     /// When the next ping to the member is due.
-    pub(super) fn next_ping(&self, id: NodeId) -> Moment {
+    pub(crate) fn next_ping(&self, id: NodeId) -> Moment {
         self.links.get(&id).map_or(Moment::default(), |link| link.next_ping)
     }
 
@@ -261,7 +254,7 @@ impl Links {
     }
 
     /// Changes whenever a member becomes reachable or unreachable.
-    pub(super) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 }
@@ -288,7 +281,7 @@ mod tests {
         let number = links.record_ping(at(0), PEER, false);
         assert_eq!(links.on_ack(at(10), PEER, number + 1), None);
         assert!(!links.is_reachable(PEER));
-        assert_eq!(links.on_ack(at(20), PEER, number), Some(AckedPing { sent: at(0) }));
+        assert_eq!(links.on_ack(at(20), PEER, number), Some(at(0)));
         assert!(links.is_reachable(PEER));
     }
 
