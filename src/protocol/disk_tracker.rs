@@ -75,7 +75,7 @@ pub enum DiskPurpose {
     /// A record of a bulk insert that another node coordinates.
     Insert {
         /// Identifies the [pending
-        /// acknowledgement](crate::replication::insert::replica::PendingAcks).
+        /// acknowledgement](crate::replication::state::WriteState::insert_acks).
         number: u64,
         /// The record's index in its message.
         place: usize,
@@ -170,7 +170,7 @@ pub struct EqualReply {
     pub time: Option<WallTime>,
 }
 
-/// A [direct read](crate::replication::direct_read) in progress.
+/// A [direct read](crate::replication::reads::direct_read) in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingDirectRead {
     /// The client's connection.

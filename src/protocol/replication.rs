@@ -18,42 +18,26 @@
 //! [`replica`] serves requests from other coordinators. In a [`direct_read`], the client acts as the
 //! coordinator.
 
-mod admission;
-mod conditional_put;
+mod answer;
 pub mod coordinator;
-pub mod direct_read;
-mod dispatch;
-pub mod dot_issuer;
 pub mod env;
-mod explain;
-mod forward;
-pub mod forward_progress;
 mod get;
 #[cfg(test)]
 mod harness;
-pub mod increments;
-pub mod insert;
-pub mod key_pages;
-mod key_request;
-mod keyed_reads;
-pub mod latency;
-mod listing;
-mod local_read;
+pub mod operation;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod put;
 pub mod quorum;
-mod quorum_read;
-mod receiver;
-mod register;
+pub mod ranges;
+pub mod reads;
+mod registers;
 pub mod replica;
-mod rereads;
-mod reservation;
-pub mod staleness;
+mod request;
+mod retries;
+mod routing;
 pub mod state;
 #[cfg(test)]
 mod tests;
 mod time;
-mod turns;
 pub mod wait;
-pub mod watch;

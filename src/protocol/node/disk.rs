@@ -15,8 +15,10 @@ use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::hints::{replay, scan, store};
 use crate::membership::PersistToken;
 use crate::output::{Notice, Output};
-use crate::replication::coordinator::Event;
-use crate::replication::{direct_read, insert, key_pages, replica};
+use crate::replication::operation::Event;
+use crate::replication::ranges::{insert, key_pages, offers};
+use crate::replication::reads::direct_read;
+use crate::replication::replica;
 use crate::storage::op::{DiskReply, Stored};
 use crate::{recovery, ring_change};
 
@@ -81,7 +83,7 @@ impl Node {
                 let Some((_, mut env)) = self.replication(now, out) else { return };
                 match purpose {
                     Some(DiskPurpose::Offer { from, request, is_authoritative }) => {
-                        replica::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env);
+                        offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env);
                     }
                     Some(DiskPurpose::Probe { from, request, is_readable }) => {
                         self.wait_for_sync(

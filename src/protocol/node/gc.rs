@@ -16,8 +16,8 @@ use crate::disk_tracker::DiskPurpose;
 use crate::gc::{Collector, Effect, GcEnv};
 use crate::output::{Notice, Output};
 use crate::repair_budget::LISTED_PER_KEY;
-use crate::replication::coordinator::Event;
 use crate::replication::env::{DrivenGcRounds, Origin};
+use crate::replication::operation::Event;
 use crate::slots::table::SlotStatus;
 use crate::storage::op::{DiskReply, Stored};
 

@@ -10,7 +10,7 @@ use crate::hints::store::{self, IncomingHint};
 use crate::hints::{comparison, replay, scan};
 use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
 use crate::output::Output;
-use crate::replication::coordinator::Event;
+use crate::replication::operation::Event;
 
 impl Node {
     /// When to call [`tick_hints`](Node::tick_hints); `NEVER` while the node is not allowed to hold hints.

@@ -18,9 +18,11 @@ use crate::hints::replay;
 use crate::hints::store::is_replay;
 use crate::local_node::RecordAtEpoch;
 use crate::output::{Destination, Output};
-use crate::replication::coordinator::Event;
 use crate::replication::env::Origin;
-use crate::replication::{direct_read, insert, key_pages, replica, watch};
+use crate::replication::operation::Event;
+use crate::replication::ranges::{insert, key_pages, watch};
+use crate::replication::reads::direct_read;
+use crate::replication::replica;
 use crate::ring_change::RingManager;
 
 impl Node {

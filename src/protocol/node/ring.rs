@@ -15,7 +15,7 @@ use crate::disk_tracker::DiskPurpose;
 use crate::hints::comparison;
 use crate::output::{Notice, Output};
 use crate::recovery::Event;
-use crate::replication::replica;
+use crate::replication::ranges::offers;
 use crate::ring_change::{Effect, ProgressReport, RingEnv, RingManager};
 use crate::storage::op::DiskRequest;
 
@@ -202,7 +202,7 @@ impl Node {
             }
             RingMessage::Offer { request, records } => {
                 if let Some((_, mut env)) = self.replication_if_running(now, out) {
-                    replica::on_offer(from, request, records, &mut env);
+                    offers::on_offer(from, request, records, &mut env);
                 }
             }
             RingMessage::Compared { request, answers, .. } => {

@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use starling_core::causality::{Applied, Dot, OperationMark, Record, Refusal};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp, WallTime};
-use starling_core::wire::client::{Answer, Code, Level, Problem, Read, ReadAnswer};
+use starling_core::wire::client::{Answer, Code, Level, Problem, Read};
 use starling_core::wire::peer::PeerRefusal;
 
-use super::coordinator::{Event, Operation, Progress};
+use super::answer::{shown, unavailable};
 use super::env::{Origin, ReplicationEnv};
+use super::operation::{Event, Operation, Progress};
 use super::quorum::{Quorum, QuorumStatus};
-use super::quorum_read::{MergedReplies, QuorumRead};
-use super::register::{RegisterProposer, Step};
-use super::rereads::Rereads;
-use super::staleness::StalenessCheck;
+use super::reads::quorum_read::{MergedReplies, QuorumRead};
+use super::reads::repair::repair;
+use super::reads::staleness::StalenessCheck;
+use super::registers::proposer::{RegisterProposer, Step};
+use super::registers::rereads::Rereads;
 use super::time;
 use super::wait::Wait;
 use crate::disk_tracker::DiskPurpose;
@@ -28,7 +29,7 @@ use crate::slots::table::SlotStatus;
 /// an older one. This is the write-back phase of Attiya, Bar-Noy and Dolev, *Sharing Memory Robustly in
 /// Message-Passing Systems*, 1995.
 ///
-/// A majority read of a [register](super::register) is always atomic, and returns only a state that Paxos has
+/// A majority read of a [register](super::registers::proposer) is always atomic, and returns only a state that Paxos has
 /// chosen.
 #[derive(Debug)]
 pub(super) struct Get {
@@ -451,98 +452,6 @@ fn is_chosen(
     record.is_settled()
         && !record.has_late_increments()
         && up_to_date(key, from, stale, env).status() == QuorumStatus::Reached
-}
-
-/// Read Repair: sends the merged record to a stale replica. No client waits for it, so it is skipped if the
-/// repair budget is exhausted. Returns whether the record was sent.
-fn repair(
-    replica: NodeId,
-    key: &Bytes,
-    record: &Record,
-    epoch: GcEpoch,
-    env: &mut ReplicationEnv<'_>,
-) -> bool {
-    let bytes = key.len() as u64 + record.encoded_len();
-    if !env.repair_budget.charge_read_repair(env.node.now.monotonic, bytes) {
-        return false;
-    }
-    bring_up_to_date(replica, key, &RecordAtEpoch { record: record.clone(), epoch }, env);
-    true
-}
-
-/// Sends the merged record to a stale replica without waiting for an acknowledgement.
-pub(super) fn bring_up_to_date(
-    replica: NodeId,
-    key: &Bytes,
-    record: &RecordAtEpoch,
-    env: &mut ReplicationEnv<'_>,
-) {
-    if replica == env.node.id {
-        env.node.merge(DiskPurpose::Repair, key, record.clone());
-    } else {
-        // Request id 0 means that no acknowledgement is wanted.
-        env.replicate(replica, RequestId::default(), env.node.actor, key, &record.record, record.epoch);
-    }
-}
-
-/// Builds the response to a read from the client's view of the record.
-pub(super) fn shown(
-    record: Option<&Record>,
-    key: &[u8],
-    replies: Vec<NodeId>,
-    env: &ReplicationEnv<'_>,
-) -> ReadAnswer {
-    let expiring = record.filter(|record| record.has_expiry());
-    let record = record.map(|record| record.shown_at(env.node.node_time()));
-    let record = record.as_ref();
-    let values = record.map(Record::distinct_values).unwrap_or_default();
-    let expiries = expiring.zip(record).map(|(stored, shown)| stored.expiries_of(&values, shown));
-    let mut others_expire = expiries.unwrap_or_default();
-    // `values` is sorted by timestamp, so the last one is the newest.
-    let expires = others_expire.pop().flatten();
-    if others_expire.iter().all(Option::is_none) {
-        others_expire.clear();
-    }
-    ReadAnswer {
-        available: true,
-        values,
-        deleted: record.is_some_and(Record::is_tombstone),
-        context: record.map(|record| env.keyring.sign(record.context(), key)),
-        replies,
-        problem: None,
-        expires,
-        others_expire,
-        revision: None,
-        fields: record.map(|record| record.field_tags().to_vec()).unwrap_or_default(),
-    }
-}
-
-/// Builds the response to a failed read.
-pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
-    ReadAnswer {
-        available: false,
-        values: Vec::new(),
-        deleted: false,
-        context: None,
-        replies: Vec::new(),
-        problem: Some(problem),
-        expires: None,
-        others_expire: Vec::new(),
-        revision: None,
-        fields: Vec::new(),
-    }
-}
-
-/// Checks the length of a key.
-pub(super) fn check_key(key: &Bytes, bytes_max: usize) -> Result<(), Problem> {
-    match key.len() {
-        0 => Err(Problem::new(Code::BadKey, "the key is empty; keys must be at least one byte long")),
-        len if len > bytes_max => Err(Problem::new(
-            Code::BadKey,
-            format!("the key has {len} bytes; at most {bytes_max} are allowed"),
-        )),
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -30,8 +30,10 @@ use starling_core::wire::peer::PeerMessage;
 use starling_core::wire::ring::RingMessage;
 
 pub(super) use self::messages::*;
-use super::coordinator::{Coordinator, Event};
+use super::coordinator::Coordinator;
 use super::env::{DrivenGcRounds, Origin, ReplicationEnv};
+use super::operation::Event;
+use super::ranges::offers;
 use super::replica;
 use super::state::{ReadState, WriteState};
 use crate::disk_tracker::{DiskTracker, EqualReply, Reply};
@@ -378,7 +380,7 @@ impl Harness {
                 return self.with_hints_env(|env| replay::on_delivered(from, request, env));
             }
             PeerMessage::Ring(RingMessage::Offer { request, records }) => {
-                return self.with_env(|_, env| replica::on_offer(from, request, records, env));
+                return self.with_env(|_, env| offers::on_offer(from, request, records, env));
             }
             PeerMessage::Ring(RingMessage::Compared { request, answers, .. }) => {
                 return self.with_hints_env(|env| comparison::on_answer(from, request, &answers, env));

@@ -3,8 +3,6 @@
 use starling_core::causality::Record;
 use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, NodeId};
-use starling_core::ring::view::SlotView;
-use starling_core::wire::client::Level;
 
 use super::quorum::Quorum;
 
@@ -24,9 +22,4 @@ pub(super) fn vote(quorum: &mut Quorum, from: NodeId, record: &Record, ballot: B
     if record.accepted() == Some(ballot) {
         quorum.accept(from);
     }
-}
-
-/// Converts a level to a count once, for the old replica set, instead of once for each set.
-pub(super) fn level_of_old_set(slot: &SlotView<'_>, level: Level) -> Level {
-    slot.quorum_sets().next().map_or(level, |old| Level::Count(level.of(old.len()) as u8))
 }

@@ -11,15 +11,15 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Problem, Write};
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
-pub(super) use self::answer::uncommitted;
-use self::answer::{problem_of, with_right_advice};
+use self::answer::with_right_advice;
 use self::check::{can_commit, counts_hints, guard_of};
 pub(super) use self::check::{check, check_operation_is_remembered, check_size};
-use super::conditional_put::ConditionalPut;
-use super::coordinator::{Event, Operation, Progress};
+use super::answer::{problem_of, uncommitted};
 use super::env::{Origin, ReplicationEnv};
+use super::operation::{Event, Operation, Progress};
 use super::quorum::{Quorum, QuorumStatus};
-use super::quorum_read::{MergedReplies, QuorumRead};
+use super::reads::quorum_read::{MergedReplies, QuorumRead};
+use super::registers::conditional_put::ConditionalPut;
 use super::time::Dispute;
 use super::wait::Wait;
 use crate::disk_tracker::DiskPurpose;
@@ -31,7 +31,7 @@ use crate::slots::table::SlotStatus;
 
 mod answer;
 mod check;
-pub(super) mod increment;
+mod increment;
 mod map;
 mod pins;
 

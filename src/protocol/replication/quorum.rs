@@ -42,7 +42,7 @@ impl Quorum {
     #[must_use]
     pub fn of_writes(slot: &SlotView<'_>, level: Level) -> Quorum {
         planted!(JointQuorumOfUnion => return Quorum::over([slot.read_set()], level));
-        planted!(JointQuorumOfOldSize => let level = super::planted::level_of_old_set(slot, level));
+        planted!(JointQuorumOfOldSize => let level = Level::Count(level.of(slot.quorum_sets().next().map_or(0, <[_]>::len)) as u8));
         planted!(JointWritesAskOldReplicas => return Quorum::over(slot.quorum_sets().take(1), level));
         Quorum::over(slot.quorum_sets(), level)
     }

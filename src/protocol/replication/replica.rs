@@ -12,7 +12,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
 use starling_core::wire::peer::{KeyedAttempt, PeerMessage, PeerRefusal};
-use starling_core::wire::ring::{OfferAnswer, OfferedRecord, RingMessage};
+use starling_core::wire::ring::RingMessage;
 
 use super::env::ReplicationEnv;
 use crate::disk_tracker::{DiskPurpose, EqualReply, Reply, SyncWaiter};
@@ -39,7 +39,7 @@ pub fn on_replicate(
     env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, partial_sum }, key, record);
 }
 
-/// Refuses to acknowledge a [contested](super::keyed_reads) attempt. Returns the request id under which to merge its
+/// Refuses to acknowledge a [contested](super::state::keyed_reads) attempt. Returns the request id under which to merge its
 /// record, which is zero in that case.
 pub fn unless_contested(
     from: NodeId,
@@ -153,40 +153,6 @@ fn send_register(
     if let Some(waiter) =
         env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time })
     {
-        on_durable(waiter, env);
-    }
-}
-
-/// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
-pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {
-    let is_authoritative = |record: &OfferedRecord| {
-        let is_closed = env.node.slots.status_of(&record.key) == SlotStatus::Closed;
-        !is_closed && check_request(record.digest, &record.key, &env.node).is_ok()
-    };
-    let is_authoritative = records.iter().map(is_authoritative).collect();
-    let records = records.into_iter().map(|record| (record.key, record.hash)).collect();
-    env.node.ask_disk(
-        DiskPurpose::Offer { from, request, is_authoritative },
-        DiskRequest::Compare { records, verifies_values: true },
-    );
-}
-
-/// Handles the disk's comparison of offered records. The reply waits until the local records are durable,
-/// because the former replica will then delete its copies.
-pub fn on_compared(
-    (from, request): (NodeId, RequestId),
-    is_authoritative: &[bool],
-    is_equal: &[bool],
-    lsn: Lsn,
-    env: &mut ReplicationEnv<'_>,
-) {
-    let answer = |(is_authoritative, is_equal): (&bool, &bool)| match (is_authoritative, is_equal) {
-        (false, _) => OfferAnswer::Unknown,
-        (true, true) => OfferAnswer::Held,
-        (true, false) => OfferAnswer::Lacking,
-    };
-    let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Compared { to: from, request, answers }) {
         on_durable(waiter, env);
     }
 }

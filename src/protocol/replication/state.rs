@@ -1,18 +1,24 @@
 //! The state that outlives a single operation.
 
+pub(super) mod dot_issuer;
+mod forward_progress;
+pub(super) mod increments;
+mod insert_acks;
+mod keyed_reads;
+mod latency;
+
 use std::collections::BTreeMap;
 
 use starling_core::consensus::BallotIssuer;
 use starling_core::id::{Actor, Lsn, NodeId};
 use starling_core::time::Now;
 
-use super::dot_issuer::DotIssuer;
-use super::forward_progress::ForwardProgress;
-use super::increments::RecentIncrements;
-use super::insert::replica::PendingAcks;
-use super::keyed_reads::KeyedReads;
-use super::latency::PeerLatencies;
-use super::staleness::Staleness;
+use self::dot_issuer::DotIssuer;
+use self::forward_progress::ForwardProgress;
+use self::increments::RecentIncrements;
+use self::insert_acks::PendingAcks;
+use self::keyed_reads::KeyedReads;
+use self::latency::PeerLatencies;
 
 /// The state that all writes on a node share.
 #[derive(Debug)]
@@ -54,4 +60,17 @@ pub struct ReadState {
     pub staleness: Staleness,
     /// The log position that was last reported to each peer for an atomic direct read.
     pub reported: BTreeMap<NodeId, Lsn>,
+}
+
+/// Counts of sampled reads since the node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Staleness {
+    /// Reads that were compared with a majority.
+    pub compared: u64,
+    /// The compared reads that were stale: they missed a write that had started before the read did.
+    pub stale: u64,
+    /// Sampled reads for which no majority replied. These are the most likely to be stale.
+    pub unanswered: u64,
+    /// Accumulates the sampling rate, in thousandths. A read is sampled each time it reaches 1,000.
+    pub(super) due: u32,
 }

@@ -7,12 +7,14 @@ use starling_core::ring::slot::Slot;
 use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
 
-use super::super::coordinator::Event;
-use super::super::{direct_read, insert, key_pages, replica};
 use super::{Harness, OWN};
 use crate::disk_tracker::{DiskPurpose, Reply, SyncWaiter};
 use crate::hints::{replay, scan, store};
 use crate::output::Output;
+use crate::replication::operation::Event;
+use crate::replication::ranges::{insert, key_pages, offers};
+use crate::replication::reads::direct_read;
+use crate::replication::replica;
 use crate::storage::op::{DiskReply, DiskRequest, HashedRecord, Page, Stored, Ticket};
 use crate::storage::sums::SlotSum;
 
@@ -218,7 +220,7 @@ impl Harness {
             }
             DiskReply::Compared { ticket, lsn, is_equal } => match self.take_purpose(ticket) {
                 DiskPurpose::Offer { from, request, is_authoritative } => self.with_env(|_, env| {
-                    replica::on_compared((from, request), &is_authoritative, &is_equal, lsn, env);
+                    offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, env);
                 }),
                 DiskPurpose::Probe { from, request, is_readable } => {
                     ready.extend(

@@ -1,17 +1,14 @@
 //! Builds the response to a write.
-//!
-//! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
-//! outcome says that, and other attempts of the same write may have a different outcome.
 
 use std::collections::BTreeSet;
 
-use starling_core::causality::{ContextToken, Dot, Record, Refusal};
-use starling_core::wire::client::{Answer, Code, MapEdit, Outcome, Problem, Write, Written};
+use starling_core::causality::{ContextToken, Dot, Record};
+use starling_core::wire::client::{Answer, MapEdit, Outcome, Problem, Write};
 
 use super::{Put, State};
-use crate::local_node::LocalNode;
-use crate::replication::coordinator::Progress;
+use crate::replication::answer::without_copies;
 use crate::replication::env::ReplicationEnv;
+use crate::replication::operation::Progress;
 
 impl Put {
     /// Responds to the client. The operation may continue afterwards to deliver hints.
@@ -70,47 +67,9 @@ fn state_of_field(edit: &MapEdit, record: &Record) -> (u32, Option<ContextToken>
     (values.len() as u32, edit.context.as_ref().filter(|_| edit.is_exact).map(|token| token.split().0))
 }
 
-/// The response to a write that was not committed.
-pub(in crate::replication) fn uncommitted(outcome: Outcome, problem: Problem) -> Written {
-    without_copies(outcome, Some(problem))
-}
-
 /// Stops an error from suggesting a lower consistency level, if that would not help this write.
 pub(super) fn with_right_advice(problem: Problem, write: &Write) -> Problem {
     write.why_it_reads().into_iter().fold(problem, Problem::needing_majority)
-}
-
-/// A response that lists no acknowledgements.
-fn without_copies(outcome: Outcome, problem: Option<Problem>) -> Written {
-    let (acks, hinted) = Default::default();
-    Written { outcome, context: None, dot: None, siblings: 0, acks, hinted, problem, found: None }
-}
-
-/// Converts the local disk's refusal into a client error.
-pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
-    let code = match refusal {
-        Refusal::TooManySiblings(_) | Refusal::TooManyFieldValues(_) => Code::TooManySiblings,
-        Refusal::RecordTooLarge(_) | Refusal::TooManyFields(_) | Refusal::MapTooLarge(_) => {
-            Code::RecordTooLarge
-        }
-        Refusal::ContextTooLong(_) => Code::ContextTooLong,
-        Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => {
-            let message = format!("{} is refusing writes: {refusal}", node.peers.name(node.id));
-            return Problem::new(Code::DiskFull, message);
-        }
-        Refusal::Overloaded => Code::Overloaded,
-        Refusal::Amnesia | Refusal::Behind | Refusal::Collected | Refusal::TooEarly => Code::NotReady,
-        Refusal::Lost => Code::RecordLost,
-        Refusal::Forgotten | Refusal::TooManyPins => Code::OperationExpired,
-        Refusal::Register
-        | Refusal::IsAMap
-        | Refusal::NotAMap
-        | Refusal::NotANumber
-        | Refusal::ExpiringNumber
-        | Refusal::CounterOverflow
-        | Refusal::UnseenCounter => Code::BadRequest,
-    };
-    Problem::new(code, refusal.to_string())
 }
 
 /// The number of values that a get would return besides the one written with `dot`. Equal values count once,

@@ -9,14 +9,11 @@ use starling_core::wire::client::{Code, Mutation, Outcome, Problem, Write};
 use crate::hints::fallback::FallbackNodes;
 use crate::local_node::LocalNode;
 use crate::replication::env::{Origin, ReplicationEnv};
-use crate::replication::get::check_key;
 use crate::replication::quorum::Quorum;
+use crate::replication::request::check_key;
 
 /// Refuses a write that is invalid or cannot reach its quorum. Returns the verified context.
-pub(in crate::replication) fn check(
-    write: &Write,
-    env: &ReplicationEnv<'_>,
-) -> Result<VersionVector, (Outcome, Problem)> {
+pub(crate) fn check(write: &Write, env: &ReplicationEnv<'_>) -> Result<VersionVector, (Outcome, Problem)> {
     let refused = |problem| (Outcome::NotApplied, problem);
     check_size(write, env).map_err(refused)?;
     let context = match write.mutation.context() {
@@ -39,7 +36,7 @@ pub(in crate::replication) fn check(
 }
 
 /// Refuses a key or value that exceeds the size limits.
-pub(in crate::replication) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+pub(crate) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
     check_key(&write.key, env.limits.key_bytes_max)?;
     let edit = write.mutation.as_map_edit();
     edit.map_or(Ok(()), |edit| super::map::check_names(edit, env.limits.key_bytes_max))?;
@@ -79,7 +76,7 @@ pub(super) fn can_commit(quorum: &Quorum, write: &Write, node: &LocalNode<'_>) -
 
 /// Refuses a retry whose earlier attempts may have been forgotten, because it could apply the operation
 /// twice. Records remember operations for 60 s, and tombstone GC may have removed the whole record.
-pub(in crate::replication) fn check_operation_is_remembered(
+pub(crate) fn check_operation_is_remembered(
     write: &Write,
     env: &ReplicationEnv<'_>,
 ) -> Result<(), (Outcome, Problem)> {

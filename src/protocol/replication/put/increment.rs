@@ -8,11 +8,11 @@ use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Write, 
 use super::{Put, State, issue, uncommitted};
 use crate::disk_tracker::{DiskPurpose, Reply};
 use crate::local_node::RecordAtEpoch;
-use crate::replication::coordinator::Progress;
 use crate::replication::env::{Origin, ReplicationEnv};
-use crate::replication::get::bring_up_to_date;
-use crate::replication::increments::{Execution, Memory};
+use crate::replication::operation::Progress;
 use crate::replication::quorum::{Quorum, QuorumStatus};
+use crate::replication::reads::repair::bring_up_to_date;
+use crate::replication::state::increments::{Execution, Memory, forgotten};
 
 /// Tracks an increment that raced with a deletion: this node added it to a partial sum (one actor's total in
 /// the counter) that another replica had already deleted. The client may retry only once that deletion is
@@ -70,14 +70,6 @@ pub(super) fn start(
 fn includes(record: &Record, increment: Dot) -> bool {
     record.context().covers(increment)
         && record.subtotal_of(increment.actor).is_some_and(|first| first <= increment)
-}
-
-/// The *unknown* outcome for a retry that might make the increment count twice.
-pub(in crate::replication) fn forgotten() -> (Outcome, Problem) {
-    let message = "the node cannot tell whether an earlier attempt was applied: it forwarded that attempt \
-                   to a replica that is not replying, it has restarted since, or the key's replicas have \
-                   changed";
-    (Outcome::Unknown, Problem::new(Code::OperationExpired, message))
 }
 
 impl Put {

@@ -7,8 +7,8 @@ use starling_core::wire::client::{Code, Outcome, Problem, Write};
 use starling_core::wire::peer::KeyedAttempt;
 
 use super::{Put, State, can_commit};
-use crate::replication::coordinator::Progress;
 use crate::replication::env::ReplicationEnv;
+use crate::replication::operation::Progress;
 
 /// Identifies the attempt to the other replicas, if the write has an idempotency key.
 pub(super) fn keyed_attempt(write: &Write, env: &ReplicationEnv<'_>) -> Option<KeyedAttempt> {

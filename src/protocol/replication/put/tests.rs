@@ -13,8 +13,8 @@ use starling_core::wire::gc::GcState;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 
 use crate::output::{Destination, Output};
-use crate::replication::dot_issuer::DotIssuer;
 use crate::replication::harness::*;
+use crate::replication::state::dot_issuer::DotIssuer;
 
 fn committed(harness: &Harness, dot: Dot, acks: &[NodeId]) -> Written {
     Written {

@@ -5,7 +5,7 @@ use starling_core::wire::client_frame::{ClientFrame, ReceivedRequest};
 use starling_core::wire::envelope::{self, Kind, ProtocolVersion};
 
 use super::*;
-use crate::replication::increments::RecentIncrements;
+use crate::replication::state::increments::RecentIncrements;
 
 fn sum(harness: &Harness) -> Vec<bytes::Bytes> {
     harness.stored().shown_at(WALL).values()

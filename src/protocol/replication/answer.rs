@@ -1,0 +1,97 @@
+//! Builds the responses to reads and writes.
+//!
+//! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
+//! outcome says that, and other attempts of the same write may have a different outcome.
+
+use starling_core::causality::{Record, Refusal};
+use starling_core::id::NodeId;
+use starling_core::wire::client::{Code, Outcome, Problem, ReadAnswer, Written};
+
+use super::env::ReplicationEnv;
+use crate::local_node::LocalNode;
+
+/// Builds the response to a read from the client's view of the record.
+pub(super) fn shown(
+    record: Option<&Record>,
+    key: &[u8],
+    replies: Vec<NodeId>,
+    env: &ReplicationEnv<'_>,
+) -> ReadAnswer {
+    let expiring = record.filter(|record| record.has_expiry());
+    let record = record.map(|record| record.shown_at(env.node.node_time()));
+    let record = record.as_ref();
+    let values = record.map(Record::distinct_values).unwrap_or_default();
+    let expiries = expiring.zip(record).map(|(stored, shown)| stored.expiries_of(&values, shown));
+    let mut others_expire = expiries.unwrap_or_default();
+    // `values` is sorted by timestamp, so the last one is the newest.
+    let expires = others_expire.pop().flatten();
+    if others_expire.iter().all(Option::is_none) {
+        others_expire.clear();
+    }
+    ReadAnswer {
+        available: true,
+        values,
+        deleted: record.is_some_and(Record::is_tombstone),
+        context: record.map(|record| env.keyring.sign(record.context(), key)),
+        replies,
+        problem: None,
+        expires,
+        others_expire,
+        revision: None,
+        fields: record.map(|record| record.field_tags().to_vec()).unwrap_or_default(),
+    }
+}
+
+/// Builds the response to a failed read.
+pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
+    ReadAnswer {
+        available: false,
+        values: Vec::new(),
+        deleted: false,
+        context: None,
+        replies: Vec::new(),
+        problem: Some(problem),
+        expires: None,
+        others_expire: Vec::new(),
+        revision: None,
+        fields: Vec::new(),
+    }
+}
+
+/// The response to a write that was not committed.
+pub(super) fn uncommitted(outcome: Outcome, problem: Problem) -> Written {
+    without_copies(outcome, Some(problem))
+}
+
+/// A response that lists no acknowledgements.
+pub(super) fn without_copies(outcome: Outcome, problem: Option<Problem>) -> Written {
+    let (acks, hinted) = Default::default();
+    Written { outcome, context: None, dot: None, siblings: 0, acks, hinted, problem, found: None }
+}
+
+/// Converts the local disk's refusal into a client error.
+pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
+    let code = match refusal {
+        Refusal::TooManySiblings(_) | Refusal::TooManyFieldValues(_) => Code::TooManySiblings,
+        Refusal::RecordTooLarge(_) | Refusal::TooManyFields(_) | Refusal::MapTooLarge(_) => {
+            Code::RecordTooLarge
+        }
+        Refusal::ContextTooLong(_) => Code::ContextTooLong,
+        Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => {
+            let message = format!("{} is refusing writes: {refusal}", node.peers.name(node.id));
+            return Problem::new(Code::DiskFull, message);
+        }
+        Refusal::Overloaded => Code::Overloaded,
+        Refusal::Amnesia | Refusal::Behind | Refusal::Collected | Refusal::TooEarly => Code::NotReady,
+        Refusal::Lost => Code::RecordLost,
+        Refusal::Forgotten | Refusal::TooManyPins => Code::OperationExpired,
+        Refusal::Register
+        | Refusal::IsAMap
+        | Refusal::NotAMap
+        | Refusal::NotANumber
+        | Refusal::ExpiringNumber
+        | Refusal::CounterOverflow
+        | Refusal::UnseenCounter => Code::BadRequest,
+    };
+    Problem::new(code, refusal.to_string())
+}

@@ -1,0 +1,174 @@
+//! What all operations have in common. Each is a state machine, identified by a request id, to which the
+//! coordinator delivers replies and timeouts as [`Event`]s until it reports that it is done.
+
+use std::fmt::Debug;
+
+use starling_core::causality::{Applied, OperationId, Record};
+use starling_core::id::{Incarnation, NodeId, RequestId};
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::client::Answer;
+use starling_core::wire::gc::GcWait;
+use starling_core::wire::history::HistoryReply;
+use starling_core::wire::insert::InsertReply;
+use starling_core::wire::keys::KeyPage;
+use starling_core::wire::peer::PeerRefusal;
+
+use super::env::{Origin, ReplicationEnv};
+use super::wait::Wait;
+use crate::disk_tracker::{EqualReply, Reply};
+
+/// An event addressed to one operation.
+#[derive(Debug)]
+pub enum Event {
+    /// A replica, which may be this node, replied to a read.
+    Fetched {
+        /// The replica.
+        from: NodeId,
+        /// The replica's record and GC epochs.
+        reply: Reply,
+    },
+    /// Another replica confirmed that its record matches the hash sent with the read.
+    Equal {
+        /// The replica.
+        from: NodeId,
+        /// The matching hash and the replica's GC epochs.
+        reply: EqualReply,
+    },
+    /// The local disk read this record, which is not yet durable. [`Event::Fetched`] follows once it is.
+    AwaitsSync(Option<Record>),
+    /// A replica has stored the record durably.
+    Stored {
+        /// The replica.
+        from: NodeId,
+        /// The replica's version-vector entry for the actor named in the request; see
+        /// [`accepts_ack`](super::state::dot_issuer::DotIssuer::accepts_ack).
+        entry: Timestamp,
+        /// The replica's node time, if it knows it and the record has a value that expires.
+        time: Option<WallTime>,
+    },
+    /// A peer or the local disk refused a request.
+    Refused {
+        /// The node that refused.
+        from: NodeId,
+        /// The reason.
+        reason: PeerRefusal,
+    },
+    /// The local disk applied or refused the change.
+    Applied(Applied),
+    /// The local write is durable.
+    Logged,
+    /// The given fallback node's entry in the hint-holder list is durable.
+    HintHolderAdded(NodeId),
+    /// The given fallback node has stored its hint durably.
+    Hinted(NodeId),
+    /// A replica responded to a request that this node forwarded.
+    Forwarded {
+        /// The replica.
+        from: NodeId,
+        /// The response for the client.
+        answer: Answer,
+    },
+    /// The replica that drives tombstone GC for the key's slot reported what the next round is waiting for.
+    GcWaitReceived {
+        /// The GC driver.
+        from: NodeId,
+        /// The reason why the round has not started.
+        wait: GcWait,
+    },
+    /// A replica, which may be this node, returned a page of keys.
+    KeysListed {
+        /// The replica.
+        from: NodeId,
+        /// The page.
+        page: KeyPage,
+    },
+    /// A replica, which may be this node, replied to a bulk insert message.
+    Insert {
+        /// The replica.
+        from: NodeId,
+        /// The reply.
+        reply: InsertReply,
+    },
+    /// A member, which may be this node, replied to a query of its change history.
+    History {
+        /// The member.
+        from: NodeId,
+        /// The incarnation in which its data directory was created.
+        directory: Incarnation,
+        /// The reply.
+        reply: HistoryReply,
+    },
+    /// The slot digest (the hash of the slot's configuration) has changed since the operation started. Either
+    /// the slot has different replicas, or a replica has lost data and raised its amnesia generation.
+    RingChanged {
+        /// An unused request id for restarting the operation.
+        fresh: RequestId,
+    },
+    /// The earlier conditional writes to the key have finished.
+    Turn {
+        /// The register state that the last of them saw, if any.
+        state: Option<ChosenState>,
+    },
+    /// The write that a [reservation](super::registers::reservation) was waiting for has arrived.
+    Claimed,
+    /// A member became reachable or unreachable.
+    MembersChanged,
+    /// The time returned by [`Operation::due`] has been reached.
+    Deadline,
+}
+
+/// The state of an operation after an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The operation is waiting for more events.
+    Pending,
+    /// The operation continues under the fresh request id. Replies to the old id are ignored.
+    Renumbered,
+    /// Another operation takes over under the same request id; see [`Operation::replacement`].
+    Replaced,
+    /// The operation has finished.
+    Done,
+}
+
+/// An operation that a node coordinates.
+pub(super) trait Operation: Debug + Send {
+    /// Handles an event.
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress;
+    /// When the operation next needs an [`Event::Deadline`].
+    fn due(&self) -> Moment;
+    /// The operation that takes over after [`Progress::Replaced`].
+    fn replacement(&mut self) -> Option<Box<dyn Operation>> {
+        None
+    }
+    /// The register state that a finished operation passes to the [next one](Event::Turn).
+    fn chosen_state(&mut self) -> Option<ChosenState> {
+        None
+    }
+
+    /// Whose request this is, and what it is waiting for.
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        None
+    }
+
+    /// Whether this operation, when it replaces a conditional write, keeps that write's [turn](super::registers::turns).
+    fn keeps_turn(&self) -> bool {
+        false
+    }
+
+    /// Whether this is a [reservation](super::registers::reservation) that the given write may claim.
+    fn is_reserved_for(&self, _write: OperationId) -> bool {
+        false
+    }
+}
+
+/// A register's state when a conditional write finished.
+#[derive(Clone, Debug)]
+pub struct ChosenState {
+    pub(super) record: Record,
+    /// The state was the register's latest at some point after this moment.
+    pub(super) after: Moment,
+}
+
+pub(super) fn boxed<T: Operation + 'static>(operation: Option<T>) -> Option<Box<dyn Operation>> {
+    operation.map(|operation| Box::new(operation) as Box<dyn Operation>)
+}

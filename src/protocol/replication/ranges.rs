@@ -1,0 +1,7 @@
+//! Operations on many keys.
+
+pub mod insert;
+pub mod key_pages;
+pub(super) mod listing;
+pub mod offers;
+pub mod watch;

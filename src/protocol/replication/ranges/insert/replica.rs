@@ -1,0 +1,71 @@
+//! The replica's side of a [bulk insert](super).
+
+use bytes::Bytes;
+use starling_core::causality::RecordHash;
+use starling_core::id::{Actor, NodeId, RequestId};
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Timestamp;
+use starling_core::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
+use starling_core::wire::peer::PeerMessage;
+
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::local_node::RecordAtEpoch;
+use crate::replication::env::ReplicationEnv;
+use crate::replication::replica::{admit_record, check_request};
+use crate::storage::op::DiskRequest;
+
+/// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
+pub fn on_probe(
+    from: NodeId,
+    request: RequestId,
+    keys: Vec<(SlotDigest, Bytes)>,
+    env: &mut ReplicationEnv<'_>,
+) {
+    let is_readable = |(digest, key): &(SlotDigest, Bytes)| {
+        env.node.slots.is_readable(key) && check_request(*digest, key, &env.node).is_ok()
+    };
+    let is_readable = keys.iter().map(is_readable).collect();
+    let records = keys.into_iter().map(|(_, key)| (key, RecordHash::ABSENT)).collect();
+    env.node.ask_disk(
+        DiskPurpose::Probe { from, request, is_readable },
+        DiskRequest::Compare { records, verifies_values: false },
+    );
+}
+
+/// Builds the reply to a probe from the disk's result. A key counts as absent only if this node serves reads for
+/// its slot, and has neither a value nor a tombstone.
+#[must_use]
+pub fn probed(to: NodeId, request: RequestId, is_readable: &[bool], is_absent: &[bool]) -> SyncWaiter {
+    let is_absent =
+        is_readable.iter().zip(is_absent).map(|(is_readable, is_absent)| *is_readable && *is_absent);
+    SyncWaiter::Insert { to, request, reply: InsertReply::Absent(is_absent.collect()) }
+}
+
+/// Merges a batch of records from a coordinator. Each record passes the same checks as a single write. The
+/// acknowledgement has a zero timestamp for each record that was refused.
+pub fn on_replicate(
+    from: NodeId,
+    request: RequestId,
+    actor: Actor,
+    records: Vec<InsertedRecord>,
+    env: &mut ReplicationEnv<'_>,
+) {
+    let (number, stored) = (env.writes.insert_acks.next_number(), vec![Timestamp::default(); records.len()]);
+    let mut unmerged = 0;
+    for (place, InsertedRecord { digest, epoch, key, record }) in records.into_iter().enumerate() {
+        if admit_record(digest, &key, &record, env).is_ok() {
+            env.node.merge(DiskPurpose::Insert { number, place }, &key, RecordAtEpoch { record, epoch });
+            unmerged += 1;
+        }
+    }
+    if unmerged == 0 {
+        return send(from, request, InsertReply::Stored(stored), env);
+    }
+    env.writes.insert_acks.add(number, (from, request), actor, stored, unmerged);
+}
+
+/// Sends a reply. The data that it depends on must already be durable.
+pub fn send(to: NodeId, request: RequestId, reply: InsertReply, env: &mut ReplicationEnv<'_>) {
+    let progress = env.node.log_progress;
+    env.node.send(to, PeerMessage::Insert(InsertMessage::Reply { request, progress, reply }));
+}

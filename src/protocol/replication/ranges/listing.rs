@@ -1,0 +1,209 @@
+//! Lists the cluster's keys in order, by merging a page from each node's key index.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::KeyState;
+use starling_core::id::{NodeId, RequestId};
+use starling_core::ring::replica_sets::RingQuorum;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Level, Problem};
+use starling_core::wire::keys::{KEYS_MAX, KeyPage, KeysMessage, ListKeys, ListedKeys};
+use starling_core::wire::peer::PeerMessage;
+
+use super::key_pages;
+use crate::replication::env::{Origin, ReplicationEnv};
+use crate::replication::operation::{Event, Operation, Progress};
+use crate::replication::quorum::Quorum;
+
+/// A listing: a quorum read of the key index.
+///
+/// Keys are hashed across all slots, so the coordinator asks every node in the ring at once. The result is
+/// complete when a majority of the replicas of every slot has replied, because any key that a majority holds
+/// is then on at least one page.
+/// In the joint stage of a ring change, it needs a majority of both the old and the new replicas.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    request: RequestId,
+    origin: Origin,
+    ask: ListKeys,
+    deadline: Moment,
+    quorum: RingQuorum,
+    pages: Vec<(NodeId, KeyPage)>,
+    resend_at: Moment,
+    /// The current resend interval. Doubles with each resend.
+    pause: Duration,
+}
+
+impl Listing {
+    /// Starts a listing. If too few replicas are reachable, responds immediately and returns `None`.
+    pub(crate) fn start(
+        request: RequestId,
+        origin: Origin,
+        ask: ListKeys,
+        deadline: Moment,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Option<Listing> {
+        let ask = ListKeys { keys_max: ask.keys_max.clamp(1, KEYS_MAX), ..ask };
+        let quorum = RingQuorum::new(env.node.slots.view.replica_sets());
+        let pause = env.config.resend_after;
+        let resend_at = env.node.now.monotonic + pause;
+        let listing = Listing { request, origin, ask, deadline, quorum, pages: Vec::new(), resend_at, pause };
+        if !listing.is_possible(env) {
+            env.answer(origin, Answer::Refused(listing.unavailable(env)));
+            return None;
+        }
+        listing.ask_replicas(env);
+        Some(listing)
+    }
+
+    /// Sends the request to every replica that has not replied yet, including this node.
+    fn ask_replicas(&self, env: &mut ReplicationEnv<'_>) {
+        let replicas = env.node.slots.view.replica_sets().replica_count();
+        // Each node holds about this share of the keys. Ask for a few more to allow for uneven distribution.
+        let share =
+            (self.ask.keys_max as usize * env.node.slots.view.fewest_replicas()).div_ceil(replicas.max(1));
+        let keys_max = self.ask.keys_max.min((share + share / 4 + 16) as u32);
+        let digest = env.node.slots.view.digest();
+        for replica in self.quorum.unanswered() {
+            let (request, range) = (self.request, self.ask.range.clone());
+            if replica == env.node.id {
+                // If this node cannot reply now, the other replicas must form the quorum.
+                let _ = key_pages::read(replica, request, digest, range, keys_max, env);
+            } else if env.node.can_reach(replica) {
+                let message = KeysMessage::Ask { request, digest, range, keys_max };
+                env.node.send(replica, PeerMessage::Keys(message));
+            }
+        }
+    }
+
+    fn is_possible(&self, env: &ReplicationEnv<'_>) -> bool {
+        self.quorum.is_possible(|replica| env.node.can_reach(replica))
+    }
+
+    fn on_page(&mut self, from: NodeId, page: KeyPage, env: &mut ReplicationEnv<'_>) -> Progress {
+        if self.quorum.accept(from) {
+            self.pages.push((from, page));
+        }
+        let is_reached = self.quorum.is_reached();
+        planted!(ListingOfOneReplica => let is_reached = true);
+        if !is_reached {
+            return Progress::Pending;
+        }
+        let quorum_of = |key: &[u8]| Quorum::of_reads(&env.node.slots.of_key(key), Level::Majority);
+        let listed = merge(std::mem::take(&mut self.pages), &self.ask, quorum_of);
+        env.answer(self.origin, Answer::Keys(listed));
+        Progress::Done
+    }
+
+    fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
+        let now = env.node.now.monotonic;
+        let problem = if now >= self.deadline {
+            let silent: Vec<String> =
+                self.quorum.unanswered().map(|node| env.node.peers.name(node)).collect();
+            let message = format!(
+                "timed out listing keys on {}; a node cannot list keys while it is starting or rebuilding \
+                 lost data, or if it runs a version of Starling without listings",
+                silent.join(", ")
+            );
+            Problem::new(Code::Timeout, message)
+        } else if now < self.resend_at {
+            return Progress::Pending;
+        } else if self.is_possible(env) {
+            self.pause *= 2;
+            self.resend_at = now + self.pause;
+            self.ask_replicas(env);
+            return Progress::Pending;
+        } else {
+            self.unavailable(env)
+        };
+        env.answer(self.origin, Answer::Refused(problem));
+        Progress::Done
+    }
+
+    fn unavailable(&self, env: &ReplicationEnv<'_>) -> Problem {
+        let missing = self.quorum.unanswered().filter(|replica| !env.node.can_reach(*replica));
+        let missing: Vec<String> = missing.map(|replica| env.node.peers.name(replica)).collect();
+        let message = format!(
+            "a listing needs a majority of every slot's replicas, and {} cannot be reached from {}; try \
+             again when the network heals, or through a node that can reach more of them",
+            missing.join(", "),
+            env.node.peers.name(env.node.id),
+        );
+        Problem::new(Code::Unavailable, message)
+    }
+}
+
+impl Operation for Listing {
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        match event {
+            Event::KeysListed { from, page } => self.on_page(from, page, env),
+            // Pages from before and after the change must not count towards the same quorum.
+            Event::RingChanged { fresh } => {
+                self.request = fresh;
+                self.quorum = RingQuorum::new(env.node.slots.view.replica_sets());
+                self.pages.clear();
+                self.ask_replicas(env);
+                Progress::Renumbered
+            }
+            Event::MembersChanged => {
+                if !self.is_possible(env) {
+                    self.resend_at = env.recheck_at().min(self.resend_at);
+                }
+                Progress::Pending
+            }
+            Event::Deadline => self.on_deadline(env),
+            // A replica that refuses is asked again later, when it may have learned the ring or finished
+            // starting.
+            _ => Progress::Pending,
+        }
+    }
+
+    fn due(&self) -> Moment {
+        self.resend_at.min(self.deadline)
+    }
+}
+
+/// Merges pages into one. The result ends where the page that ends first does. Beyond that key, the remaining
+/// pages might come from too few replicas to form a quorum.
+///
+/// A key is undecided unless a majority of its replicas report it. A minority may hold a register's state that is never
+/// chosen (`listing_with_a_lone_vote`), or have a node time that is behind (`listing_with_ttls`).
+fn merge(pages: Vec<(NodeId, KeyPage)>, ask: &ListKeys, quorum_of: impl Fn(&[u8]) -> Quorum) -> ListedKeys {
+    let ends = || pages.iter().map(|(_, page)| page.through.clone());
+    let mut through: Option<Bytes> = ends().flatten().min();
+    planted!(ListingBehindAPage => through = ends().max().flatten());
+    let mut entries: Vec<(Bytes, KeyState, NodeId)> = pages
+        .into_iter()
+        .flat_map(|(from, page)| page.keys.into_iter().map(move |(key, state)| (key, state, from)))
+        .collect();
+    // The stable sort is fast on concatenated sorted runs.
+    entries.sort_by(|one, other| one.0.cmp(&other.0));
+    let mut listed = ListedKeys::default();
+    for same in entries.chunk_by(|one, other| one.0 == other.0) {
+        let (key, first, _) = &same[0];
+        if through.as_ref().is_some_and(|through| key > through) {
+            break;
+        }
+        let has_majority =
+            quorum_of(key).is_possible(|replica| same.iter().any(|(.., from)| *from == replica));
+        let first = if has_majority { *first } else { KeyState::Mixed };
+        let state = same.iter().fold(first, |state, (_, other, _)| state.and(*other));
+        if state == KeyState::Deleted {
+            continue;
+        }
+        if listed.keys.len() == ask.keys_max as usize {
+            through = listed.keys.last().cloned();
+            break;
+        }
+        if state == KeyState::Mixed || state == KeyState::Unexpired && !ask.judges_expiry {
+            listed.undecided.push(listed.keys.len() as u32);
+        }
+        listed.keys.push(key.clone());
+    }
+    listed.through = through;
+    listed
+}
+
+#[cfg(test)]
+mod tests;

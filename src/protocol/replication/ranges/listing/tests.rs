@@ -1,0 +1,188 @@
+use std::time::Duration;
+
+use starling_core::id::SessionId;
+use starling_core::ring::view::SlotDigest;
+use starling_core::wire::client::Request;
+use starling_core::wire::keys::KeyRange;
+use starling_core::wire::peer::PeerRefusal;
+
+use super::*;
+use crate::disk_tracker::DiskPurpose;
+use crate::output::{Destination, Output};
+use crate::replication::harness::{B, C, Harness, OWN};
+use crate::storage::op::Ticket;
+
+fn page(keys: &[(&'static str, KeyState)], through: Option<&'static str>) -> KeyPage {
+    let keys = keys.iter().map(|(key, state)| (Bytes::from_static(key.as_bytes()), *state)).collect();
+    KeyPage { keys, through: through.map(|key| Bytes::from_static(key.as_bytes())) }
+}
+
+fn listed(keys: &[&'static str], undecided: &[u32], through: Option<&'static str>) -> ListedKeys {
+    let bytes = |key: &&'static str| Bytes::from_static(key.as_bytes());
+    ListedKeys {
+        keys: keys.iter().map(bytes).collect(),
+        undecided: undecided.to_vec(),
+        through: through.as_ref().map(bytes),
+    }
+}
+
+use KeyState::{Deleted, Mixed, Unexpired, Values};
+
+/// Merges the pages of `OWN` and `B`, when keys have these sets of replicas.
+fn merged(pages: &[KeyPage], ask: ListKeys, sets: &[&[NodeId]]) -> ListedKeys {
+    let pages = [OWN, B].into_iter().zip(pages.iter().cloned()).collect();
+    merge(pages, &ask, |_| Quorum::over(sets.iter().copied(), Level::Majority))
+}
+
+#[test]
+fn pages_are_merged_up_to_the_end_of_the_shortest() {
+    let one = page(&[("a", Values), ("b", Values), ("c", Values), ("d", Deleted), ("e", Mixed)], Some("e"));
+    let other = page(&[("a", Values), ("b", Values), ("c", Deleted), ("d", Deleted), ("f", Values)], None);
+    let pages = [one, other];
+    let first = |keys_max| merged(&pages, ListKeys { keys_max, ..ask() }, &[&[OWN, B, C]]);
+    assert_eq!(
+        first(9),
+        listed(&["a", "b", "c", "e"], &[2, 3], Some("e")),
+        "only one replica has listed all keys after e"
+    );
+    assert_eq!(first(3), listed(&["a", "b", "c"], &[2], Some("c")));
+    assert_eq!(merged(&pages[1..], ask(), &[&[OWN]]), listed(&["a", "b", "f"], &[], None));
+    assert_eq!(merged(&[page(&[("a", Deleted)], Some("a"))], ask(), &[&[OWN]]), listed(&[], &[], Some("a")));
+}
+
+#[test]
+fn key_is_decided_only_by_a_majority_of_each_replica_set() {
+    let pages = [page(&[("a", Values), ("b", Values)], None), page(&[("a", Values), ("c", Deleted)], None)];
+    assert_eq!(merged(&pages, ask(), &[&[OWN, B, C]]), listed(&["a", "b", "c"], &[1, 2], None));
+    assert_eq!(merged(&pages, ask(), &[&[OWN, B, C], &[OWN, C]]).undecided, [0, 1, 2]);
+}
+
+#[test]
+fn key_with_a_ttl_is_decided_only_on_request_and_by_a_majority() {
+    let one = page(&[("a", Unexpired), ("b", Unexpired), ("c", Unexpired), ("d", Unexpired)], None);
+    let pages = [one, page(&[("a", Unexpired), ("c", Mixed), ("d", Values)], None)];
+    let undecided =
+        |judges_expiry| merged(&pages, ListKeys { judges_expiry, ..ask() }, &[&[OWN, B, C]]).undecided;
+    assert_eq!(undecided(true), [1, 2, 3]);
+    assert_eq!(undecided(false), [0, 1, 2, 3]);
+}
+
+fn ask() -> ListKeys {
+    ListKeys { range: KeyRange::default(), keys_max: 9, judges_expiry: true }
+}
+
+fn start(harness: &mut Harness) -> Vec<Output> {
+    let origin = Origin::Client { session: SessionId(1), id: 1 };
+    harness.with_env(|coordinator, env| {
+        coordinator.start(origin, Request::ListKeys(ask()), Duration::from_secs(5), env);
+    })
+}
+
+/// The recipient and request id of each listing request among these outputs.
+fn asked(out: &[Output]) -> Vec<(NodeId, RequestId)> {
+    let recipient_of = |output: &Output| match output {
+        Output::Send {
+            to: Destination::Node { id, .. },
+            message: PeerMessage::Keys(KeysMessage::Ask { request, .. }),
+        } => Some((*id, *request)),
+        _ => None,
+    };
+    out.iter().filter_map(recipient_of).collect()
+}
+
+fn answers(out: Vec<Output>) -> Vec<Answer> {
+    let answer = |output| match output {
+        Output::Respond { answer, .. } => Some(answer),
+        _ => None,
+    };
+    out.into_iter().filter_map(answer).collect()
+}
+
+fn reply(
+    harness: &mut Harness,
+    from: NodeId,
+    request: RequestId,
+    keys: &[(&'static str, KeyState)],
+) -> Vec<Answer> {
+    let event = Event::KeysListed { from, page: page(keys, None) };
+    answers(harness.with_env(|coordinator, env| coordinator.handle(request, event, env)))
+}
+
+#[test]
+fn listing_needs_replies_from_a_majority_of_replicas() {
+    let mut harness = Harness::new();
+    let asked = asked(&start(&mut harness));
+    assert_eq!(asked.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [B, C]);
+    let request = asked[0].1;
+    assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
+    assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), [], "a duplicate reply is ignored");
+    let expected = Answer::Keys(listed(&["a", "b"], &[1], None));
+    assert_eq!(reply(&mut harness, C, request, &[("a", Values), ("b", Values)]), [expected]);
+}
+
+#[test]
+fn local_page_counts_once_it_is_durable() {
+    let mut harness = Harness::new();
+    let request = asked(&start(&mut harness))[0].1;
+    assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
+    assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&["a"], &[0], None))]);
+    assert_eq!(reply(&mut harness, C, request, &[]), [], "the listing has finished");
+}
+
+#[test]
+fn silent_replicas_are_retried_and_named_in_the_error() {
+    let mut harness = Harness::new();
+    let first = asked(&start(&mut harness));
+    let again = harness.wait_for(Duration::from_millis(300));
+    assert_eq!(asked(&again), first);
+    let out = answers(harness.wait_for(Duration::from_secs(6)));
+    let [Answer::Refused(problem)] = &out[..] else { panic!("{out:?}") };
+    assert_eq!(problem.code, Code::Timeout);
+}
+
+#[test]
+fn listing_restarts_when_the_ring_changes() {
+    let mut harness = Harness::new();
+    let request = asked(&start(&mut harness))[0].1;
+    assert_eq!(reply(&mut harness, B, request, &[("a", Values)]), []);
+    let fresh = asked(&harness.change_ring(&[OWN, B]))[0].1;
+    assert_ne!(fresh, request);
+    assert_eq!(
+        reply(&mut harness, C, request, &[("a", Values)]),
+        [],
+        "a reply under the old ring is ignored"
+    );
+    assert_eq!(reply(&mut harness, B, fresh, &[]), []);
+    assert_eq!(answers(harness.run_disk()), [Answer::Keys(listed(&[], &[], None))]);
+}
+
+#[test]
+fn listing_fails_immediately_if_too_few_replicas_can_be_reached() {
+    let mut harness = Harness::new();
+    harness.lose_connections_to(&[B, C]);
+    let out = answers(start(&mut harness));
+    let [Answer::Refused(problem)] = &out[..] else { panic!("{out:?}") };
+    assert_eq!(problem.code, Code::Unavailable);
+    harness.lose_connections_to(&[C]);
+    assert_eq!(asked(&start(&mut harness)).len(), 1);
+}
+
+#[test]
+fn node_with_an_unreadable_slot_lists_nothing() {
+    let mut harness = Harness::new();
+    let digest = harness.view.digest();
+    let read = |harness: &mut Harness, digest| {
+        let mut result = Ok(());
+        harness.with_env(|_, env| {
+            result = key_pages::read(B, RequestId(1), digest, KeyRange::default(), 9, env)
+        });
+        result
+    };
+    assert_eq!(read(&mut harness, digest), Ok(()));
+    let purpose = DiskPurpose::ListKeys { from: B, request: RequestId(1) };
+    assert_eq!(harness.disk_tracker.take_purpose(Ticket(1)), Some(purpose));
+    harness.disk_requests.clear();
+    assert!(matches!(read(&mut harness, SlotDigest(7)), Err(PeerRefusal::OtherRing(_))));
+    harness.make_unreadable(false);
+    assert_eq!(read(&mut harness, digest), Err(PeerRefusal::Rebuilding));
+}

@@ -1,0 +1,44 @@
+//! Confirms that this node has the records that a former replica is about to delete.
+
+use starling_core::id::{Lsn, NodeId, RequestId};
+use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
+
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
+use crate::replication::env::ReplicationEnv;
+use crate::replication::replica::{check_request, on_durable};
+use crate::slots::table::SlotStatus;
+use crate::storage::op::DiskRequest;
+
+/// Handles a former replica's offer of leftover records by comparing their hashes with the local records.
+pub fn on_offer(from: NodeId, request: RequestId, records: Vec<OfferedRecord>, env: &mut ReplicationEnv<'_>) {
+    let is_authoritative = |record: &OfferedRecord| {
+        let is_closed = env.node.slots.status_of(&record.key) == SlotStatus::Closed;
+        !is_closed && check_request(record.digest, &record.key, &env.node).is_ok()
+    };
+    let is_authoritative = records.iter().map(is_authoritative).collect();
+    let records = records.into_iter().map(|record| (record.key, record.hash)).collect();
+    env.node.ask_disk(
+        DiskPurpose::Offer { from, request, is_authoritative },
+        DiskRequest::Compare { records, verifies_values: true },
+    );
+}
+
+/// Handles the disk's comparison of offered records. The reply waits until the local records are durable,
+/// because the former replica will then delete its copies.
+pub fn on_compared(
+    (from, request): (NodeId, RequestId),
+    is_authoritative: &[bool],
+    is_equal: &[bool],
+    lsn: Lsn,
+    env: &mut ReplicationEnv<'_>,
+) {
+    let answer = |(is_authoritative, is_equal): (&bool, &bool)| match (is_authoritative, is_equal) {
+        (false, _) => OfferAnswer::Unknown,
+        (true, true) => OfferAnswer::Held,
+        (true, false) => OfferAnswer::Lacking,
+    };
+    let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
+    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Compared { to: from, request, answers }) {
+        on_durable(waiter, env);
+    }
+}

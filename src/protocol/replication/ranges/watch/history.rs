@@ -1,0 +1,28 @@
+//! The replica's side of a watch: reads the local log of changes.
+
+use starling_core::id::{Incarnation, Lsn, NodeId, RequestId};
+use starling_core::wire::history::HistoryQuery;
+
+use crate::disk_tracker::DiskPurpose;
+use crate::replication::env::ReplicationEnv;
+use crate::storage::op::DiskRequest;
+
+/// Submits a history query from a coordinator, which may be this node, to the disk. The query is dropped if
+/// the disk is overloaded.
+pub fn read_history(
+    from: NodeId,
+    request: RequestId,
+    directory: Option<Incarnation>,
+    mut query: HistoryQuery,
+    env: &mut ReplicationEnv<'_>,
+) {
+    // The cursor refers to a disk that has since been replaced, so read the new log from its beginning.
+    if let HistoryQuery::Changes { after, .. } = &mut query
+        && directory.is_some_and(|directory| directory != env.directory)
+    {
+        *after = Some(Lsn(0));
+    }
+    if !env.node.is_disk_behind() {
+        env.node.ask_disk(DiskPurpose::History { from, request }, DiskRequest::History(query));
+    }
+}

@@ -1,0 +1,266 @@
+use starling_core::causality::{
+    Applied, Change, Compact, ConditionalWrite, Dot, Expected, Guard, OperationId, Put, PutKind, Record,
+};
+use starling_core::consensus::Ballot;
+use starling_core::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId};
+use starling_core::ring::replicas::Replicas;
+use starling_core::ring::slot::Slot;
+use starling_core::ring::version::RingVersion;
+use starling_core::ring::view::RingView;
+use starling_core::stored_value::StoredValue;
+use starling_core::time::{Timestamp, WallTime};
+use starling_core::wire::changes::{ChangePage, PollChanges, WatchCursor};
+use starling_core::wire::client::{Answer, Request};
+use starling_core::wire::history::{HistoryPage, HistoryReply};
+
+use super::cursor::{self, Pages};
+use super::versions::KeyVersions;
+use crate::output::Output;
+use crate::replication::harness::{B, C, Harness, OWN, entry, key};
+use crate::replication::operation::Event;
+
+/// The record after another actor has overwritten its values with the number `at`.
+fn put(old: &Record, at: u64) -> Record {
+    let put = Put {
+        context: old.context().clone(),
+        ..Put::new(
+            PutKind::plain(Some(at.to_string().into())),
+            Dot { actor: Actor(at), at: Timestamp(at) },
+            OperationId { started: WallTime(at), nonce: at },
+        )
+    };
+    let Applied::Changed { record, .. } = Record::apply(&Change::Put(put), Some(old)) else { panic!() };
+    record
+}
+
+fn ballot(round: u64) -> Ballot {
+    Ballot { round, actor: Actor(1) }
+}
+
+/// The register's state after the ballot with this `round` has written the number `round` as the value.
+fn swap(old: &Record, round: u64) -> Record {
+    let operation = OperationId { started: WallTime(round), nonce: round };
+    let value = Some(round.to_string().into());
+    let write = ConditionalWrite { guard: Guard::Nothing, value, expires: None, operation, is_retry: false };
+    old.next_state(ballot(round), Some(&write), WallTime(0)).0
+}
+
+/// Renders the reported states, followed by `?` if the key is undecided. `before` has the records of `OWN`,
+/// `B` and `C` in that order; a shorter list means that the rest did not reply.
+fn report(before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
+    report_with_steady(&[OWN, B, C], before, logged)
+}
+
+fn report_with_steady(steady: &[NodeId], before: &[&Record], logged: &[(NodeId, &Record)]) -> String {
+    let replicas = [OWN, B, C];
+    let versions = KeyVersions {
+        before: replicas.into_iter().zip(before.iter().copied().cloned()).collect(),
+        logged: logged.iter().map(|(node, record)| (*node, (*record).clone())).collect(),
+        steady: steady.to_vec(),
+        is_logged_elsewhere: false,
+    };
+    let report = versions.report(&replicas, |_| false, WallTime(0));
+    let states = report.states.iter().map(|state| String::from_utf8(state.values().join(&b'+')).unwrap());
+    states.chain(report.is_undecided.then(|| "?".to_owned())).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn logs_are_merged_in_causal_order_and_repairs_are_not_reported() {
+    let none = &Record::default();
+    let (one, rival) = (&put(none, 5), &put(none, 7));
+    // This writer's clock is behind.
+    let two = &put(one, 2);
+    assert_eq!(report(&[none; 3], &[(OWN, two), (B, one), (B, two), (C, one)]), "5 2");
+    assert_eq!(report(&[two, two, none], &[(C, one), (C, two)]), "");
+    assert_eq!(report(&[two, none], &[(B, one)]), "2", "never older than what a replica had");
+    assert_eq!(report(&[one, one, none], &[(C, rival)]), "5+7");
+    assert_eq!(report(&[none], &[(OWN, one)]), "?", "a single replica cannot settle the state");
+    assert_eq!(report(&[none; 3], &[(NodeId(99), one)]), "?", "a hint may predate tombstone GC");
+}
+
+#[test]
+fn write_that_races_with_a_gc_round_is_not_missed() {
+    let old = &put(&put(&Record::default(), 1), 2);
+    let (certified, writing, marks_before) = (old.hash(b"k"), Vec::new(), WallTime(3));
+    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before, has_format_12: true };
+    let Applied::Changed { record: compacted, .. } = Record::apply(&Change::Compact(round), Some(old)) else {
+        panic!()
+    };
+    let new = &put(old, 5);
+    assert_eq!(report(&[&compacted, old, old], &[(B, new), (C, new)]), "2 ?");
+    assert_eq!(report(&[&compacted, old, old], &[(B, new), (C, new), (OWN, &compacted.merged(new))]), "2 5");
+}
+
+#[test]
+fn retry_that_only_an_old_record_recognises_is_undecided() {
+    let first = &put(&Record::default(), 1);
+    // This write is late enough to evict the mark of the first.
+    let later = &put(first, 99_000);
+    let (dot, operation) =
+        (Dot { actor: Actor(2), at: Timestamp(2) }, OperationId { started: WallTime(1), nonce: 1 });
+    let retry = Change::Put(Put::new(PutKind::plain(Some("1".into())), dot, operation));
+    let Applied::Changed { record: both, .. } = &Record::apply(&retry, Some(later)) else { panic!() };
+    assert_eq!(report(&[first; 3], &[(OWN, both), (B, both)]), "99000 ?");
+}
+
+#[test]
+fn only_chosen_states_of_a_register_are_reported() {
+    let first = &swap(&Record::default(), 1);
+    let (dropped, third) = (&swap(first, 2), &swap(first, 3));
+    let fourth = &swap(third, 4);
+    let late_vote = &dropped.merged(&Record::promise(ballot(3), GcEpoch::default()));
+    assert_eq!(report(&[first; 3], &[(OWN, dropped)]), "");
+    assert_eq!(
+        report(&[third, third, first], &[(C, third)]),
+        "3",
+        "B may have logged it before it was a replica"
+    );
+    assert_eq!(report(&[first; 2], &[(OWN, dropped)]), "?", "the silent replica may have voted");
+    assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, late_vote)]), "?");
+    assert_eq!(report(&[first; 3], &[(OWN, dropped), (B, third), (B, fourth), (C, fourth)]), "3 4");
+}
+
+#[test]
+fn plain_write_after_the_first_ballot_is_not_reported() {
+    let none = &Record::default();
+    let plain = &put(none, 5);
+    let logged = [(OWN, plain), (OWN, &swap(plain, 6))];
+    assert_eq!(report(&[none, none], &logged), "5 ?");
+    assert_eq!(report(&[none, &put(none, 4)], &logged), "?", "its writer's clock may be behind");
+    assert_eq!(report(&[none, &put(none, 7)], &logged), "?");
+}
+
+#[test]
+fn register_that_was_collected_before_a_majority_showed_its_deletion_is_undecided() {
+    let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
+    let last = &swap(first, 2);
+    let (certified, marks_before) = (last.hash(b"k"), WallTime(9));
+    let close = Change::Compact(Compact {
+        certified,
+        epoch: GcEpoch(1),
+        writing: Vec::new(),
+        marks_before,
+        has_format_12: true,
+    });
+    let Applied::Changed { record: closed, .. } = Record::apply(&close, Some(last)) else { panic!() };
+    assert_eq!(report(&[first, none, none], &[(OWN, last), (OWN, &closed)]), "?");
+    assert_eq!(report(&[last, last, none], &[(OWN, &closed)]), "");
+}
+
+#[test]
+fn copy_of_a_discarded_proposal_is_not_a_vote() {
+    let (none, first) = (&Record::default(), &swap(&Record::default(), 1));
+    let (dropped, third) = (&swap(first, 2), &swap(first, 3));
+    let logged = [(OWN, dropped), (B, first), (B, dropped)];
+    assert_eq!(report_with_steady(&[OWN], &[first, none], &logged), "?");
+    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "1 ?");
+    let logged = [&logged[..], &[(B, third), (C, third), (OWN, third)]].concat();
+    assert_eq!(report_with_steady(&[OWN, C], &[first, none, first], &logged), "1 3");
+}
+
+#[test]
+fn every_atomic_update_of_a_session_is_reported() {
+    let update = |old: &Record, round: u64| {
+        let (guard, value) = (Guard::Atomic(Expected::Anything), Some(round.to_string().into()));
+        let operation = OperationId { started: WallTime(round), nonce: 0 };
+        let write = ConditionalWrite { guard, value, expires: None, operation, is_retry: false };
+        old.next_state(ballot(round), Some(&write), WallTime(0)).0
+    };
+    let first = &update(&Record::default(), 1);
+    let second = &update(first, 2);
+    let third = &update(second, 3);
+    assert_eq!(third.operations().iter().count(), 1, "the session keeps only its latest mark");
+    assert_eq!(report(&[first; 3], &[(OWN, second), (B, second), (OWN, third), (B, third)]), "2 3");
+}
+
+/// Runs a poll in which `voters` have logged the state `new`, and all members held `old` at the cursor.
+fn poll(
+    harness: &mut Harness,
+    cursor: Option<WatchCursor>,
+    voters: &[NodeId],
+    [old, new]: [&Record; 2],
+) -> ChangePage {
+    harness.send_request(Request::PollChanges(PollChanges { prefix: key(), cursor }));
+    let (request, members) = (harness.request(), Vec::from_iter(harness.view.members()));
+    let pages = members.iter().map(|member| {
+        let vote = voters.contains(member).then(|| (Lsn(1), key(), StoredValue::encode(&key(), new)));
+        let (changes, end) = (Vec::from_iter(vote), Lsn(voters.contains(member).into()));
+        let page = HistoryPage {
+            after: Lsn(0),
+            has_gap: false,
+            changes,
+            collected: Vec::new(),
+            through: end,
+            end,
+            is_steady: true,
+        };
+        (*member, HistoryReply::Changes(page))
+    });
+    let snapshot = HistoryReply::Snapshot(vec![(key(), StoredValue::encode(&key(), old))]);
+    for (from, reply) in pages.chain(members.iter().map(|member| (*member, snapshot.clone()))) {
+        let event = Event::History { from, directory: Incarnation::default(), reply };
+        for output in harness.with_env(|coordinator, env| coordinator.handle(request, event, env)) {
+            if let Output::Respond { answer: Answer::Changes(page), .. } = output {
+                return page;
+            }
+        }
+    }
+    panic!("the poll did not finish");
+}
+
+#[test]
+fn votes_of_the_old_replicas_do_not_choose_a_state_while_its_slot_moves() {
+    let first = &swap(&Record::default(), 1);
+    let states = [first, &swap(first, 2)];
+    let reported = |mut harness: Harness| {
+        let cursor = poll(&mut harness, None, &[], states).cursor;
+        let page = poll(&mut harness, Some(cursor), &[B, C], states);
+        (page.changes.len(), page.undecided)
+    };
+    assert_eq!(reported(Harness::new()), (1, Vec::new()));
+    let mut changing = (4..).map(|new| Harness::in_joint_stage(&[OWN, B, C], &[OWN, B, C, NodeId(new)]));
+    let replaces_c = |harness: &Harness| {
+        harness.view.slot(Slot::of_key(&key())).quorum_sets().any(|replicas| !replicas.contains(&C))
+    };
+    assert_eq!(reported(changing.find(replaces_c).unwrap()), (0, vec![key()]));
+}
+
+#[test]
+fn unread_log_resets_a_watch_after_the_replica_count_has_halved() {
+    let nodes = |count| Vec::from_iter([OWN, B, C].into_iter().chain((90..).map(NodeId)).take(count));
+    let none = &Record::default();
+    let states = [none; 2];
+    // Changes the number of members between two polls. Returns the cursor's new peak, or `None` after a reset.
+    let peak_after = |before, most_replicas, after| {
+        let start = poll(&mut Harness::with_members(&nodes(before)), None, &[], states).cursor;
+        let mut harness = Harness::after_ring_change(&nodes(before), &nodes(after));
+        let page = poll(&mut harness, Some(WatchCursor { most_replicas, ..start }), &[], states);
+        (!page.is_reset).then_some(page.cursor.most_replicas)
+    };
+    assert_eq!(peak_after(3, None, 1), None);
+    assert_eq!(peak_after(5, Some(4), 2), None);
+    assert_eq!(peak_after(7, Some(6), 6), None);
+    assert_eq!(peak_after(3, None, 2), Some(None));
+    assert_eq!(peak_after(7, None, 6), Some(None));
+    assert_eq!(peak_after(7, Some(5), 6), Some(Some(5)));
+    assert_eq!(peak_after(6, Some(6), 7), Some(None), "every log was read");
+}
+
+#[test]
+fn unread_log_of_a_joining_node_does_not_reset_a_watch() {
+    let none = &Record::default();
+    let states = [none; 2];
+    let mut harness = Harness::in_joint_stage(&[OWN], &[OWN, B, C]);
+    let mut old = poll(&mut harness, None, &[], states).cursor;
+    old.ring = RingVersion::FIRST;
+    old.logs.entry(C).and_modify(|log| log.gap_at = Some(old.caught_up_at));
+    assert!(!poll(&mut harness, Some(old), &[], states).is_reset);
+}
+
+#[test]
+fn cursor_records_more_than_three_replicas() {
+    let entries = Vec::from_iter((1..=6).map(|node| entry(NodeId(node))));
+    let view = |count| RingView::build(ClusterId(7), Replicas::new(count).unwrap(), &entries).unwrap();
+    let recorded = |count| cursor::at_present(&view(count), &Pages::new(), WallTime(0)).most_replicas;
+    assert_eq!([3, 5, 7].map(recorded), [None, Some(5), Some(6)]);
+}

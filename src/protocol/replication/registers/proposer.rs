@@ -1,0 +1,505 @@
+//! The CASPaxos proposer, which changes or confirms the state of a register (a key with conditional writes).
+//!
+//! The key's replicas are the voters. Their side of the protocol is just record merging, described in
+//! `causality/record/register.rs`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::causality::{Applied, ConditionalWrite, Decision, Record, Refusal};
+use starling_core::consensus::Ballot;
+use starling_core::id::{GcEpoch, NodeId, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::time::{Moment, Timestamp, WallTime};
+use starling_core::wire::client::{Code, Level, Problem};
+use starling_core::wire::peer::PeerRefusal;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::disk_tracker::{DiskPurpose, Reply};
+use crate::local_node::RecordAtEpoch;
+use crate::membership::NodeTime;
+use crate::replication::env::ReplicationEnv;
+use crate::replication::operation::Event;
+use crate::replication::quorum::{Quorum, QuorumStatus};
+use crate::replication::time::{self, Dispute};
+use crate::replication::wait::Wait;
+
+/// The initial limit on the random backoff after a ballot is pre-empted. The limit doubles with each further
+/// pre-empted ballot.
+const BACKOFF_MIN: Duration = Duration::from_millis(4);
+
+/// The limit is at least this many times as long as the pre-empted phase has taken.
+const BACKOFF_PHASES: u32 = 8;
+
+/// The upper limit for the backoff between ballots.
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// A state must be proposed within this time of the start of its ballot.
+const BALLOT_LIFETIME: Duration = Duration::from_secs(20);
+
+/// A node issues the ballots of all registers from one counter, so one register whose ballot is ahead of node
+/// time also raises the ballots of the others. If the counter gets further ahead than this, it is reset. See
+/// `BallotIssuer::issue_from`.
+const AHEAD_MAX: Duration = Duration::from_secs(10);
+
+/// Advances a register to its next state, or confirms the current one.
+///
+/// ```text
+/// Preparing ──a majority has promised──▶ Accepting ──a majority has accepted──▶ the state is chosen
+///     ▲                                     │
+///     └─── a replica has promised a higher ballot, or the ring has changed ─────┘
+/// ```
+///
+/// In both phases the proposer sends a record. Each replica merges it, and replies with the merged record
+/// once that is durable.
+#[derive(Debug)]
+pub(crate) struct RegisterProposer {
+    request: RequestId,
+    key: Bytes,
+    /// The write to apply, or `None` for a read.
+    write: Option<ConditionalWrite>,
+    /// How many replicas must accept the state. At least a majority is always required.
+    w: Level,
+    ballot: Ballot,
+    /// When the ballot started, in node time.
+    started: WallTime,
+    phase: Phase,
+    phase_began: Moment,
+    /// The replicas that have agreed in this phase.
+    quorum: Quorum,
+    /// Local replies that are waiting for the log to be synced.
+    unsynced: VecDeque<Reply>,
+    /// The highest promised ballot that this proposer has seen in any replica's record.
+    highest_seen: Option<Ballot>,
+    /// Whether a state that includes the write has been proposed.
+    may_be_done: bool,
+    resend_at: Moment,
+    /// The current resend interval. Doubles with each resend.
+    pause: Duration,
+    /// When to start the next ballot.
+    restart_at: Moment,
+    backoff: Duration,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Phase 1: collecting promises, along with each replica's record.
+    Preparing { replies: Vec<(NodeId, Reply)> },
+    /// Phase 2: asking the replicas to accept the next state.
+    Accepting { state: Record, epoch: GcEpoch, decision: Option<Decision> },
+}
+
+/// The proposer's progress after an event.
+#[derive(Debug)]
+pub(crate) enum Step {
+    /// Waiting for more events.
+    Pending,
+    /// This state is chosen.
+    Chosen(Record, Option<Decision>),
+    /// Too few replicas can vote.
+    Failed(Problem),
+}
+
+impl RegisterProposer {
+    /// Starts a ballot higher than `seen`.
+    pub(crate) fn start(
+        request: RequestId,
+        key: &Bytes,
+        write: Option<ConditionalWrite>,
+        seen: Option<Ballot>,
+        env: &mut ReplicationEnv<'_>,
+    ) -> RegisterProposer {
+        let mut proposer = RegisterProposer::new(request, key, write, seen, env);
+        proposer.begin_ballot(env);
+        proposer
+    }
+
+    /// Completes a partially accepted proposal by resending it at its original ballot. This helps the
+    /// original proposer instead of pre-empting it.
+    pub(crate) fn confirm(
+        request: RequestId,
+        key: &Bytes,
+        (state, epoch): (Record, GcEpoch),
+        env: &mut ReplicationEnv<'_>,
+    ) -> RegisterProposer {
+        let ballot = state.accepted();
+        let mut proposer = RegisterProposer::new(request, key, None, ballot, env);
+        proposer.ballot = ballot.unwrap_or(proposer.ballot);
+        proposer.begin_phase(Phase::Accepting { state, epoch, decision: None }, env);
+        proposer
+    }
+
+    fn new(
+        request: RequestId,
+        key: &Bytes,
+        write: Option<ConditionalWrite>,
+        seen: Option<Ballot>,
+        env: &mut ReplicationEnv<'_>,
+    ) -> RegisterProposer {
+        RegisterProposer {
+            request,
+            key: key.clone(),
+            write,
+            w: Level::Majority,
+            ballot: Ballot { round: 0, actor: env.node.actor },
+            started: env.node.node_time(),
+            phase: Phase::Preparing { replies: Vec::new() },
+            phase_began: env.node.now.monotonic,
+            quorum: voters(key, Level::Majority, env),
+            unsynced: VecDeque::new(),
+            highest_seen: seen,
+            may_be_done: false,
+            resend_at: Moment::NEVER,
+            pause: env.config.resend_after,
+            restart_at: Moment::NEVER,
+            backoff: BACKOFF_MIN,
+        }
+    }
+
+    /// Requires `w` replicas to accept the state, if that is more than a majority.
+    pub(crate) fn with_level(self, w: Level) -> RegisterProposer {
+        RegisterProposer { w, ..self }
+    }
+
+    /// Whether the write has been proposed. A proposed write may take effect even if this proposer never
+    /// hears that a majority accepted it.
+    pub(crate) fn may_be_done(&self) -> bool {
+        self.may_be_done
+    }
+
+    /// Whether the proposer has yet to decide the write at its current ballot.
+    pub(crate) fn is_preparing(&self) -> bool {
+        matches!(self.phase, Phase::Preparing { .. })
+    }
+
+    /// When the current phase started. A state chosen in this phase was the register's latest at some point
+    /// after that time.
+    pub(crate) fn phase_began(&self) -> Moment {
+        self.phase_began
+    }
+
+    /// The replicas that have accepted the chosen state.
+    pub(crate) fn accepted_by(&self) -> &[NodeId] {
+        self.quorum.accepted()
+    }
+
+    /// Starts the next ballot.
+    ///
+    /// Ballots are derived from node time. Tombstone GC can therefore remove a register along with its last
+    /// ballot: if the key is written again, the new ballots are still higher than any that a lagging replica
+    /// remembers.
+    fn begin_ballot(&mut self, env: &mut ReplicationEnv<'_>) {
+        self.started = env.node.node_time();
+        // If the clocks have jumped back since GC removed the register, only this limit keeps its fencing tokens
+        // increasing.
+        let collected = env.node.slots.gc_epochs.newest(Slot::of_key(&self.key)).forgotten;
+        // Ballots never fall, so one from a clock that is ahead would delay the register's GC for that long.
+        let client_time = self.write.as_ref().map(|write| write.operation.started).unwrap_or_default();
+        let time = if env.node.time().is_known() { self.started } else { client_time };
+        let round = Timestamp::at(time.max(collected)).0;
+        planted!(BallotsBeginAnew => let round = 0);
+        let ahead_max = Timestamp::at(WallTime::default().plus(AHEAD_MAX)).0;
+        self.ballot = env.writes.ballots.issue_from(round, ahead_max, self.highest_seen);
+        self.begin_phase(Phase::Preparing { replies: Vec::new() }, env);
+    }
+
+    fn begin_phase(&mut self, phase: Phase, env: &mut ReplicationEnv<'_>) {
+        self.phase = phase;
+        self.phase_began = env.node.now.monotonic;
+        self.restart_at = Moment::NEVER;
+        let is_accepted = matches!(self.phase, Phase::Accepting { .. });
+        self.quorum = voters(&self.key, if is_accepted { self.w } else { Level::Majority }, env);
+        self.pause = env.resend_after(&self.quorum);
+        self.resend_at = env.node.now.monotonic + self.pause;
+        let (record, epoch) = self.message(env);
+        if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_replica(env.node.id) {
+            let record = RecordAtEpoch { record, epoch };
+            env.node.merge(DiskPurpose::Operation(self.request), &self.key, record);
+        }
+        self.send(env);
+    }
+
+    /// The record for the replicas to merge in this phase, and the GC epoch at which it was read.
+    fn message(&self, env: &ReplicationEnv<'_>) -> (Record, GcEpoch) {
+        let slot = Slot::of_key(&self.key);
+        match &self.phase {
+            Phase::Preparing { .. } => {
+                let committed = env.node.slots.gc_epochs.newest(slot).committed;
+                (Record::promise(self.ballot, committed), env.node.slots.read_epoch(slot))
+            }
+            Phase::Accepting { state, epoch, .. } => (state.clone(), *epoch),
+        }
+    }
+
+    /// Sends this phase's record to every other reachable replica that has not replied.
+    fn send(&self, env: &mut ReplicationEnv<'_>) {
+        let (record, epoch) = self.message(env);
+        for replica in self.quorum.unanswered() {
+            if replica != env.node.id && env.node.can_reach(replica) {
+                env.replicate(replica, self.request, self.ballot.actor, &self.key, &record, epoch);
+            }
+        }
+    }
+
+    /// Handles an event, ignoring any that do not concern the proposer.
+    pub(crate) fn on_event(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Step {
+        match event {
+            // The local replica reports through `Applied` and `Logged` instead.
+            Event::Fetched { from, reply } if from != env.node.id => self.on_reply(from, reply, env),
+            Event::Refused { from, reason } => self.on_refusal(from, &reason, env),
+            Event::Applied(applied) => self.on_applied(applied, env),
+            Event::Logged => self.on_logged(env),
+            Event::Deadline => self.on_deadline(env),
+            Event::MembersChanged => {
+                self.on_members_change(env);
+                Step::Pending
+            }
+            _ => Step::Pending,
+        }
+    }
+
+    /// Handles a replica's merged record.
+    fn on_reply(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Step {
+        let Some(record) = &reply.record else { return Step::Pending };
+        if record.promised() > Some(self.ballot) {
+            planted!(VotesAgainstPromises => crate::replication::planted::vote(&mut self.quorum, from, record, self.ballot));
+            self.highest_seen = self.highest_seen.max(record.promised());
+            self.restart_soon(env);
+            return self.step(env);
+        }
+        match &mut self.phase {
+            Phase::Preparing { replies } if record.promised() == Some(self.ballot) => {
+                if !replies.iter().any(|(replica, _)| *replica == from) {
+                    replies.push((from, reply));
+                    self.quorum.accept(from);
+                }
+                self.withdraw_outdated_replies(env);
+                if let Some(problem) = self.withdraw_disputed_replies(env) {
+                    return Step::Failed(problem);
+                }
+            }
+            Phase::Accepting { .. }
+                if record.promised() == Some(self.ballot) && record.accepted() == Some(self.ballot) =>
+            {
+                self.quorum.accept(from);
+            }
+            // A late reply to an earlier message.
+            Phase::Preparing { .. } | Phase::Accepting { .. } => {}
+        }
+        self.step(env)
+    }
+
+    /// Discards promises that predate a GC round which another replica has completed, and schedules a new
+    /// ballot. The records sent with those promises may contain data that the GC round removed.
+    fn withdraw_outdated_replies(&mut self, env: &mut ReplicationEnv<'_>) {
+        let Phase::Preparing { replies } = &mut self.phase else { return };
+        let committed = replies.iter().map(|(_, reply)| reply.committed).max().unwrap_or_default();
+        let outdated: Vec<NodeId> = replies
+            .extract_if(.., |(_, reply)| reply.raised < committed)
+            .map(|(replica, _)| replica)
+            .collect();
+        if !outdated.is_empty() {
+            outdated.into_iter().for_each(|replica| self.quorum.withdraw(replica));
+            self.restart_soon(env);
+        }
+    }
+
+    /// Discards the promises of replicas that [dispute](Dispute) the time, if the decision depends on it. Returns the
+    /// error if too few replicas are left.
+    fn withdraw_disputed_replies(&mut self, env: &ReplicationEnv<'_>) -> Option<Problem> {
+        let Phase::Preparing { replies } = &mut self.phase else { return None };
+        let writes_ttl = self.write.as_ref().is_some_and(|write| write.expires.is_some());
+        if !writes_ttl && self.write.as_ref().is_some_and(|write| !write.guard.depends_on_values()) {
+            return None;
+        }
+        while let Some(dispute) = Dispute::among(replies, self.phase_began, writes_ttl, &env.node) {
+            replies.retain(|(replica, _)| *replica != dispute.replica);
+            self.quorum.withdraw(dispute.replica);
+            self.quorum.decline(dispute.replica);
+            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+                return Some(dispute.problem(&env.node));
+            }
+        }
+        None
+    }
+
+    /// Advances to the next phase if a quorum has agreed.
+    fn step(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
+        if self.quorum.status() != QuorumStatus::Reached {
+            return Step::Pending;
+        }
+        match &mut self.phase {
+            Phase::Preparing { replies } => {
+                let replies = std::mem::take(replies);
+                let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
+                let mut merged = Record::default();
+                for record in replies.into_iter().filter_map(|(_, reply)| reply.record) {
+                    merged.merge(&record);
+                }
+                // Tombstone GC in releases before 0.4.0 voids old promises, so do not propose at an old ballot.
+                if self.started.plus(BALLOT_LIFETIME) < env.node.node_time() {
+                    self.begin_ballot(env);
+                    return Step::Pending;
+                }
+                // A value's version is its timestamp, and the new value gets this ballot's round as its
+                // version. Versions must increase, but a value from a plain write got its timestamp from
+                // another clock, which may be ahead of this ballot. In that case, retry with a higher ballot.
+                let newest =
+                    merged.siblings().iter().map(|sibling| sibling.dot.at.0).max().unwrap_or_default();
+                if newest >= self.ballot.round {
+                    self.highest_seen = Some(Ballot { round: newest, ..self.ballot });
+                    self.begin_ballot(env);
+                    return Step::Pending;
+                }
+                let judges = |write: &ConditionalWrite| write.guard.depends_on_values();
+                if self.write.as_ref().is_some_and(judges)
+                    && let Err(problem) = time::check_expiry(&merged, &env.node)
+                {
+                    return Step::Failed(problem);
+                }
+                let NodeTime { now, is_settled, .. } = env.node.time();
+                // While the nodes may disagree about the time, the marks may be right and this node wrong.
+                if is_settled {
+                    merged.drop_marks_ahead_of(now, self.ballot);
+                }
+                let (state, decision) = merged.next_state(self.ballot, self.write.as_ref(), now);
+                let state = env.node.slots.storable(state);
+                self.may_be_done |= matches!(decision, Some(Decision::Done(_)));
+                self.begin_phase(Phase::Accepting { state, epoch, decision }, env);
+                Step::Pending
+            }
+            Phase::Accepting { state, decision, .. } => Step::Chosen(state.clone(), *decision),
+        }
+    }
+
+    /// Schedules a new ballot after a random backoff. Without the backoff, two proposers could pre-empt each
+    /// other forever.
+    fn restart_soon(&mut self, env: &mut ReplicationEnv<'_>) {
+        if self.restart_at == Moment::NEVER {
+            // The rival needs at least a round trip to finish. If syncs are slow, it needs much longer, which only
+            // the duration of this phase shows (`paxos_duel_on_slow_disks`).
+            let elapsed = env.node.now.monotonic.since(self.phase_began);
+            self.backoff = self.backoff.max((elapsed * BACKOFF_PHASES).min(BACKOFF_MAX));
+            let voters = voters(&self.key, Level::Majority, env);
+            self.backoff = self.backoff.max(env.reads.latencies.round_trip(&voters, &mut env.node));
+            let seed = [self.ballot.round, self.ballot.actor.0].map(u64::to_le_bytes).concat();
+            let pause = 1 + xxh3_64(&seed) % self.backoff.as_micros() as u64;
+            self.restart_at = env.node.now.monotonic + Duration::from_micros(pause);
+            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Handles a replica's refusal to merge the record.
+    fn on_refusal(&mut self, from: NodeId, reason: &PeerRefusal, env: &mut ReplicationEnv<'_>) -> Step {
+        match reason {
+            PeerRefusal::Lost | PeerRefusal::Rebuilding | PeerRefusal::DiskFull => self.decline(from, env),
+            // The replica has completed a GC round since the state was read.
+            PeerRefusal::Collected => {
+                self.restart_soon(env);
+                Step::Pending
+            }
+            PeerRefusal::OtherRing(_)
+            | PeerRefusal::NotReady
+            | PeerRefusal::Overloaded
+            | PeerRefusal::Contested => Step::Pending,
+        }
+    }
+
+    fn decline(&mut self, replica: NodeId, env: &ReplicationEnv<'_>) -> Step {
+        self.quorum.decline(replica);
+        if self.quorum.status() != QuorumStatus::Impossible {
+            return Step::Pending;
+        }
+        let names: Vec<String> =
+            self.quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
+        let message = format!(
+            "need {} of the key's replicas to agree, but {} cannot take part: a copy is corrupt or being \
+             rebuilt, or a disk is full",
+            self.quorum.required(),
+            names.join(", ")
+        );
+        Step::Failed(Problem::new(Code::Unavailable, message))
+    }
+
+    /// Handles the local disk's result of merging this phase's record.
+    fn on_applied(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Step {
+        let record = match applied {
+            Applied::Changed { record, .. }
+            | Applied::Unchanged { record }
+            | Applied::Adopted { record, .. } => record,
+            Applied::Refused(Refusal::Collected) => {
+                self.restart_soon(env);
+                return Step::Pending;
+            }
+            Applied::Refused(_) => return self.decline(env.node.id, env),
+        };
+        self.unsynced.push_back(env.node.slots.reply(Slot::of_key(&self.key), Some(record)));
+        Step::Pending
+    }
+
+    /// Counts the oldest pending local reply, which is now durable.
+    fn on_logged(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
+        match self.unsynced.pop_front() {
+            Some(reply) if env.node.slots.is_readable(&self.key) => self.on_reply(env.node.id, reply, env),
+            Some(_) => self.decline(env.node.id, env),
+            None => Step::Pending,
+        }
+    }
+
+    /// Starts a new ballot under the request id `fresh`, because the slot's configuration has changed. A
+    /// replica may have lost its promise or vote.
+    pub(crate) fn on_ring_change(&mut self, fresh: RequestId, env: &mut ReplicationEnv<'_>) {
+        self.request = fresh;
+        self.unsynced.clear();
+        self.begin_ballot(env);
+    }
+
+    /// Handles a change in reachability.
+    fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
+        if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+            self.resend_at = env.recheck_at().min(self.resend_at);
+        }
+    }
+
+    /// Starts the next ballot or resends messages, whichever is due.
+    fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
+        let now = env.node.now.monotonic;
+        if now >= self.restart_at {
+            self.begin_ballot(env);
+        } else if now >= self.resend_at {
+            self.pause *= 2;
+            self.resend_at = now + self.pause;
+            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+                return Step::Failed(env.unavailable(&self.quorum));
+            }
+            let own = env.node.id;
+            self.quorum
+                .unanswered()
+                .filter(|replica| *replica != own)
+                .for_each(|replica| env.node.report_unresponsive(replica));
+            self.send(env);
+        }
+        Step::Pending
+    }
+
+    pub(crate) fn wait(&self) -> Wait {
+        if self.restart_at < Moment::NEVER { Wait::Contention } else { Wait::for_quorum(&self.quorum) }
+    }
+
+    /// When the proposer next needs an [`Event::Deadline`].
+    pub(crate) fn due(&self) -> Moment {
+        self.resend_at.min(self.restart_at)
+    }
+}
+
+/// A quorum of `level` or a majority, whichever is larger. This node is excluded if it cannot serve reads for
+/// the key's slot.
+fn voters(key: &Bytes, level: Level, env: &ReplicationEnv<'_>) -> Quorum {
+    let slot = env.node.slots.of_key(key);
+    let mut quorum = Quorum::of_writes(&slot, level).at_least_majority();
+    if !env.node.slots.is_readable(key) {
+        quorum.decline(env.node.id);
+    }
+    quorum
+}

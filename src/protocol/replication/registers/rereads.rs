@@ -1,0 +1,33 @@
+//! Decides how long an operation waits for another node's proposal on a register.
+//!
+//! A higher ballot would pre-empt that proposal, so the operation first rereads the key a few times. But the
+//! proposer may have given up, and then only a new ballot makes the key readable again. The waiting must
+//! therefore leave time for one.
+
+use starling_core::time::Moment;
+
+use crate::replication::env::ReplicationEnv;
+
+/// How many times to reread a register before pre-empting the proposal.
+pub(crate) const REREADS_MAX: u32 = 4;
+
+/// The rereads of one operation.
+#[derive(Debug)]
+pub(crate) struct Rereads {
+    count: u32,
+    /// No reread starts after this time, which is a third of the way to the operation's deadline.
+    until: Moment,
+}
+
+impl Rereads {
+    pub(crate) fn new(now: Moment, deadline: Moment) -> Rereads {
+        Rereads { count: 0, until: now + deadline.since(now) / 3 }
+    }
+
+    /// When to read again, or `None` if it is time to start a ballot.
+    pub(crate) fn next(&mut self, key: &[u8], env: &mut ReplicationEnv<'_>) -> Option<Moment> {
+        self.count += 1;
+        let at = env.node.now.monotonic + env.majority_latency(key) * self.count;
+        (self.count <= REREADS_MAX && at <= self.until).then_some(at)
+    }
+}
