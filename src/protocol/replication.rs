@@ -35,6 +35,7 @@ mod registers;
 pub mod replica;
 mod request;
 mod retries;
+mod round;
 mod routing;
 pub mod state;
 #[cfg(test)]

@@ -609,7 +609,7 @@ impl Operation for Put {
                 Progress::Pending
             }
             (State::Reading { read, .. }, Event::MembersChanged) => {
-                read.on_members_change(env);
+                read.on_event(Event::MembersChanged, env);
                 Progress::Pending
             }
             (State::Replicating { quorum, resend_at, .. }, Event::MembersChanged) => {

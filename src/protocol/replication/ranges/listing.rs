@@ -1,7 +1,5 @@
 //! Lists the cluster's keys in order, by merging a page from each node's key index.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use starling_core::causality::KeyState;
 use starling_core::id::{NodeId, RequestId};
@@ -14,7 +12,8 @@ use starling_core::wire::peer::PeerMessage;
 use super::key_pages;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::{Event, Operation, Progress};
-use crate::replication::quorum::Quorum;
+use crate::replication::quorum::{Quorum, Tally};
+use crate::replication::round::{Round, Timeout};
 
 /// A listing: a quorum read of the key index.
 ///
@@ -28,11 +27,8 @@ pub(crate) struct Listing {
     origin: Origin,
     ask: ListKeys,
     deadline: Moment,
-    quorum: RingQuorum,
+    round: Round<RingQuorum>,
     pages: Vec<(NodeId, KeyPage)>,
-    resend_at: Moment,
-    /// The current resend interval. Doubles with each resend.
-    pause: Duration,
 }
 
 impl Listing {
@@ -46,10 +42,9 @@ impl Listing {
     ) -> Option<Listing> {
         let ask = ListKeys { keys_max: ask.keys_max.clamp(1, KEYS_MAX), ..ask };
         let quorum = RingQuorum::new(env.node.slots.view.replica_sets());
-        let pause = env.config.resend_after;
-        let resend_at = env.node.now.monotonic + pause;
-        let listing = Listing { request, origin, ask, deadline, quorum, pages: Vec::new(), resend_at, pause };
-        if !listing.is_possible(env) {
+        let round = Round::resending_after(env.config.resend_after, quorum, env);
+        let listing = Listing { request, origin, ask, deadline, round, pages: Vec::new() };
+        if !listing.round.is_possible(env) {
             env.answer(origin, Answer::Refused(listing.unavailable(env)));
             return None;
         }
@@ -65,7 +60,7 @@ impl Listing {
             (self.ask.keys_max as usize * env.node.slots.view.fewest_replicas()).div_ceil(replicas.max(1));
         let keys_max = self.ask.keys_max.min((share + share / 4 + 16) as u32);
         let digest = env.node.slots.view.digest();
-        for replica in self.quorum.unanswered() {
+        for replica in self.round.quorum.unanswered() {
             let (request, range) = (self.request, self.ask.range.clone());
             if replica == env.node.id {
                 // If this node cannot reply now, the other replicas must form the quorum.
@@ -77,15 +72,11 @@ impl Listing {
         }
     }
 
-    fn is_possible(&self, env: &ReplicationEnv<'_>) -> bool {
-        self.quorum.is_possible(|replica| env.node.can_reach(replica))
-    }
-
     fn on_page(&mut self, from: NodeId, page: KeyPage, env: &mut ReplicationEnv<'_>) -> Progress {
-        if self.quorum.accept(from) {
+        if self.round.quorum.accept(from) {
             self.pages.push((from, page));
         }
-        let is_reached = self.quorum.is_reached();
+        let is_reached = self.round.quorum.is_reached();
         planted!(ListingOfOneReplica => let is_reached = true);
         if !is_reached {
             return Progress::Pending;
@@ -97,32 +88,31 @@ impl Listing {
     }
 
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
-        let now = env.node.now.monotonic;
-        let problem = if now >= self.deadline {
+        let problem = if env.node.now.monotonic >= self.deadline {
             let silent: Vec<String> =
-                self.quorum.unanswered().map(|node| env.node.peers.name(node)).collect();
+                self.round.quorum.unanswered().map(|node| env.node.peers.name(node)).collect();
             let message = format!(
                 "timed out listing keys on {}; a node cannot list keys while it is starting or rebuilding \
                  lost data, or if it runs a version of Starling without listings",
                 silent.join(", ")
             );
             Problem::new(Code::Timeout, message)
-        } else if now < self.resend_at {
-            return Progress::Pending;
-        } else if self.is_possible(env) {
-            self.pause *= 2;
-            self.resend_at = now + self.pause;
-            self.ask_replicas(env);
-            return Progress::Pending;
         } else {
-            self.unavailable(env)
+            match self.round.on_deadline(env) {
+                Timeout::Wait => return Progress::Pending,
+                Timeout::Resend => {
+                    self.ask_replicas(env);
+                    return Progress::Pending;
+                }
+                Timeout::GiveUp => self.unavailable(env),
+            }
         };
         env.answer(self.origin, Answer::Refused(problem));
         Progress::Done
     }
 
     fn unavailable(&self, env: &ReplicationEnv<'_>) -> Problem {
-        let missing = self.quorum.unanswered().filter(|replica| !env.node.can_reach(*replica));
+        let missing = self.round.quorum.unanswered().filter(|replica| !env.node.can_reach(*replica));
         let missing: Vec<String> = missing.map(|replica| env.node.peers.name(replica)).collect();
         let message = format!(
             "a listing needs a majority of every slot's replicas, and {} cannot be reached from {}; try \
@@ -141,15 +131,13 @@ impl Operation for Listing {
             // Pages from before and after the change must not count towards the same quorum.
             Event::RingChanged { fresh } => {
                 self.request = fresh;
-                self.quorum = RingQuorum::new(env.node.slots.view.replica_sets());
+                self.round.quorum = RingQuorum::new(env.node.slots.view.replica_sets());
                 self.pages.clear();
                 self.ask_replicas(env);
                 Progress::Renumbered
             }
             Event::MembersChanged => {
-                if !self.is_possible(env) {
-                    self.resend_at = env.recheck_at().min(self.resend_at);
-                }
+                self.round.on_members_change(env);
                 Progress::Pending
             }
             Event::Deadline => self.on_deadline(env),
@@ -160,7 +148,17 @@ impl Operation for Listing {
     }
 
     fn due(&self) -> Moment {
-        self.resend_at.min(self.deadline)
+        self.round.due().min(self.deadline)
+    }
+}
+
+impl Tally for RingQuorum {
+    fn unanswered(&self) -> impl Iterator<Item = NodeId> {
+        self.unanswered()
+    }
+
+    fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool {
+        self.is_possible(can_agree)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::disk_tracker::{EqualReply, Reply};
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::{Quorum, QuorumStatus, ReplicaIds};
+use crate::replication::round::{Round, Timeout};
 use crate::replication::time::Dispute;
 use crate::replication::wait::Wait;
 
@@ -28,7 +29,7 @@ const LOCAL_SYNC_MAX: Duration = Duration::from_millis(20);
 pub(crate) struct QuorumRead {
     request: RequestId,
     key: Bytes,
-    quorum: Quorum,
+    round: Round,
     /// The write that this read precedes, if the replicas must remember it.
     attempt: Option<KeyedAttempt>,
     /// The replicas asked so far.
@@ -49,10 +50,6 @@ pub(crate) struct QuorumRead {
     started: Moment,
     /// When to ask all remaining replicas.
     hedge_at: Moment,
-    /// When to resend to replicas that have not replied.
-    resend_at: Moment,
-    /// The current resend interval. Doubles with each resend.
-    pause: Duration,
 }
 
 /// The merged result of a quorum read.
@@ -89,7 +86,9 @@ impl QuorumRead {
         env: &mut ReplicationEnv<'_>,
     ) -> Result<QuorumRead, Problem> {
         let mut read = QuorumRead { attempt, ..QuorumRead::new(request, key, level, env)? };
-        attempt.into_iter().for_each(|attempt| env.writes.keyed_reads.add(attempt, env.node.now.monotonic));
+        if let Some(attempt) = attempt {
+            env.writes.keyed_reads.add(attempt, env.node.now.monotonic);
+        }
         read.ask_deferred(None, env);
         Ok(read)
     }
@@ -137,11 +136,10 @@ impl QuorumRead {
         let now = env.node.now.monotonic;
         let chosen = env.reads.latencies.complete_quorum(&quorum, &[], quorum.unanswered(), &mut env.node);
         let hedge_after = env.reads.latencies.late_after(&chosen, &env.node).max(env.config.hedge_min);
-        let pause = env.resend_after(&quorum);
         Ok(QuorumRead {
             request,
             key: key.clone(),
-            quorum,
+            round: Round::start(quorum, env),
             attempt: None,
             asked: SmallVec::new(),
             refused: Vec::new(),
@@ -152,8 +150,6 @@ impl QuorumRead {
             dispute: None,
             started: now,
             hedge_at: now + hedge_after,
-            resend_at: now + pause,
-            pause,
         })
     }
 
@@ -183,7 +179,7 @@ impl QuorumRead {
             Event::Refused { from, reason } => self.on_refusal(from, &reason, env),
             Event::Deadline => self.on_deadline(env),
             Event::MembersChanged => {
-                self.on_members_change(env);
+                self.round.on_members_change(env);
                 QuorumStatus::Pending
             }
             _ => QuorumStatus::Pending,
@@ -200,30 +196,30 @@ impl QuorumRead {
         if self.was_asked(from) && !self.replies.iter().any(|(node, _)| *node == from) {
             if from == env.node.id && !env.node.slots.is_readable(&self.key) {
                 // This node stopped serving reads for the slot while the disk read was in flight.
-                self.quorum.decline(from);
+                self.round.quorum.decline(from);
                 self.ask_replacements(env);
-                return self.quorum.status();
+                return self.round.quorum.status();
             }
             if !self.deferred.is_empty() {
                 self.known = reply.record.clone().map(|record| (record.hash(&self.key), record));
                 self.ask_deferred(self.known.as_ref().map(|(hash, _)| *hash), env);
             }
             self.replies.push((from, reply));
-            self.quorum.accept(from);
+            self.round.quorum.accept(from);
             self.withdraw_outdated_replies(env);
             while let Some(dispute) = Dispute::among(&self.replies, self.started, false, &env.node) {
                 self.dispute = Some(dispute);
                 self.replies.retain(|(replica, _)| *replica != dispute.replica);
-                self.quorum.withdraw(dispute.replica);
-                self.quorum.decline(dispute.replica);
+                self.round.quorum.withdraw(dispute.replica);
+                self.round.quorum.decline(dispute.replica);
                 self.refused.push(dispute.replica);
-                if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+                if !self.round.is_possible(env) {
                     return QuorumStatus::Impossible;
                 }
                 self.ask_replacements(env);
             }
         }
-        self.quorum.status()
+        self.round.quorum.status()
     }
 
     /// Handles a replica's confirmation that its record matches our hash.
@@ -253,9 +249,9 @@ impl QuorumRead {
             .collect();
         self.replies.retain(|(_, reply)| !is_outdated(reply));
         for replica in outdated {
-            self.quorum.withdraw(replica);
+            self.round.quorum.withdraw(replica);
             if self.outdated.contains(&replica) {
-                self.quorum.decline(replica);
+                self.round.quorum.decline(replica);
                 self.ask_replacements(env);
             } else {
                 self.outdated.push(replica);
@@ -274,19 +270,21 @@ impl QuorumRead {
     ) -> QuorumStatus {
         self.refused.push(from);
         if matches!(reason, PeerRefusal::Lost | PeerRefusal::Rebuilding) {
-            self.quorum.decline(from);
+            self.round.quorum.decline(from);
         }
         self.ask_replacements(env);
-        self.quorum.status()
+        self.round.quorum.status()
     }
 
     pub(crate) fn wait(&self) -> Wait {
-        Wait::Replicas(self.quorum.unanswered().filter(|replica| self.asked.contains(replica)).collect())
+        Wait::Replicas(
+            self.round.quorum.unanswered().filter(|replica| self.asked.contains(replica)).collect(),
+        )
     }
 
     /// When to call [`on_deadline`](QuorumRead::on_deadline).
     pub(crate) fn due(&self) -> Moment {
-        self.hedge_at.min(self.resend_at)
+        self.hedge_at.min(self.round.due())
     }
 
     /// Sends any hedged requests and resends that are due. Returns `Impossible` if too few replicas are
@@ -297,30 +295,20 @@ impl QuorumRead {
             self.hedge_at = Moment::NEVER;
             self.ask_all(env);
         }
-        if now >= self.resend_at {
-            self.pause *= 2;
-            self.resend_at = now + self.pause;
-            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
-                return QuorumStatus::Impossible;
+        match self.round.on_deadline(env) {
+            Timeout::Wait => {}
+            Timeout::Resend => {
+                self.round.send(env, |replica, env| {
+                    if self.was_asked(replica) {
+                        env.node.report_unresponsive(replica);
+                        self.ask(replica, None, env);
+                    }
+                });
+                self.ask_all(env);
             }
-            for replica in self.quorum.unanswered() {
-                // The local disk never loses requests, so it needs no resend.
-                if replica != env.node.id && self.was_asked(replica) && env.node.can_reach(replica) {
-                    env.node.report_unresponsive(replica);
-                    self.ask(replica, None, env);
-                }
-            }
-            self.ask_all(env);
+            Timeout::GiveUp => return QuorumStatus::Impossible,
         }
-        self.quorum.status()
-    }
-
-    /// Handles a change in reachability. If too few replicas are left, brings the next check forward, so that
-    /// the read fails within `resend_after` unless they come back.
-    pub(crate) fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
-        if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
-            self.resend_at = env.recheck_at().min(self.resend_at);
-        }
+        self.round.quorum.status()
     }
 
     /// The error that explains why the quorum is impossible.
@@ -328,10 +316,10 @@ impl QuorumRead {
         if let Some(dispute) = self.dispute {
             return dispute.problem(&env.node);
         }
-        if !self.quorum.declined().is_empty() {
-            return copies_lost(&self.quorum, env);
+        if !self.round.quorum.declined().is_empty() {
+            return copies_lost(&self.round.quorum, env);
         }
-        env.unavailable(&self.quorum)
+        env.unavailable(&self.round.quorum)
     }
 
     /// The marks that some replies lack, so that their writes may not be committed. If there are too many for a
@@ -391,15 +379,16 @@ impl QuorumRead {
     fn ask_replacements(&mut self, env: &mut ReplicationEnv<'_>) {
         let mut awaited = self.asked.clone();
         awaited.retain(|replica| !self.refused.contains(replica) && env.node.can_reach(*replica));
-        let unasked = self.quorum.unanswered().filter(|replica| !self.was_asked(*replica));
-        self.deferred = env.reads.latencies.complete_quorum(&self.quorum, &awaited, unasked, &mut env.node);
+        let unasked = self.round.quorum.unanswered().filter(|replica| !self.was_asked(*replica));
+        self.deferred =
+            env.reads.latencies.complete_quorum(&self.round.quorum, &awaited, unasked, &mut env.node);
         self.ask_deferred(None, env);
     }
 
     /// Asks every reachable replica that has not been asked yet.
     pub(crate) fn ask_all(&mut self, env: &mut ReplicationEnv<'_>) {
         let is_next = |replica: &NodeId| !self.was_asked(*replica) && env.node.can_reach(*replica);
-        self.deferred = self.quorum.unanswered().filter(is_next).collect();
+        self.deferred = self.round.quorum.unanswered().filter(is_next).collect();
         self.ask_deferred(None, env);
     }
 

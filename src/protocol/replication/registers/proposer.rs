@@ -22,6 +22,7 @@ use crate::membership::NodeTime;
 use crate::replication::env::ReplicationEnv;
 use crate::replication::operation::Event;
 use crate::replication::quorum::{Quorum, QuorumStatus};
+use crate::replication::round::{Round, Timeout};
 use crate::replication::time::{self, Dispute};
 use crate::replication::wait::Wait;
 
@@ -66,17 +67,14 @@ pub(crate) struct RegisterProposer {
     started: WallTime,
     phase: Phase,
     phase_began: Moment,
-    /// The replicas that have agreed in this phase.
-    quorum: Quorum,
+    /// The requests of this phase.
+    round: Round,
     /// Local replies that are waiting for the log to be synced.
     unsynced: VecDeque<Reply>,
     /// The highest promised ballot that this proposer has seen in any replica's record.
     highest_seen: Option<Ballot>,
     /// Whether a state that includes the write has been proposed.
     may_be_done: bool,
-    resend_at: Moment,
-    /// The current resend interval. Doubles with each resend.
-    pause: Duration,
     /// When to start the next ballot.
     restart_at: Moment,
     backoff: Duration,
@@ -146,12 +144,10 @@ impl RegisterProposer {
             started: env.node.node_time(),
             phase: Phase::Preparing { replies: Vec::new() },
             phase_began: env.node.now.monotonic,
-            quorum: voters(key, Level::Majority, env),
+            round: Round::resending_after(env.config.resend_after, voters(key, Level::Majority, env), env),
             unsynced: VecDeque::new(),
             highest_seen: seen,
             may_be_done: false,
-            resend_at: Moment::NEVER,
-            pause: env.config.resend_after,
             restart_at: Moment::NEVER,
             backoff: BACKOFF_MIN,
         }
@@ -181,7 +177,7 @@ impl RegisterProposer {
 
     /// The replicas that have accepted the chosen state.
     pub(crate) fn accepted_by(&self) -> &[NodeId] {
-        self.quorum.accepted()
+        self.round.quorum.accepted()
     }
 
     /// Starts the next ballot.
@@ -209,9 +205,8 @@ impl RegisterProposer {
         self.phase_began = env.node.now.monotonic;
         self.restart_at = Moment::NEVER;
         let is_accepted = matches!(self.phase, Phase::Accepting { .. });
-        self.quorum = voters(&self.key, if is_accepted { self.w } else { Level::Majority }, env);
-        self.pause = env.resend_after(&self.quorum);
-        self.resend_at = env.node.now.monotonic + self.pause;
+        self.round =
+            Round::start(voters(&self.key, if is_accepted { self.w } else { Level::Majority }, env), env);
         let (record, epoch) = self.message(env);
         if env.node.slots.is_readable(&self.key) && env.node.slots.of_key(&self.key).is_replica(env.node.id) {
             let record = RecordAtEpoch { record, epoch };
@@ -235,11 +230,9 @@ impl RegisterProposer {
     /// Sends this phase's record to every other reachable replica that has not replied.
     fn send(&self, env: &mut ReplicationEnv<'_>) {
         let (record, epoch) = self.message(env);
-        for replica in self.quorum.unanswered() {
-            if replica != env.node.id && env.node.can_reach(replica) {
-                env.replicate(replica, self.request, self.ballot.actor, &self.key, &record, epoch);
-            }
-        }
+        self.round.send(env, |replica, env| {
+            env.replicate(replica, self.request, self.ballot.actor, &self.key, &record, epoch)
+        });
     }
 
     /// Handles an event, ignoring any that do not concern the proposer.
@@ -252,7 +245,7 @@ impl RegisterProposer {
             Event::Logged => self.on_logged(env),
             Event::Deadline => self.on_deadline(env),
             Event::MembersChanged => {
-                self.on_members_change(env);
+                self.round.on_members_change(env);
                 Step::Pending
             }
             _ => Step::Pending,
@@ -263,7 +256,7 @@ impl RegisterProposer {
     fn on_reply(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Step {
         let Some(record) = &reply.record else { return Step::Pending };
         if record.promised() > Some(self.ballot) {
-            planted!(VotesAgainstPromises => crate::replication::planted::vote(&mut self.quorum, from, record, self.ballot));
+            planted!(VotesAgainstPromises => crate::replication::planted::vote(&mut self.round.quorum, from, record, self.ballot));
             self.highest_seen = self.highest_seen.max(record.promised());
             self.restart_soon(env);
             return self.step(env);
@@ -272,7 +265,7 @@ impl RegisterProposer {
             Phase::Preparing { replies } if record.promised() == Some(self.ballot) => {
                 if !replies.iter().any(|(replica, _)| *replica == from) {
                     replies.push((from, reply));
-                    self.quorum.accept(from);
+                    self.round.quorum.accept(from);
                 }
                 self.withdraw_outdated_replies(env);
                 if let Some(problem) = self.withdraw_disputed_replies(env) {
@@ -282,7 +275,7 @@ impl RegisterProposer {
             Phase::Accepting { .. }
                 if record.promised() == Some(self.ballot) && record.accepted() == Some(self.ballot) =>
             {
-                self.quorum.accept(from);
+                self.round.quorum.accept(from);
             }
             // A late reply to an earlier message.
             Phase::Preparing { .. } | Phase::Accepting { .. } => {}
@@ -300,7 +293,7 @@ impl RegisterProposer {
             .map(|(replica, _)| replica)
             .collect();
         if !outdated.is_empty() {
-            outdated.into_iter().for_each(|replica| self.quorum.withdraw(replica));
+            outdated.into_iter().for_each(|replica| self.round.quorum.withdraw(replica));
             self.restart_soon(env);
         }
     }
@@ -315,9 +308,9 @@ impl RegisterProposer {
         }
         while let Some(dispute) = Dispute::among(replies, self.phase_began, writes_ttl, &env.node) {
             replies.retain(|(replica, _)| *replica != dispute.replica);
-            self.quorum.withdraw(dispute.replica);
-            self.quorum.decline(dispute.replica);
-            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
+            self.round.quorum.withdraw(dispute.replica);
+            self.round.quorum.decline(dispute.replica);
+            if !self.round.is_possible(env) {
                 return Some(dispute.problem(&env.node));
             }
         }
@@ -326,7 +319,7 @@ impl RegisterProposer {
 
     /// Advances to the next phase if a quorum has agreed.
     fn step(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
-        if self.quorum.status() != QuorumStatus::Reached {
+        if self.round.quorum.status() != QuorumStatus::Reached {
             return Step::Pending;
         }
         match &mut self.phase {
@@ -407,16 +400,16 @@ impl RegisterProposer {
     }
 
     fn decline(&mut self, replica: NodeId, env: &ReplicationEnv<'_>) -> Step {
-        self.quorum.decline(replica);
-        if self.quorum.status() != QuorumStatus::Impossible {
+        self.round.quorum.decline(replica);
+        if self.round.quorum.status() != QuorumStatus::Impossible {
             return Step::Pending;
         }
         let names: Vec<String> =
-            self.quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
+            self.round.quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
         let message = format!(
             "need {} of the key's replicas to agree, but {} cannot take part: a copy is corrupt or being \
              rebuilt, or a disk is full",
-            self.quorum.required(),
+            self.round.quorum.required(),
             names.join(", ")
         );
         Step::Failed(Problem::new(Code::Unavailable, message))
@@ -455,41 +448,29 @@ impl RegisterProposer {
         self.begin_ballot(env);
     }
 
-    /// Handles a change in reachability.
-    fn on_members_change(&mut self, env: &ReplicationEnv<'_>) {
-        if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
-            self.resend_at = env.recheck_at().min(self.resend_at);
-        }
-    }
-
     /// Starts the next ballot or resends messages, whichever is due.
     fn on_deadline(&mut self, env: &mut ReplicationEnv<'_>) -> Step {
-        let now = env.node.now.monotonic;
-        if now >= self.restart_at {
+        if env.node.now.monotonic >= self.restart_at {
             self.begin_ballot(env);
-        } else if now >= self.resend_at {
-            self.pause *= 2;
-            self.resend_at = now + self.pause;
-            if !self.quorum.is_possible(|replica| env.node.can_reach(replica)) {
-                return Step::Failed(env.unavailable(&self.quorum));
+        }
+        match self.round.on_deadline(env) {
+            Timeout::Wait => {}
+            Timeout::Resend => {
+                self.round.report_silent(env);
+                self.send(env);
             }
-            let own = env.node.id;
-            self.quorum
-                .unanswered()
-                .filter(|replica| *replica != own)
-                .for_each(|replica| env.node.report_unresponsive(replica));
-            self.send(env);
+            Timeout::GiveUp => return Step::Failed(env.unavailable(&self.round.quorum)),
         }
         Step::Pending
     }
 
     pub(crate) fn wait(&self) -> Wait {
-        if self.restart_at < Moment::NEVER { Wait::Contention } else { Wait::for_quorum(&self.quorum) }
+        if self.restart_at < Moment::NEVER { Wait::Contention } else { self.round.wait() }
     }
 
     /// When the proposer next needs an [`Event::Deadline`].
     pub(crate) fn due(&self) -> Moment {
-        self.resend_at.min(self.restart_at)
+        self.round.due().min(self.restart_at)
     }
 }
 
