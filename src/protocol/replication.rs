@@ -20,10 +20,12 @@
 
 mod answer;
 pub mod coordinator;
+mod counters;
 pub mod env;
 mod get;
 #[cfg(test)]
 mod harness;
+mod maps;
 pub mod operation;
 #[cfg(feature = "planted-bugs")]
 mod planted;
@@ -33,8 +35,9 @@ pub mod ranges;
 pub mod reads;
 mod registers;
 pub mod replica;
+mod replicate;
 mod request;
-mod retries;
+pub mod retries;
 mod round;
 mod routing;
 pub mod state;
@@ -42,3 +45,4 @@ pub mod state;
 mod tests;
 mod time;
 pub mod wait;
+mod writes;

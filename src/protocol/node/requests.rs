@@ -23,6 +23,7 @@ use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, watch};
 use crate::replication::reads::direct_read;
 use crate::replication::replica;
+use crate::replication::retries::pins;
 use crate::ring_change::RingManager;
 
 impl Node {
@@ -59,7 +60,7 @@ impl Node {
                     Some((_, mut env)) => {
                         let record = RecordAtEpoch { record, epoch };
                         let request =
-                            replica::unless_contested(from, request, attempt, &record.record, &mut env);
+                            pins::unless_contested(from, request, attempt, &record.record, &mut env);
                         replica::on_replicate(from, request, digest, actor, &key, record, &mut env);
                     }
                     None => self.refuse(from, request, out),

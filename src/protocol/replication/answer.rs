@@ -3,9 +3,9 @@
 //! The `problem` field says *why* a write was not committed, but never whether it was applied. Only the
 //! outcome says that, and other attempts of the same write may have a different outcome.
 
-use starling_core::causality::{Record, Refusal};
+use starling_core::causality::{ContextToken, Dot, Record, Refusal};
 use starling_core::id::NodeId;
-use starling_core::wire::client::{Code, Outcome, Problem, ReadAnswer, Written};
+use starling_core::wire::client::{Code, Outcome, Problem, ReadAnswer, Write, Written};
 
 use super::env::ReplicationEnv;
 use crate::local_node::LocalNode;
@@ -94,4 +94,38 @@ pub(super) fn problem_of(refusal: Refusal, node: &LocalNode<'_>) -> Problem {
         | Refusal::UnseenCounter => Code::BadRequest,
     };
     Problem::new(code, refusal.to_string())
+}
+
+/// The number of values after the write `dot`, and the context for the client's next write.
+pub(super) fn state_of_key(
+    write: &Write,
+    record: &Record,
+    dot: Dot,
+    env: &ReplicationEnv<'_>,
+) -> (u32, Option<ContextToken>) {
+    // Count equal values once, as a get does. The client must not be told of a conflict when a get would
+    // return a single value.
+    let others = count_other_values(record, dot);
+    let siblings = others.map_or_else(|| record.values().len().max(1), |others| others + 1) as u32;
+    // Return the record's context only if there is no other value. If there are other values, the context
+    // covers them although this client has not read them, and the client's next write would erase them. The
+    // response to an increment never includes the record's context, because the client has not seen the sum.
+    let is_only_value = others == Some(0) && !write.mutation.is_increment();
+    planted!(ContextOfSiblings => let is_only_value = true);
+    if is_only_value {
+        (siblings, Some(env.keyring.sign(record.context(), &write.key)))
+    } else {
+        // The record has the context's marks now.
+        (siblings, write.mutation.context().map(|token| token.split().0))
+    }
+}
+
+/// The number of values that a get would return besides the one written with `dot`. Equal values count once,
+/// and deletions do not count. Returns `None` if the write is already superseded.
+fn count_other_values(record: &Record, dot: Dot) -> Option<usize> {
+    let own = record.siblings().iter().find(|sibling| sibling.dot == dot)?;
+    if record.siblings().len() == 1 {
+        return Some(0);
+    }
+    Some(record.values().iter().filter(|value| own.value.as_ref() != Some(*value)).count())
 }

@@ -10,12 +10,14 @@ use starling_core::ring::slot::Slot;
 use starling_core::ring::view::{RingView, SlotDigest};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Outcome, Problem, Request};
+use starling_core::wire::client::{Answer, Code, Mutation, Outcome, Problem, Request};
 
 use super::answer::uncommitted;
+use super::counters::Increment;
 use super::env::{Origin, ReplicationEnv};
 use super::get::Get;
-use super::operation::{ChosenState, Event, Operation, Progress, boxed};
+use super::maps::MapPut;
+use super::operation::{ChosenState, Event, Operation, Progress, Successor, boxed};
 use super::put::Put;
 use super::ranges::insert::{self, BulkInsert};
 use super::ranges::listing::Listing;
@@ -24,7 +26,7 @@ use super::reads::explain::Explain;
 use super::reads::local_read::LocalRead;
 use super::registers::conditional_put::ConditionalPut;
 use super::registers::turns::Turns;
-use super::request::{KeyRequest, check_key};
+use super::request::{Attempt, KeyRequest, check_key};
 use super::retries::receiver::IdempotentReceiver;
 use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::routing::dispatch::{Dispatch, dispatch};
@@ -58,6 +60,27 @@ struct RunningOperation {
     work: u64,
     /// When the operation is considered stuck and stops counting towards admission.
     stuck_at: Moment,
+}
+
+impl RunningOperation {
+    /// Delivers an event. If another operation takes over, starts that one instead of reporting it.
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        let successor = match self.operation.handle(event, env) {
+            Progress::Replaced(Successor::Started(operation)) => Some(operation),
+            Progress::Replaced(Successor::RegisterWrite(attempt)) => {
+                boxed(ConditionalPut::take_over(*attempt, env))
+            }
+            progress => return progress,
+        };
+        let Some(successor) = successor else { return Progress::Done };
+        self.operation = successor;
+        Progress::Pending
+    }
+
+    /// The key whose queue the operation should leave, because its successor does not need a place there.
+    fn unneeded_turn(&mut self) -> Option<Bytes> {
+        self.turn.take_if(|_| !self.operation.takes_turns())
+    }
 }
 
 /// The configuration hash of a slot, or of the whole ring if `slot` is `None`.
@@ -188,15 +211,21 @@ impl Coordinator {
             (Dispatch::Forward, operation) => {
                 boxed(Forward::start(request, origin, operation, deadline, env))
             }
-            (Dispatch::Coordinate, KeyRequest::Write(write)) => match write.mutation.guard() {
-                None => boxed(Put::start(request, origin, write, deadline, env)),
-                Some(guard) => {
-                    learn_from_retry(&write, env);
-                    let is_free = self.turns.is_free(&write.key);
-                    turn = Some((write.key.clone(), write.operation));
-                    boxed(ConditionalPut::start(request, origin, (write, guard), deadline, is_free, env))
+            (Dispatch::Coordinate, KeyRequest::Write(write)) => {
+                let attempt = Attempt { request, origin, deadline, write };
+                match (&attempt.write.mutation, attempt.write.mutation.guard()) {
+                    (&Mutation::Increment { by }, _) => boxed(Increment::start(attempt, by, env)),
+                    (Mutation::Map(_), _) => boxed(MapPut::start(attempt, env)),
+                    (_, None) => boxed(Put::start(attempt, env)),
+                    (_, Some(guard)) => {
+                        let write = &attempt.write;
+                        learn_from_retry(write, env);
+                        let is_free = self.turns.is_free(&write.key);
+                        turn = Some((write.key.clone(), write.operation));
+                        boxed(ConditionalPut::start(attempt, guard, is_free, env))
+                    }
                 }
-            },
+            }
             (Dispatch::Coordinate, KeyRequest::Read(read)) => {
                 boxed(Get::start(request, origin, read, deadline, env))
             }
@@ -342,28 +371,19 @@ impl Coordinator {
         if env.node.now.monotonic >= running.stuck_at {
             self.admission.write_off(std::mem::take(&mut running.work));
         }
-        let mut progress = running.operation.handle(event, env);
-        if progress == Progress::Replaced {
-            match running.operation.replacement() {
-                Some(replacement) => running.operation = replacement,
-                None => progress = Progress::Done,
-            }
-        }
-        let due = running.operation.due();
-        if progress == Progress::Done {
+        if let Progress::Done = running.handle(event, env) {
             self.due.remove(&(running.due, request));
             let mut ended = self.running.remove(&request)?;
             self.admission.finish(ended.work);
             return Some((self.turns.leave(&ended.turn?, request)?, ended.operation.chosen_state()));
         }
+        let due = running.operation.due();
         if due != running.due {
             self.due.remove(&(running.due, request));
             running.due = due;
             self.due.insert((due, request));
         }
-        let key =
-            running.turn.take_if(|_| progress == Progress::Replaced && !running.operation.keeps_turn())?;
-        Some((self.turns.leave(&key, request)?, None))
+        Some((self.turns.leave(&running.unneeded_turn()?, request)?, None))
     }
 
     /// Delivers [`Event::Deadline`] to every operation that is due.
@@ -393,15 +413,16 @@ impl Coordinator {
             self.due.remove(&(running.due, request));
             let fresh = self.next_request();
             running.digest = digest_of(running.slot, env.node.slots.view);
-            let number = match running.operation.handle(Event::RingChanged { fresh }, env) {
+            let number = match running.handle(Event::RingChanged { fresh }, env) {
                 Progress::Done => {
                     self.admission.finish(running.work);
                     turns.extend(running.turn.map(|key| (key, request)));
                     continue;
                 }
                 Progress::Renumbered => fresh,
-                Progress::Pending | Progress::Replaced => request,
+                Progress::Pending | Progress::Replaced(_) => request,
             };
+            turns.extend(running.unneeded_turn().map(|key| (key, request)));
             if let Some(key) = &running.turn {
                 self.turns.renumber(key, request, number);
             }

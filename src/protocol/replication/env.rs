@@ -140,6 +140,11 @@ impl ReplicationEnv<'_> {
         );
     }
 
+    /// The names of these nodes, for an error message.
+    pub(super) fn names(&self, nodes: &[NodeId]) -> String {
+        Vec::from_iter(nodes.iter().map(|node| self.node.peers.name(*node))).join(", ")
+    }
+
     /// The error for a request that was not executed because too few replicas can take part.
     #[must_use]
     pub fn unavailable(&self, quorum: &Quorum) -> Problem {
@@ -165,19 +170,18 @@ impl ReplicationEnv<'_> {
         let set = quorum.unreachable_set(|replica| self.node.can_reach(replica)).unwrap_or(0);
         let (replicas, need) = quorum.set(set);
         let noun = if set == 0 { "replicas" } else { "new replicas during a ring change" };
-        let name = |node: &NodeId| self.node.peers.name(*node);
         let (reachable, unreachable): (Vec<NodeId>, Vec<NodeId>) =
             replicas.iter().partition(|node| self.node.can_reach(**node));
         let list = |nodes: &[NodeId]| match nodes {
             [] => "none".to_owned(),
-            nodes => nodes.iter().map(name).collect::<Vec<_>>().join(", "),
+            nodes => self.names(nodes),
         };
         format!(
             "need {need} of the key's {} {noun}, and {} can be reached from {} (reachable: {}; \
              unreachable: {})",
             replicas.len(),
             reachable.len(),
-            name(&self.node.id),
+            self.node.peers.name(self.node.id),
             list(&reachable),
             list(&unreachable),
         )

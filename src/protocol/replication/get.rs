@@ -41,8 +41,6 @@ pub(super) struct Get {
     rereads: Rereads,
     /// When the read started, in node time.
     started: WallTime,
-    /// The staleness check that continues after the response, if this read was sampled.
-    check: Option<Box<StalenessCheck>>,
 }
 
 #[derive(Debug)]
@@ -84,7 +82,7 @@ impl Get {
                 let state = State::Reading(reading);
                 let started = env.node.node_time();
                 let rereads = Rereads::new(env.node.now.monotonic, deadline);
-                Some(Get { request, origin, read, deadline, state, rereads, started, check: None })
+                Some(Get { request, origin, read, deadline, state, rereads, started })
             }
             Err(problem) => {
                 env.answer(origin, Answer::Read(unavailable(with_right_advice(problem, &read))));
@@ -256,11 +254,10 @@ impl Get {
         let mut answer = shown(record, &self.read.key, replies, env);
         answer.context = answer.context.map(|token| env.keyring.add_marks(token, marks));
         env.answer(self.origin, Answer::Read(answer));
-        if is_of_one_replica {
-            self.check =
-                StalenessCheck::sample(self.request, &self.read.key, record, self.started, env).map(Box::new);
+        if !is_of_one_replica {
+            return Progress::Done;
         }
-        if self.check.is_some() { Progress::Replaced } else { Progress::Done }
+        Progress::replaced_by(StalenessCheck::sample(self.request, &self.read.key, record, self.started, env))
     }
 
     fn fail(&self, problem: Problem, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -400,10 +397,6 @@ impl Operation for Get {
             }
             _ => Progress::Pending,
         }
-    }
-
-    fn replacement(&mut self) -> Option<Box<dyn Operation>> {
-        Some(self.check.take()?)
     }
 
     fn wait(&self) -> Option<(Origin, Wait)> {

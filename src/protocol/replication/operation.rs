@@ -14,6 +14,7 @@ use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::env::{Origin, ReplicationEnv};
+use super::request::{Attempt, Failure};
 use super::wait::Wait;
 use crate::disk_tracker::{EqualReply, Reply};
 
@@ -118,28 +119,52 @@ pub enum Event {
 }
 
 /// The state of an operation after an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+#[derive(Debug)]
+pub(crate) enum Progress {
     /// The operation is waiting for more events.
     Pending,
     /// The operation continues under the fresh request id. Replies to the old id are ignored.
     Renumbered,
-    /// Another operation takes over under the same request id; see [`Operation::replacement`].
-    Replaced,
+    /// Another operation takes over under the same request id.
+    Replaced(Successor),
     /// The operation has finished.
     Done,
 }
 
+/// The operation that takes over from another. Puts and gets only describe theirs, and the coordinator starts it.
+#[derive(Debug)]
+pub(crate) enum Successor {
+    Started(Box<dyn Operation>),
+    /// The key of a plain write has turned out to be a register.
+    RegisterWrite(Box<Attempt>),
+}
+
+impl Progress {
+    /// Hands the request to an operation, unless that has already finished.
+    pub(super) fn replaced_by(operation: Option<impl Operation + 'static>) -> Progress {
+        boxed(operation).map_or(Progress::Done, |next| Progress::Replaced(Successor::Started(next)))
+    }
+
+    /// The progress of a write, which responds and ends if it has failed.
+    pub(super) fn of_write(
+        result: Result<Progress, Failure>,
+        attempt: &Attempt,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        result.unwrap_or_else(|failure| {
+            attempt.fail(failure, env);
+            Progress::Done
+        })
+    }
+}
+
 /// An operation that a node coordinates.
-pub(super) trait Operation: Debug + Send {
+pub(crate) trait Operation: Debug + Send {
     /// Handles an event.
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress;
     /// When the operation next needs an [`Event::Deadline`].
     fn due(&self) -> Moment;
-    /// The operation that takes over after [`Progress::Replaced`].
-    fn replacement(&mut self) -> Option<Box<dyn Operation>> {
-        None
-    }
+
     /// The register state that a finished operation passes to the [next one](Event::Turn).
     fn chosen_state(&mut self) -> Option<ChosenState> {
         None
@@ -150,8 +175,8 @@ pub(super) trait Operation: Debug + Send {
         None
     }
 
-    /// Whether this operation, when it replaces a conditional write, keeps that write's [turn](super::registers::turns).
-    fn keeps_turn(&self) -> bool {
+    /// Whether this operation needs its place in the key's [queue](super::registers::turns).
+    fn takes_turns(&self) -> bool {
         false
     }
 

@@ -5,10 +5,11 @@ use starling_core::consensus::Ballot;
 use starling_core::id::{Actor, NodeId};
 
 use super::quorum::Quorum;
+use super::round::Round;
 
 /// Carries acknowledgements over to the quorum of a new slot digest.
-pub(super) fn keep_acks(mut new: Quorum, old: &Quorum) -> Quorum {
-    old.accepted().iter().for_each(|node| new.accept(*node));
+pub(super) fn keep_acks(mut new: Round, old: &Quorum) -> Round {
+    old.accepted().iter().for_each(|node| new.quorum.accept(*node));
     new
 }
 

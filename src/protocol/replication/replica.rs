@@ -11,7 +11,7 @@ use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
-use starling_core::wire::peer::{KeyedAttempt, PeerMessage, PeerRefusal};
+use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use starling_core::wire::ring::RingMessage;
 
 use super::env::ReplicationEnv;
@@ -37,24 +37,6 @@ pub fn on_replicate(
     }
     let (slot, partial_sum) = (Slot::of_key(key), record.record.subtotal_of(actor));
     env.node.merge(DiskPurpose::Replicate { from, request, actor, slot, partial_sum }, key, record);
-}
-
-/// Refuses to acknowledge a [contested](super::state::keyed_reads) attempt. Returns the request id under which to merge its
-/// record, which is zero in that case.
-pub fn unless_contested(
-    from: NodeId,
-    request: RequestId,
-    attempt: Option<KeyedAttempt>,
-    record: &Record,
-    env: &mut ReplicationEnv<'_>,
-) -> RequestId {
-    let (reads, node) = (&env.writes.keyed_reads, &env.node);
-    if !attempt.is_some_and(|attempt| reads.contests(attempt, record.pins(), node.now.monotonic, node.time()))
-    {
-        return request;
-    }
-    env.node.send(from, PeerMessage::Refused { request, reason: PeerRefusal::Contested });
-    RequestId::default()
 }
 
 /// Checks that this node can accept a record for the key, and advances its hybrid clock towards the record's

@@ -1,9 +1,13 @@
-//! The requests that are routed to a replica of their key.
+//! Requests on one key, before and while a replica coordinates them.
 
 use bytes::Bytes;
+use starling_core::id::RequestId;
+use starling_core::ring::slot::Slot;
+use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Outcome, Problem, Read, Request, Write};
 
 use super::answer::{unavailable, uncommitted};
+use super::env::{Origin, ReplicationEnv};
 
 /// A request that one of its key's replicas must coordinate. Other nodes [forward](super::routing::forward) it.
 #[derive(Clone, Debug)]
@@ -52,6 +56,56 @@ impl From<KeyRequest> for Request {
             KeyRequest::Read(read) => Request::Read(read),
             KeyRequest::Explain { key } => Request::Explain { key },
         }
+    }
+}
+
+/// One attempt of a write that this node coordinates.
+#[derive(Clone, Debug)]
+pub(crate) struct Attempt {
+    pub(super) request: RequestId,
+    pub(super) origin: Origin,
+    pub(super) deadline: Moment,
+    pub(super) write: Write,
+}
+
+/// Why a write was not committed, and whether it may still take effect.
+pub(super) type Failure = (Outcome, Problem);
+
+/// The failure of a write that has not reached the local disk, or that the disk has refused.
+pub(super) fn not_applied(problem: Problem) -> Failure {
+    (Outcome::NotApplied, problem)
+}
+
+impl Attempt {
+    pub(super) fn fail(&self, (outcome, mut problem): Failure, env: &mut ReplicationEnv<'_>) {
+        // A lower consistency level would not help such a write.
+        if let Some(what) = self.write.why_it_reads() {
+            problem = problem.needing_majority(what);
+        }
+        env.answer(self.origin, Answer::Written(uncommitted(outcome, problem)));
+    }
+
+    /// Fails once the deadline has passed. `doing` completes the message "timed out ...".
+    pub(super) fn check_deadline(&self, doing: &str, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+        if env.node.now.monotonic < self.deadline {
+            return Ok(());
+        }
+        Err(Problem::new(Code::Timeout, format!("timed out {doing}")))
+    }
+
+    /// Fails if this node is no longer a replica of the key.
+    pub(super) fn check_ring(&self, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+        if env.node.slots.of_key(&self.write.key).is_replica(env.node.id) {
+            return Ok(());
+        }
+        Err(Problem::new(Code::RingChanged, "the key's replicas changed while the write was in flight"))
+    }
+
+    /// The key's slot, if a hint counts as an acknowledgement from the replica that it is held for.
+    pub(super) fn sloppy_slot(&self) -> Option<Slot> {
+        let is_sloppy = self.write.sloppy;
+        planted!(HintForStrict => let is_sloppy = true);
+        is_sloppy.then(|| Slot::of_key(&self.write.key))
     }
 }
 

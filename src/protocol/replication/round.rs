@@ -42,6 +42,10 @@ impl Round {
         Round::resending_after(pause, quorum, env)
     }
 
+    pub(super) fn sloppy(self, sloppy: Option<Slot>) -> Round {
+        Round { sloppy, ..self }
+    }
+
     pub(super) fn wait(&self) -> Wait {
         Wait::Replicas(self.quorum.unanswered().collect())
     }

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::causality::{Applied, Dot, VersionVector};
+use starling_core::causality::{Applied, Dot};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -27,7 +27,9 @@ use starling_core::wire::peer::PeerMessage;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::{Event, Operation, Progress};
 use crate::replication::quorum::{Quorum, QuorumStatus};
-use crate::replication::{put, time};
+use crate::replication::time;
+use crate::replication::writes::apply::{self, Base};
+use crate::replication::writes::check::check_size;
 
 pub mod replica;
 
@@ -104,7 +106,7 @@ impl BulkInsert {
         let mut insert =
             BulkInsert { request, origin, deadline, outcomes, entries, asked, state, unlogged: 0 };
         insert.probe(env);
-        (insert.advance(env) == Progress::Pending).then_some(insert)
+        matches!(insert.advance(env), Progress::Pending).then_some(insert)
     }
 
     /// Probes all replicas at once, so that a slow one does not cost a second round trip.
@@ -129,7 +131,8 @@ impl BulkInsert {
     fn apply(&mut self, env: &mut ReplicationEnv<'_>) {
         self.entries.retain_mut(|entry| {
             if !entry.is_dropped && entry.quorum.status() == QuorumStatus::Reached {
-                entry.dot = put::issue(self.request, &entry.write, VersionVector::new(), None, env).ok();
+                entry.dot =
+                    apply::submit(self.request, &entry.write, Base::default(), apply::plain, env).ok();
             }
             if entry.dot.is_some() {
                 self.outcomes[entry.place] = Insertion::Unknown;
@@ -246,7 +249,7 @@ impl Entry {
             && !env.node.slots.gained.contains(slot)
             && !env.is_clock_off()
             && view.read_set().iter().all(|replica| env.node.can_reach(*replica))
-            && put::check_size(&write, env).is_ok();
+            && check_size(&write, env).is_ok();
         let quorum = Quorum::of_reads(&view, Level::Majority);
         planted!(InsertAsksOneReplica => let quorum = Quorum::of_reads(&view, Level::One));
         is_admitted.then_some(Entry { place, slot, write, quorum, dot: None, is_dropped: false })

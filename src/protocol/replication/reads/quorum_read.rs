@@ -415,12 +415,11 @@ impl QuorumRead {
 
 /// The error for a read where enough replicas are reachable, but some have lost their copy.
 fn copies_lost(quorum: &Quorum, env: &ReplicationEnv<'_>) -> Problem {
-    let names: Vec<String> = quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
     let message = format!(
         "need replies from {} of the key's replicas, but the copy on {} is corrupt or being rebuilt, and \
          does not count",
         quorum.required(),
-        names.join(", ")
+        env.names(quorum.declined())
     );
     Problem::new(Code::RecordLost, message)
 }

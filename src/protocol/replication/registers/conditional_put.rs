@@ -8,28 +8,29 @@
 //! The steps of an atomic update are conditional writes too. They accept a counter or a key with concurrent
 //! values, and their writes always turn it into a register. Only an overwrite accepts a map.
 
-use starling_core::causality::{ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
+use starling_core::causality::{Condition, ConditionalWrite, Decision, Expected, Guard, Record, Refusal};
 use starling_core::id::{NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp};
 use starling_core::wire::client::{
-    Answer, Code, Level, Outcome, Problem, ReadAnswer, Replace, Write, Written,
+    Answer, Code, Level, Mutation, Outcome, Problem, ReadAnswer, Replace, Write, Written,
 };
 
 use super::proposer::{RegisterProposer, Step};
 use super::rereads::{REREADS_MAX, Rereads};
 use super::reservation::Reservation;
 use crate::local_node::RecordAtEpoch;
-use crate::replication::answer::{shown, uncommitted};
+use crate::replication::answer::{problem_of, shown, uncommitted};
 use crate::replication::env::{Origin, ReplicationEnv};
-use crate::replication::operation::{ChosenState, Event, Operation, Progress, boxed};
-use crate::replication::put::{check, check_operation_is_remembered};
+use crate::replication::operation::{ChosenState, Event, Operation, Progress};
 use crate::replication::quorum::{Quorum, QuorumStatus};
 use crate::replication::reads::quorum_read::{MergedReplies, QuorumRead};
 use crate::replication::reads::repair::bring_up_to_date;
-use crate::replication::request::KeyRequest;
+use crate::replication::request::{Attempt, KeyRequest, not_applied};
+use crate::replication::retries::check_operation_is_remembered;
 use crate::replication::routing::forward::{Forward, has_queue_elsewhere};
 use crate::replication::time;
 use crate::replication::wait::Wait;
+use crate::replication::writes::check::check;
 
 /// How many times to retry repairing replicas that are missing a plain value. Other conditional writes to the
 /// key wait meanwhile.
@@ -69,8 +70,6 @@ pub(crate) struct ConditionalPut {
     asked: Moment,
     /// The final state, to pass to the next queued write to the key.
     left: Option<ChosenState>,
-    /// The reservation or forwarded request that takes over from this write.
-    successor: Option<Box<dyn Operation>>,
 }
 
 #[derive(Debug)]
@@ -90,17 +89,16 @@ impl ConditionalPut {
     /// Starts the write with the precondition `guard`, or queues it. If the write is refused up front,
     /// responds immediately and returns `None`.
     pub(crate) fn start(
-        request: RequestId,
-        origin: Origin,
-        (write, guard): (Write, Guard),
-        deadline: Moment,
+        attempt: Attempt,
+        guard: Guard,
         is_its_turn: bool,
         env: &mut ReplicationEnv<'_>,
     ) -> Option<ConditionalPut> {
-        if let Err((outcome, problem)) = check(&write, env) {
-            env.answer(origin, Answer::Written(uncommitted(outcome, problem)));
+        if let Err((outcome, problem)) = check(&attempt, env) {
+            env.answer(attempt.origin, Answer::Written(uncommitted(outcome, problem)));
             return None;
         }
+        let Attempt { request, origin, deadline, write } = attempt;
         // A fetch changes nothing, so its earlier attempts do not matter.
         let is_retry = write.attempt > 1 && guard != FETCH;
         let change = ConditionalWrite {
@@ -123,12 +121,20 @@ impl ConditionalPut {
             arrived: now,
             asked: now,
             left: None,
-            successor: None,
         };
-        if is_its_turn && put.begin(env) == Progress::Done {
+        if is_its_turn && matches!(put.begin(env), Progress::Done) {
             return None;
         }
         Some(put)
+    }
+
+    /// Continues a plain write that the local disk has refused, because its key is a register.
+    pub(crate) fn take_over(attempt: Attempt, env: &mut ReplicationEnv<'_>) -> Option<ConditionalPut> {
+        let Some(guard) = guard_of(&attempt.write, attempt.origin, env) else {
+            attempt.fail(not_applied(problem_of(Refusal::Register, &env.node)), env);
+            return None;
+        };
+        ConditionalPut::start(attempt, guard, true, env)
     }
 
     /// Starts the write now that the earlier writes to the key have finished.
@@ -201,8 +207,7 @@ impl ConditionalPut {
             return None;
         }
         let write = KeyRequest::Write(self.write.clone());
-        self.successor = boxed(Forward::start(self.request, self.origin, write, self.deadline, env));
-        Some(Progress::Replaced)
+        Some(Progress::replaced_by(Forward::start(self.request, self.origin, write, self.deadline, env)))
     }
 
     fn read(&mut self, env: &mut ReplicationEnv<'_>) -> Progress {
@@ -421,8 +426,7 @@ impl ConditionalPut {
             return Progress::Done;
         };
         let (refused, until) = (self.write.operation, now + replace.reserve.min(Replace::RESERVATION_MAX));
-        self.successor = Some(Box::new(Reservation { refused, until, state: self.left.take() }));
-        Progress::Replaced
+        Progress::replaced_by(Some(Reservation { refused, until, state: self.left.take() }))
     }
 
     fn is_atomic(&self) -> bool {
@@ -475,7 +479,7 @@ impl ConditionalPut {
                 Progress::Pending
             }
         };
-        if progress == Progress::Done { Progress::Done } else { Progress::Renumbered }
+        if let Progress::Done = progress { Progress::Done } else { Progress::Renumbered }
     }
 }
 
@@ -547,12 +551,38 @@ impl Operation for ConditionalPut {
         due.min(self.deadline)
     }
 
-    fn replacement(&mut self) -> Option<Box<dyn Operation>> {
-        self.successor.take()
+    fn takes_turns(&self) -> bool {
+        true
     }
 
     fn chosen_state(&mut self) -> Option<ChosenState> {
         self.left.take()
+    }
+}
+
+/// The precondition of a write when the key is a register, or `None` if registers refuse the write. A put
+/// without a context would add a sibling to an existing value, which a register does not allow, so its
+/// precondition is that the key is absent.
+fn guard_of(write: &Write, origin: Origin, env: &ReplicationEnv<'_>) -> Option<Guard> {
+    // The node is deleting an expired value that it found on its disk. That state may never have been chosen, and
+    // its context also covers the value that it was meant to replace.
+    if origin == Origin::Local {
+        return Some(Guard::Condition(Condition::Absent));
+    }
+    match &write.mutation {
+        Mutation::Put { context: Some(token), .. }
+        | Mutation::Delete { context: Some(token) }
+        | Mutation::Once { context: Some(token), .. } => {
+            env.keyring.open(token, &write.key).ok().map(Guard::Unchanged)
+        }
+        Mutation::Put { context: None, .. } | Mutation::Once { value: Some(_), context: None, .. } => {
+            Some(Guard::Condition(Condition::Absent))
+        }
+        Mutation::Delete { context: None } | Mutation::Once { value: None, context: None, .. } => {
+            Some(Guard::Nothing)
+        }
+        Mutation::PutIf { .. } | Mutation::DeleteIf { .. } | Mutation::Replace(_) => write.mutation.guard(),
+        Mutation::Increment { .. } | Mutation::Map(_) => None,
     }
 }
 

@@ -404,13 +404,11 @@ impl RegisterProposer {
         if self.round.quorum.status() != QuorumStatus::Impossible {
             return Step::Pending;
         }
-        let names: Vec<String> =
-            self.round.quorum.declined().iter().map(|replica| env.node.peers.name(*replica)).collect();
         let message = format!(
             "need {} of the key's replicas to agree, but {} cannot take part: a copy is corrupt or being \
              rebuilt, or a disk is full",
             self.round.quorum.required(),
-            names.join(", ")
+            env.names(self.round.quorum.declined())
         );
         Step::Failed(Problem::new(Code::Unavailable, message))
     }

@@ -38,7 +38,7 @@ impl Operation for Reservation {
         self.state.take()
     }
 
-    fn keeps_turn(&self) -> bool {
+    fn takes_turns(&self) -> bool {
         true
     }
 

@@ -107,7 +107,7 @@ impl Poll {
             keys: BTreeMap::new(),
             collected: BTreeSet::new(),
         };
-        (poll.ask(env) == Progress::Pending).then_some(poll)
+        matches!(poll.ask(env), Progress::Pending).then_some(poll)
     }
 
     /// Sends the outstanding queries, or fails if they cannot produce a quorum.

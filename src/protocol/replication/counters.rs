@@ -1,0 +1,217 @@
+//! Counter increments. A replica adds an increment to its actor's partial sum, and [replicates](super::replicate) the
+//! record as a put does. It never reads first, and recognises retries [from memory](super::state::increments).
+
+use starling_core::causality::{Applied, Dot, PutKind, Record, Refusal};
+use starling_core::id::NodeId;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::Moment;
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Written};
+
+use super::answer::{state_of_key, uncommitted};
+use super::env::{Origin, ReplicationEnv};
+use super::operation::{Event, Operation, Progress};
+use super::quorum::{Quorum, QuorumStatus};
+use super::reads::repair::bring_up_to_date;
+use super::replicate::Replicate;
+use super::request::{Attempt, Failure, not_applied};
+use super::state::increments::{Execution, Memory, forgotten};
+use super::wait::Wait;
+use super::writes::apply::{self, Base};
+use super::writes::check::check;
+use crate::disk_tracker::{DiskPurpose, Reply};
+use crate::local_node::RecordAtEpoch;
+
+#[derive(Debug)]
+pub(super) struct Increment {
+    attempt: Attempt,
+    dot: Dot,
+    /// Whether an earlier attempt was applied, so that the local disk only reads the record back.
+    is_repetition: bool,
+    /// `None` until the local disk has replied.
+    replicate: Option<Replicate>,
+    withdrawal: Option<Box<Withdrawal>>,
+}
+
+/// Tracks an increment that raced with a deletion: this node added it to a partial sum (one actor's total in
+/// the counter) that another replica had already deleted. The client may retry only once that deletion is
+/// durable on a majority. If it retried sooner, a read could count both this attempt and the retry.
+/// Until the increment is refused, a read may include it.
+#[derive(Debug)]
+struct Withdrawal {
+    /// The replicas that have the deletion.
+    quorum: Quorum,
+    digest: SlotDigest,
+}
+
+impl Increment {
+    /// Starts adding `by`. If that is refused up front, responds immediately and returns `None`.
+    pub(super) fn start(attempt: Attempt, by: i64, env: &mut ReplicationEnv<'_>) -> Option<Increment> {
+        let started = check(&attempt, env).and_then(|_| apply_once(&attempt, by, env));
+        let (dot, is_repetition) = started.map_err(|failure| attempt.fail(failure, env)).ok()?;
+        Some(Increment { attempt, dot, is_repetition, replicate: None, withdrawal: None })
+    }
+
+    fn on_applied(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Result<Progress, Failure> {
+        let (write, increments) = (&self.attempt.write, &mut env.writes.increments);
+        let written = apply::result(applied, self.dot);
+        if self.is_repetition {
+            match (increments.find(write.operation, env.node.now.monotonic), &written) {
+                (Memory::Executed(Execution { dot, is_made: true, .. }), Ok((record, _)))
+                    if dot == self.dot && includes(record, dot) => {}
+                (Memory::Nothing | Memory::Forgotten, _) => {
+                    return Err(not_applied(Problem::new(
+                        Code::NotReady,
+                        "an earlier attempt was refused; try again",
+                    )));
+                }
+                _ => return Err(forgotten()),
+            }
+        }
+        let written = written.map_err(|refusal| {
+            increments.remove(write.operation);
+            apply::refused(refusal, write, &env.node)
+        })?;
+        increments.confirm(write.operation);
+        self.replicate = Some(Replicate::start(&self.attempt, written, state_of_key, env));
+        Ok(Progress::Pending)
+    }
+
+    /// Handles a replica that sent its record instead of an acknowledgement. Either the key has become a
+    /// register on that replica, or this increment's partial sum has been deleted.
+    fn on_replica_disagrees(&mut self, from: NodeId, reply: Reply, env: &mut ReplicationEnv<'_>) -> Progress {
+        let (Some(replicate), Some(record)) = (&mut self.replicate, reply.record) else {
+            return Progress::Pending;
+        };
+        let (attempt, is_register) = (&self.attempt, record.is_register());
+        let is_gone = replicate.record.subtotal_of(self.dot.actor).is_some_and(|sum| record.is_dead(sum));
+        if replicate.is_answered || !(is_gone || is_register) {
+            return Progress::Pending;
+        }
+        let theirs = RecordAtEpoch { record, epoch: reply.raised };
+        replicate.yield_to(&theirs, attempt, env);
+        if is_register {
+            return replicate.give_up(
+                Problem::new(Code::BadRequest, Refusal::Register.to_string()),
+                attempt,
+                env,
+            );
+        }
+        // An earlier attempt may have been acknowledged before the deletion.
+        if self.is_repetition {
+            return replicate.give_up(forgotten().1, attempt, env);
+        }
+        let withdrawal =
+            self.withdrawal.get_or_insert_with(|| Withdrawal::start(from, &theirs, attempt, replicate, env));
+        if withdrawal.digest != env.node.slots.of_key(&attempt.write.key).digest {
+            return replicate.give_up(forgotten().1, attempt, env);
+        }
+        withdrawal.quorum.accept(from);
+        if withdrawal.quorum.status() != QuorumStatus::Reached {
+            return Progress::Pending;
+        }
+        env.writes.increments.remove(attempt.write.operation);
+        let message = "the counter was concurrently deleted or replaced; try again";
+        let refusal = uncommitted(Outcome::NotApplied, Problem::new(Code::NotReady, message));
+        // The dot marks the response as a withdrawal.
+        env.answer(attempt.origin, Answer::Written(Written { dot: Some(self.dot), ..refusal }));
+        Progress::Done
+    }
+}
+
+impl Operation for Increment {
+    fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress {
+        let result = match (&mut self.replicate, event) {
+            (None, Event::Applied(applied)) => self.on_applied(applied, env),
+            (None, event) => apply::wait(&event, &self.attempt, env),
+            (Some(_), Event::Fetched { from, reply }) if from != env.node.id || self.withdrawal.is_some() => {
+                Ok(self.on_replica_disagrees(from, reply, env))
+            }
+            (Some(replicate), event) => Ok(replicate.handle(event, &mut self.attempt, env)),
+        };
+        Progress::of_write(result, &self.attempt, env)
+    }
+
+    fn due(&self) -> Moment {
+        self.replicate
+            .as_ref()
+            .map_or(Moment::NEVER, |replicate| replicate.round.due())
+            .min(self.attempt.deadline)
+    }
+
+    fn wait(&self) -> Option<(Origin, Wait)> {
+        Some((
+            self.attempt.origin,
+            self.replicate.as_ref().map_or(Wait::LocalDisk, |replicate| replicate.round.wait()),
+        ))
+    }
+}
+
+impl Withdrawal {
+    /// Sends the deletion, followed by the increment, to all replicas except `source`, the replica that
+    /// reported the deletion. Each of them answers the increment as `source` did, by sending its record once
+    /// that record is durable. That reply proves that the replica has the deletion.
+    fn start(
+        source: NodeId,
+        deletion: &RecordAtEpoch,
+        Attempt { request, write, .. }: &Attempt,
+        Replicate { record, epoch, dot, .. }: &Replicate,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Box<Withdrawal> {
+        let (key, slot) = (&write.key, env.node.slots.of_key(&write.key));
+        let quorum = Quorum::of_writes(&slot, Level::Majority);
+        for replica in quorum.members().filter(|replica| *replica != source) {
+            if replica == env.node.id {
+                env.node.read_for_operation(*request, key);
+            } else if env.node.can_reach(replica) {
+                bring_up_to_date(replica, key, deletion, env);
+                env.replicate(replica, *request, dot.actor, key, record, *epoch);
+            }
+        }
+        Box::new(Withdrawal { quorum, digest: slot.digest })
+    }
+}
+
+/// Submits the increment to the local disk, or reads the record back if an earlier attempt was applied. Returns the
+/// increment's dot, and whether it is such a repetition.
+fn apply_once(
+    Attempt { request, origin, write, .. }: &Attempt,
+    by: i64,
+    env: &mut ReplicationEnv<'_>,
+) -> Result<(Dot, bool), Failure> {
+    let slot = env.node.slots.of_key(&write.key);
+    let (slot, digest) = (slot.slot, slot.digest);
+    let now = env.node.now.monotonic;
+    match env.writes.increments.find(write.operation, now) {
+        Memory::Executed(Execution { dot, digest: before, .. }) => {
+            if before != digest || dot.actor != env.writes.dots.actor() {
+                return Err(forgotten());
+            }
+            let epoch = env.node.slots.read_epoch(slot);
+            let nothing = RecordAtEpoch { record: Record::default(), epoch };
+            env.node.merge(DiskPurpose::Operation(*request), &write.key, nothing);
+            Ok((dot, true))
+        }
+        Memory::PassedOn => Err(forgotten()),
+        Memory::Forgotten if write.attempt > 1 => Err(forgotten()),
+        // This may be a duplicate of a message that the node handled before it restarted.
+        Memory::Forgotten
+            if matches!(origin, Origin::Peer { .. })
+                && env.writes.increments.may_be_older(write.operation, now, env.node.node_time()) =>
+        {
+            Err(forgotten())
+        }
+        Memory::Nothing | Memory::Forgotten => {
+            let dot = apply::submit(*request, write, Base::default(), |_, _| PutKind::Increment(by), env)?;
+            let execution = Execution { dot, digest, is_made: false };
+            env.writes.increments.add(write.operation, Memory::Executed(execution), now);
+            Ok((dot, false))
+        }
+    }
+}
+
+/// Whether the record still has the partial sum that this increment was added to. If that sum has been
+/// deleted, there is no way to tell whether the increment came before or after the deletion.
+fn includes(record: &Record, increment: Dot) -> bool {
+    record.context().covers(increment)
+        && record.subtotal_of(increment.actor).is_some_and(|first| first <= increment)
+}

@@ -1,0 +1,109 @@
+//! Applies a write to the local replica.
+
+use starling_core::causality::{
+    Applied, Change, ContextToken, Dot, Put, PutKind, Record, Refusal, VersionVector,
+};
+use starling_core::id::{GcEpoch, RequestId};
+use starling_core::wire::client::{Code, Outcome, Problem, Write};
+
+use crate::disk_tracker::DiskPurpose;
+use crate::local_node::LocalNode;
+use crate::output::{Notice, Output};
+use crate::replication::answer::problem_of;
+use crate::replication::env::ReplicationEnv;
+use crate::replication::operation::{Event, Progress};
+use crate::replication::request::{Attempt, Failure, not_applied};
+use crate::replication::retries::{check_operation_is_remembered, pins};
+
+/// What a write is applied on top of, besides the local record.
+#[derive(Debug, Default)]
+pub(crate) struct Base {
+    /// Covers the values that the write replaces.
+    pub(crate) context: VersionVector,
+    /// The result of the read before the write, if there was one.
+    pub(super) record: Option<Record>,
+    /// The GC epoch at which that record was read.
+    pub(super) epoch: GcEpoch,
+}
+
+impl From<VersionVector> for Base {
+    fn from(context: VersionVector) -> Base {
+        Base { context, ..Base::default() }
+    }
+}
+
+/// The effect of a plain put or delete.
+pub(crate) fn plain(write: &Write, _: &mut ReplicationEnv<'_>) -> PutKind {
+    let value = |value| PutKind::Value { value, expires: write.expires() };
+    write.mutation.value().cloned().map_or(PutKind::Delete, value)
+}
+
+/// Issues a dot and submits the change to the local disk. Both happen within one input, so the disk applies a
+/// key's puts in dot order.
+pub(crate) fn submit(
+    request: RequestId,
+    write: &Write,
+    base: Base,
+    kind: impl FnOnce(&Write, &mut ReplicationEnv<'_>) -> PutKind,
+    env: &mut ReplicationEnv<'_>,
+) -> Result<Dot, Failure> {
+    check_operation_is_remembered(write, env)?;
+    let time = env.node.time();
+    let Some(dot) = env.writes.dots.issue(time.for_dots(env.node.now.wall)) else {
+        let message =
+            "the node is switching to a new actor id and cannot coordinate writes for a moment; try again";
+        return Err(not_applied(Problem::new(Code::NotReady, message)));
+    };
+    env.node.out.push(Output::Notice(Notice::Issued(dot)));
+    let put = Put {
+        kind: kind(write, env),
+        context: base.context,
+        marks: write.mutation.context().map(ContextToken::marks).unwrap_or_default(),
+        dot,
+        operation: write.operation,
+        base: base.record,
+        age: env.node.slots.age(&write.key, base.epoch),
+        limits: *env.limits,
+        at_most_once: write.mutation.has_idempotency_key(),
+        now: (write.mutation.has_idempotency_key() && time.is_known()).then_some(time.now),
+        pin: pins::pin_of(write, env),
+        has_format_12: env.node.slots.has_format_12,
+    };
+    env.node.update(DiskPurpose::Operation(request), &write.key, Change::Put(put));
+    Ok(dot)
+}
+
+/// Handles an event while the disk has not replied. It may already have the write, so a failure is *unknown*. A ring
+/// change restarts nothing: no other replica has been contacted, and the disk will reply under the old request id.
+pub(crate) fn wait(event: &Event, attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<Progress, Failure> {
+    let checked = match event {
+        Event::RingChanged { .. } => attempt.check_ring(env),
+        Event::Deadline => {
+            attempt.check_deadline("waiting for enough replicas to acknowledge the write", env)
+        }
+        _ => Ok(()),
+    };
+    planted!(LoggedAsNotApplied => return checked.map(|()| Progress::Pending).map_err(not_applied));
+    checked.map(|()| Progress::Pending).map_err(|problem| (Outcome::Unknown, problem))
+}
+
+/// The local record with the write, and the write's dot: `issued`, or that of an earlier attempt.
+pub(crate) fn result(applied: Applied, issued: Dot) -> Result<(Record, Dot), Refusal> {
+    match applied {
+        Applied::Changed { record, .. } | Applied::Unchanged { record } => Ok((record, issued)),
+        Applied::Adopted { record, dot, .. } => Ok((record, dot)),
+        Applied::Refused(refusal) => Err(refusal),
+    }
+}
+
+/// The failure of a write that the local disk has refused.
+pub(crate) fn refused(refusal: Refusal, write: &Write, node: &LocalNode<'_>) -> Failure {
+    let outcome = match refusal {
+        Refusal::Forgotten => Outcome::Unknown,
+        // The record has no room for the retry. If an earlier attempt of the same client commits, that counts. With an
+        // idempotency key, the client does not know all attempts.
+        Refusal::TooManyPins if write.mutation.has_idempotency_key() => Outcome::Unknown,
+        _ => Outcome::NotApplied,
+    };
+    (outcome, problem_of(refusal, node))
+}

@@ -1,0 +1,119 @@
+//! The quorum read before some writes. A retry must find its earlier attempts, a delete without a context needs to
+//! know what to delete, and a local replica that is behind the client's context must catch up.
+
+use starling_core::causality::{Record, VersionVector};
+use starling_core::id::{GcEpoch, RequestId};
+use starling_core::wire::client::{Level, Problem};
+
+use super::apply::Base;
+use crate::replication::env::ReplicationEnv;
+use crate::replication::operation::Event;
+use crate::replication::quorum::QuorumStatus;
+use crate::replication::reads::quorum_read::{MergedReplies, QuorumRead};
+use crate::replication::request::{Attempt, Failure, not_applied};
+use crate::replication::retries::pins;
+
+#[derive(Debug)]
+pub(crate) struct CatchUp {
+    pub(crate) read: QuorumRead,
+    /// The client's verified context.
+    context: VersionVector,
+}
+
+/// The end of the read.
+pub(crate) struct CaughtUp {
+    pub(crate) base: Base,
+    /// Why too few replicas could be read. A write with a context can usually do without them, because its consistency
+    /// level requires only W replicas.
+    pub(crate) skipped: Option<Problem>,
+}
+
+impl CatchUp {
+    /// Starts the read of a write that [always needs one](starling_core::wire::client::Write::why_it_reads).
+    pub(crate) fn required(
+        attempt: &Attempt,
+        context: VersionVector,
+        level: Level,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<Box<CatchUp>, Failure> {
+        let keyed = pins::keyed_attempt(&attempt.write, env);
+        let read = QuorumRead::start_for(keyed, attempt.request, &attempt.write.key, level, env)
+            .map_err(not_applied)?;
+        Ok(Box::new(CatchUp { read, context }))
+    }
+
+    /// Starts the read of a write whose context covers writes that the local replica is missing, or skips it.
+    pub(crate) fn if_possible(
+        attempt: &Attempt,
+        level: Level,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<Box<CatchUp>, Box<CaughtUp>> {
+        let (key, token) = (&attempt.write.key, attempt.write.mutation.context());
+        let context = token.and_then(|token| env.keyring.open(token, key).ok()).unwrap_or_default();
+        match QuorumRead::start(attempt.request, key, level, env) {
+            Ok(read) => Ok(Box::new(CatchUp { read, context })),
+            Err(cause) => Err(Box::new(skipped(context, cause))),
+        }
+    }
+
+    /// Restarts the read under the request id `fresh`, after a ring change.
+    pub(crate) fn restart(
+        &mut self,
+        fresh: RequestId,
+        attempt: &mut Attempt,
+        level: Level,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<(), Failure> {
+        attempt.check_ring(env).map_err(not_applied)?;
+        self.read = self.read.restart(fresh, level, env).map_err(not_applied)?;
+        attempt.request = fresh;
+        Ok(())
+    }
+
+    /// Handles any other event. Returns `None` while the read continues.
+    pub(crate) fn handle(
+        &mut self,
+        event: Event,
+        attempt: &Attempt,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<Option<CaughtUp>, Failure> {
+        let check_deadline = |env: &ReplicationEnv<'_>| {
+            attempt
+                .check_deadline("reading from the key's replicas before the write", env)
+                .map_err(not_applied)
+        };
+        match event {
+            Event::Deadline => check_deadline(env)?,
+            // The write will wait for the local disk in any case.
+            Event::AwaitsSync(_) => return Ok(None),
+            _ => {}
+        }
+        let write = &attempt.write;
+        match self.read.on_event(event, env) {
+            QuorumStatus::Pending => Ok(None),
+            QuorumStatus::Reached => {
+                // If the client has timed out, do not start to write now.
+                check_deadline(env)?;
+                let MergedReplies { record, epoch, .. } = self.read.finish(env);
+                let record = record.unwrap_or_default();
+                // A delete without a context writes a tombstone even if the key is absent, because the tombstone
+                // carries the operation's mark. Without the mark, a delayed attempt of the same delete would not be
+                // recognised, and would remove values written after the client got its response.
+                let context = match write.mutation.is_blind_delete() {
+                    true => record.context().clone(),
+                    false => std::mem::take(&mut self.context),
+                };
+                Ok(Some(CaughtUp { base: Base { context, record: Some(record), epoch }, skipped: None }))
+            }
+            QuorumStatus::Impossible if write.attempt == 1 && write.mutation.context().is_some() => {
+                Ok(Some(skipped(std::mem::take(&mut self.context), self.read.problem(env))))
+            }
+            QuorumStatus::Impossible => Err(not_applied(self.read.problem(env))),
+        }
+    }
+}
+
+fn skipped(context: VersionVector, cause: Problem) -> CaughtUp {
+    let base = Base { context, record: Some(Record::default()), epoch: GcEpoch::default() };
+    CaughtUp { base, skipped: Some(cause) }
+}

@@ -1,0 +1,64 @@
+//! The checks that a write must pass before a dot is issued.
+
+use starling_core::causality::{ContextError, VersionVector};
+use starling_core::wire::client::{Code, MapEdit, Problem, Write};
+
+use crate::replication::env::ReplicationEnv;
+use crate::replication::quorum::Quorum;
+use crate::replication::request::{Attempt, Failure, check_key, not_applied};
+use crate::replication::retries::check_operation_is_remembered;
+use crate::replication::round;
+
+/// Refuses a write that is invalid or cannot reach its quorum. Returns the verified context.
+pub(crate) fn check(attempt: &Attempt, env: &ReplicationEnv<'_>) -> Result<VersionVector, Failure> {
+    let write = &attempt.write;
+    check_size(write, env).map_err(not_applied)?;
+    let context = match write.mutation.context() {
+        Some(token) => env.keyring.open(token, &write.key).map_err(|error| {
+            let code = match error {
+                ContextError::AnotherKey => Code::ContextOfAnotherKey,
+                ContextError::Corrupt => Code::ContextDamaged,
+            };
+            not_applied(Problem::new(code, error.to_string()))
+        })?,
+        None => VersionVector::new(),
+    };
+    check_operation_is_remembered(write, env)?;
+    let slot = env.node.slots.of_key(&write.key);
+    let quorum = Quorum::of_writes(&slot, write.w);
+    if !round::is_possible(&quorum, attempt.sloppy_slot(), &env.node) {
+        return Err(not_applied(env.unavailable(&quorum)));
+    }
+    Ok(context)
+}
+
+/// Refuses a key or value that exceeds the size limits.
+pub(crate) fn check_size(write: &Write, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+    check_key(&write.key, env.limits.key_bytes_max)?;
+    let edit = write.mutation.as_map_edit();
+    edit.map_or(Ok(()), |edit| check_names(edit, env.limits.key_bytes_max))?;
+    let loaded = edit.into_iter().flat_map(|edit| edit.items()).map(|item| &item.value);
+    if let Some(value) =
+        loaded.chain(write.mutation.value()).find(|value| value.len() > env.limits.value_bytes_max)
+    {
+        let message = format!(
+            "the value has {} bytes; at most {} are allowed",
+            value.len(),
+            env.limits.value_bytes_max
+        );
+        return Err(Problem::new(Code::ValueTooLarge, message));
+    }
+    Ok(())
+}
+
+/// Checks the lengths of an edit's field names.
+fn check_names(edit: &MapEdit, bytes_max: usize) -> Result<(), Problem> {
+    let mut names = edit.items().iter().flat_map(|item| &item.field).chain(edit.name());
+    match names.find(|name| name.is_empty() || name.len() > bytes_max) {
+        None => Ok(()),
+        Some(name) => {
+            let message = format!("a field's name must have 1 to {bytes_max} bytes, not {}", name.len());
+            Err(Problem::new(Code::BadKey, message))
+        }
+    }
+}
