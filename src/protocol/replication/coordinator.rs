@@ -25,8 +25,9 @@ use super::ranges::watch::Poll;
 use super::reads::explain::Explain;
 use super::reads::local_read::LocalRead;
 use super::registers::conditional_put::ConditionalPut;
+use super::registers::get::RegisterGet;
 use super::registers::turns::Turns;
-use super::request::{Attempt, KeyRequest, check_key};
+use super::request::{Attempt, KeyRequest, Query, check_key};
 use super::retries::receiver::IdempotentReceiver;
 use super::routing::admission::{Admission, STUCK_AFTER_RESENDS, work_of_insert, work_of_write};
 use super::routing::dispatch::{Dispatch, dispatch};
@@ -69,6 +70,9 @@ impl RunningOperation {
             Progress::Replaced(Successor::Started(operation)) => Some(operation),
             Progress::Replaced(Successor::RegisterWrite(attempt)) => {
                 boxed(ConditionalPut::take_over(*attempt, env))
+            }
+            Progress::Replaced(Successor::RegisterRead(state)) => {
+                boxed(Some(RegisterGet::take_over(*state, env)))
             }
             progress => return progress,
         };
@@ -226,9 +230,10 @@ impl Coordinator {
                     }
                 }
             }
-            (Dispatch::Coordinate, KeyRequest::Read(read)) => {
-                boxed(Get::start(request, origin, read, deadline, env))
-            }
+            (Dispatch::Coordinate, KeyRequest::Read(read)) => boxed(Get::start(
+                Query { request, origin, arrived: env.node.now.monotonic, deadline, read },
+                env,
+            )),
             (Dispatch::Coordinate, KeyRequest::Explain { key }) => {
                 boxed(Explain::start(request, origin, key, deadline, env))
             }

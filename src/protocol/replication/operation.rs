@@ -4,9 +4,9 @@
 use std::fmt::Debug;
 
 use starling_core::causality::{Applied, OperationId, Record};
-use starling_core::id::{Incarnation, NodeId, RequestId};
+use starling_core::id::{GcEpoch, Incarnation, NodeId, RequestId};
 use starling_core::time::{Moment, Timestamp, WallTime};
-use starling_core::wire::client::Answer;
+use starling_core::wire::client::{Answer, Problem};
 use starling_core::wire::gc::GcWait;
 use starling_core::wire::history::HistoryReply;
 use starling_core::wire::insert::InsertReply;
@@ -14,7 +14,7 @@ use starling_core::wire::keys::KeyPage;
 use starling_core::wire::peer::PeerRefusal;
 
 use super::env::{Origin, ReplicationEnv};
-use super::request::{Attempt, Failure};
+use super::request::{Attempt, Failure, Query};
 use super::wait::Wait;
 use crate::disk_tracker::{EqualReply, Reply};
 
@@ -137,12 +137,36 @@ pub(crate) enum Successor {
     Started(Box<dyn Operation>),
     /// The key of a plain write has turned out to be a register.
     RegisterWrite(Box<Attempt>),
+    RegisterRead(Box<UnchosenState>),
+}
+
+/// The state of a register that a get has read, and that Paxos may not have chosen.
+#[derive(Debug)]
+pub(crate) struct UnchosenState {
+    pub(super) query: Query,
+    pub(super) record: Record,
+    /// The GC epoch at which the record was read.
+    pub(super) epoch: GcEpoch,
+    /// The replicas that replied to the read.
+    pub(super) replies: Vec<NodeId>,
 }
 
 impl Progress {
     /// Hands the request to an operation, unless that has already finished.
     pub(super) fn replaced_by(operation: Option<impl Operation + 'static>) -> Progress {
         boxed(operation).map_or(Progress::Done, |next| Progress::Replaced(Successor::Started(next)))
+    }
+
+    /// The progress of a read, which responds and ends if it has failed.
+    pub(super) fn of_read(
+        result: Result<Progress, Problem>,
+        query: &Query,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Progress {
+        result.unwrap_or_else(|problem| {
+            query.fail(problem, env);
+            Progress::Done
+        })
     }
 
     /// The progress of a write, which responds and ends if it has failed.

@@ -6,3 +6,4 @@ pub(super) mod local_read;
 pub(super) mod quorum_read;
 pub(super) mod repair;
 pub(super) mod staleness;
+pub(super) mod write_back;

@@ -1,7 +1,8 @@
 //! Registers: keys with conditional writes, whose states Paxos chooses.
 
 pub(super) mod conditional_put;
-pub(super) mod proposer;
-pub(super) mod rereads;
+pub(super) mod get;
+mod proposer;
+mod rereads;
 mod reservation;
 pub(super) mod turns;

@@ -1,13 +1,15 @@
 //! Requests on one key, before and while a replica coordinates them.
 
 use bytes::Bytes;
-use starling_core::id::RequestId;
+use starling_core::causality::{OperationMark, Record};
+use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
-use starling_core::wire::client::{Answer, Code, Outcome, Problem, Read, Request, Write};
+use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Read, Request, Write};
 
-use super::answer::{unavailable, uncommitted};
+use super::answer::{shown, unavailable, uncommitted};
 use super::env::{Origin, ReplicationEnv};
+use super::time;
 
 /// A request that one of its key's replicas must coordinate. Other nodes [forward](super::routing::forward) it.
 #[derive(Clone, Debug)]
@@ -106,6 +108,66 @@ impl Attempt {
         let is_sloppy = self.write.sloppy;
         planted!(HintForStrict => let is_sloppy = true);
         is_sloppy.then(|| Slot::of_key(&self.write.key))
+    }
+}
+
+/// A read that this node coordinates.
+#[derive(Clone, Debug)]
+pub(crate) struct Query {
+    pub(super) request: RequestId,
+    pub(super) origin: Origin,
+    pub(super) arrived: Moment,
+    pub(super) deadline: Moment,
+    pub(super) read: Read,
+}
+
+impl Query {
+    /// Responds with `record`, and adds `marks` to its context.
+    pub(super) fn answer(
+        &self,
+        record: Option<&Record>,
+        marks: &[OperationMark],
+        replies: Vec<NodeId>,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Result<(), Problem> {
+        record.map_or(Ok(()), |record| time::check_expiry(record, &env.node))?;
+        let mut answer = shown(record, &self.read.key, replies, env);
+        answer.context = answer.context.map(|token| env.keyring.add_marks(token, marks));
+        env.answer(self.origin, Answer::Read(answer));
+        Ok(())
+    }
+
+    pub(super) fn fail(&self, problem: Problem, env: &mut ReplicationEnv<'_>) {
+        let problem = if self.read.atomic { problem.needing_majority("an atomic read") } else { problem };
+        env.answer(self.origin, Answer::Read(unavailable(problem)));
+    }
+
+    pub(super) fn check_deadline(&self, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+        if env.node.now.monotonic < self.deadline {
+            return Ok(());
+        }
+        let advice = if self.read.atomic { "" } else { " or a lower consistency level" };
+        let message =
+            format!("timed out reading from the key's replicas; try again with a longer deadline{advice}");
+        Err(Problem::new(Code::Timeout, message))
+    }
+
+    /// Continues under the request id `fresh` after a ring change, unless this node is no longer a replica of the key.
+    pub(super) fn renumber(&mut self, fresh: RequestId, env: &ReplicationEnv<'_>) -> Result<(), Problem> {
+        if !env.node.slots.of_key(&self.read.key).is_replica(env.node.id) {
+            return Err(Problem::new(
+                Code::RingChanged,
+                "the key's replicas changed during the read; try again",
+            ));
+        }
+        self.request = fresh;
+        Ok(())
+    }
+
+    pub(super) fn is_of_majority(&self, env: &ReplicationEnv<'_>) -> bool {
+        // During a ring change the old replicas decide, as in `Quorum::of_reads`.
+        let replicas = env.node.slots.of_key(&self.read.key).quorum_sets().next().map_or(0, <[NodeId]>::len);
+        self.read.atomic || self.read.r.of(replicas) >= Level::Majority.of(replicas)
     }
 }
 

@@ -2,8 +2,6 @@
 
 use starling_core::id::NodeId;
 
-use super::quorum::Quorum;
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
     LocalDisk,
@@ -11,10 +9,4 @@ pub enum Wait {
     Replicas(Vec<NodeId>),
     /// Other conditional writes to the same key.
     Contention,
-}
-
-impl Wait {
-    pub(super) fn for_quorum(quorum: &Quorum) -> Wait {
-        Wait::Replicas(quorum.unanswered().collect())
-    }
 }

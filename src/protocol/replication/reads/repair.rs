@@ -8,21 +8,21 @@ use crate::disk_tracker::DiskPurpose;
 use crate::local_node::RecordAtEpoch;
 use crate::replication::env::ReplicationEnv;
 
-/// Read Repair: sends the merged record to a stale replica. No client waits for it, so it is skipped if the
-/// repair budget is exhausted. Returns whether the record was sent.
+/// Repairs one of the replicas that have `replied`. No client waits for that, so if the repair budget is exhausted, it
+/// is left to an anti-entropy session with the stale replica, or with another one if this node is stale.
 pub(crate) fn repair(
-    replica: NodeId,
+    stale: NodeId,
     key: &Bytes,
-    record: &Record,
-    epoch: GcEpoch,
+    (record, epoch): (&Record, GcEpoch),
+    replied: &[NodeId],
     env: &mut ReplicationEnv<'_>,
-) -> bool {
-    let bytes = key.len() as u64 + record.encoded_len();
-    if !env.repair_budget.charge_read_repair(env.node.now.monotonic, bytes) {
-        return false;
+) {
+    let (own, bytes) = (env.node.id, key.len() as u64 + record.encoded_len());
+    if env.repair_budget.charge_read_repair(env.node.now.monotonic, bytes) {
+        bring_up_to_date(stale, key, &RecordAtEpoch { record: record.clone(), epoch }, env);
+    } else if let Some(peer) = [stale].iter().chain(replied).find(|replica| **replica != own) {
+        env.node.report_missed_write(*peer, key);
     }
-    bring_up_to_date(replica, key, &RecordAtEpoch { record: record.clone(), epoch }, env);
-    true
 }
 
 /// Sends the merged record to a stale replica without waiting for an acknowledgement.

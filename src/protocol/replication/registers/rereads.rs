@@ -12,7 +12,7 @@ use crate::replication::env::ReplicationEnv;
 pub(crate) const REREADS_MAX: u32 = 4;
 
 /// The rereads of one operation.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Rereads {
     count: u32,
     /// No reread starts after this time, which is a third of the way to the operation's deadline.
