@@ -1,5 +1,5 @@
-//! The record that a replica stores for each key, and [`Record::apply`], through which all stored records
-//! change.
+//! The record that a replica stores for each key: a [`SiblingSet`], plus operation marks, expiry times, and the state of
+//! counters, maps and registers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::short_list::ShortList;
-use super::{Dot, KeyState, OperationMark, Operations, RecordAge, VersionVector};
+use super::siblings::SiblingSet;
+use super::{Dot, KeyState, OperationMark, Operations, RecordAge, Sibling, VersionVector};
 use crate::id::{Actor, GcEpoch};
 
 mod compaction;
@@ -47,16 +47,6 @@ pub use revision::{Expected, Revision};
 use size::Size;
 pub use summary::{IndexState, RecordSummary};
 
-/// One of a key's concurrent values: a Versioned Value (*Patterns of Distributed Systems*). A deletion is a
-/// sibling without a value.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Sibling {
-    /// The write that created it.
-    pub dot: Dot,
-    /// The value, or `None` for a deletion.
-    pub value: Option<Bytes>,
-}
-
 /// The state of a key on one replica: its siblings, its causal context, and an [`OperationMark`] for each
 /// attempt of a recent operation, which is used to recognise retries.
 ///
@@ -72,9 +62,7 @@ pub struct Sibling {
 ///
 /// # Invariants
 /// * The context covers the dot of every sibling and of every remembered operation.
-/// * Siblings are sorted by dot, with no duplicates.
-/// * A dot that is covered but is not a sibling is *dead*: its value has been superseded, permanently.
-/// * The remembered attempts of an operation are either all dead or all alive.
+/// * The remembered attempts of an operation are either all [dead](Record::is_dead) or all alive.
 ///
 /// # Limits
 /// Associativity holds only within the window of [`Operations`]. If a key sees more operations than the
@@ -103,8 +91,7 @@ pub struct Record {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Parts {
     epoch: GcEpoch,
-    context: VersionVector,
-    siblings: ShortList<Sibling, 1>,
+    siblings: SiblingSet,
     operations: Operations,
     /// The expiry times of values that have one, sorted by dot.
     expiries: Vec<Expiry>,
@@ -176,13 +163,13 @@ impl Record {
     /// The record's causal context: all the writes that it has seen.
     #[must_use]
     pub fn context(&self) -> &VersionVector {
-        &self.parts.context
+        &self.parts.siblings.context
     }
 
     /// The concurrent values and deletions, sorted by dot.
     #[must_use]
     pub fn siblings(&self) -> &[Sibling] {
-        &self.parts.siblings
+        &self.parts.siblings.live
     }
 
     /// The marks of the key's recent operations.
@@ -211,15 +198,15 @@ impl Record {
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         // Two retried removals can supersede each other's deletions, and leave no sibling at all.
-        !self.is_empty() && self.parts.siblings.iter().all(|sibling| sibling.value.is_none())
+        !self.is_empty() && self.siblings().iter().all(|sibling| sibling.value.is_none())
     }
 
     /// Summarises the siblings, regardless of the time.
     #[must_use]
     pub fn key_state(&self) -> KeyState {
-        let deletions = self.parts.siblings.iter().filter(|sibling| sibling.value.is_none()).count();
+        let deletions = self.siblings().iter().filter(|sibling| sibling.value.is_none()).count();
         planted!(NegativeCountersUnlisted if planted::has_negative_sum(self) => return KeyState::Deleted);
-        match self.parts.siblings.len() {
+        match self.siblings().len() {
             // Whether the key exists depends on the time.
             _ if self.has_expiry() => KeyState::Mixed,
             // A read adds the increments.
@@ -236,13 +223,13 @@ impl Record {
     /// Whether this record has seen the write `dot`, and that write has been superseded.
     #[must_use]
     pub fn is_dead(&self, dot: Dot) -> bool {
-        self.parts.context.covers(dot) && self.find(dot).is_err()
+        self.parts.siblings.is_dead(dot)
     }
 
     /// The size of the canonical encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> u64 {
-        let Parts { context, siblings, operations, .. } = &*self.parts;
+        let (context, siblings, operations) = (self.context(), self.siblings(), self.operations());
         let values = siblings.iter().filter_map(|sibling| sibling.value.as_ref());
         let (values, bytes) =
             values.fold((0, 0), |(count, sum), value| (count + 1, sum + value.len() as u64));
@@ -385,7 +372,7 @@ impl Record {
     /// Whether the record covers no writes and has promised no ballot.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.parts.context.is_empty() && !self.has_ballots()
+        self.context().is_empty() && !self.has_ballots()
     }
 
     /// Whether `witness` covers writes by `actor` that this record is missing. Only this node writes as
@@ -413,16 +400,10 @@ impl Record {
         Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)
     }
 
-    /// Removes the siblings that the client's context covers and adds the new one.
+    /// [`SiblingSet::put`], plus the write's marks and expiry time.
     fn put(&mut self, put: &Put) {
         let parts = Arc::make_mut(&mut self.parts);
-        parts.siblings.retain(|sibling| !put.context.covers(sibling.dot));
-        parts.context.join(&put.context);
-        parts.context.note(put.dot);
-        let sibling = Sibling { dot: put.dot, value: put.value().cloned() };
-        if let Err(at) = parts.siblings.binary_search_by_key(&put.dot, |s| s.dot) {
-            parts.siblings.insert(at, sibling);
-        }
+        parts.siblings.put(&put.context, Sibling { dot: put.dot, value: put.value().cloned() });
         parts.operations.insert(OperationMark { operation: put.operation, dot: put.dot });
         put.usable_marks().for_each(|mark| parts.operations.insert(*mark));
         parts.settle_marks();
@@ -457,30 +438,8 @@ impl Record {
         // Keep the old marks to compare with the final ones. A mark from `other` that falls outside the
         // window is added and then pruned, and must not count as a change.
         let (marks, retained) = (self.parts.operations.clone(), self.parts.retained.clone());
-        let mut changed = false;
         let (mine, theirs) = (Arc::make_mut(&mut self.parts), &other.parts);
-        let held = mine.siblings.len();
-        // A sibling survives if the other side holds it too or has never seen it.
-        mine.siblings.retain(|s| !theirs.context.covers(s.dot) || other.find(s.dot).is_ok());
-        changed |= mine.siblings.len() < held;
-        for sibling in theirs.siblings.iter() {
-            match mine.siblings.binary_search_by_key(&sibling.dot, |s| s.dot) {
-                // A dot identifies one value, and the simulator asserts this. Should one dot ever have two
-                // values, both replicas pick the greater value, so that they still converge.
-                Ok(at) if mine.siblings[at].value < sibling.value => {
-                    mine.siblings[at] = sibling.clone();
-                    changed = true;
-                }
-                Ok(_) => {}
-                // A new sibling. The context changes below, which sets `changed`.
-                Err(at) if !mine.context.covers(sibling.dot) => mine.siblings.insert(at, sibling.clone()),
-                Err(_) => {}
-            }
-        }
-        if !mine.context.dominates(&theirs.context) {
-            mine.context.join(&theirs.context);
-            changed = true;
-        }
+        let mut changed = mine.siblings.merge(&theirs.siblings);
         if mine.epoch < theirs.epoch {
             mine.epoch = theirs.epoch;
             changed = true;
@@ -519,18 +478,9 @@ impl Record {
     fn includes_without_merging(&self, other: &Record) -> bool {
         let (mine, theirs) = (&self.parts, &other.parts);
         mine.epoch >= theirs.epoch
-            && mine.context.dominates(&theirs.context)
-            && mine.siblings.iter().all(|s| !theirs.context.covers(s.dot) || other.find(s.dot).is_ok())
-            && theirs
-                .siblings
-                .iter()
-                .all(|s| self.find(s.dot).map_or(true, |at| mine.siblings[at].value >= s.value))
+            && mine.siblings.includes(&theirs.siblings)
             && mine.operations.contains_all(&theirs.operations)
             && mine.includes_retained(&theirs.retained)
-    }
-
-    fn find(&self, dot: Dot) -> Result<usize, usize> {
-        self.parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)
     }
 }
 

@@ -35,7 +35,7 @@ impl Record {
         if self.is_register() {
             return 0;
         }
-        let Parts { context, siblings, operations, retained, .. } = &*self.parts;
+        let Parts { siblings, operations, retained, .. } = &*self.parts;
         let is_needed = |actor: Actor| {
             writing.contains(&actor)
                 || siblings.iter().any(|sibling| sibling.dot.actor == actor)
@@ -44,7 +44,7 @@ impl Record {
                     .chain(&retained.pins)
                     .any(|mark| mark.dot.actor == actor && mark.operation.started >= marks_before)
         };
-        let spare_entries = context.iter().filter(|entry| !is_needed(entry.actor)).count();
+        let spare_entries = siblings.context.iter().filter(|entry| !is_needed(entry.actor)).count();
         spare_entries + self.parts.spare_partial_sums(writing)
     }
 
@@ -68,15 +68,15 @@ impl Record {
         }
         planted!(ClosedPartialSumsReturn => parts.merge_closed_partial_sums(&round.writing));
         parts.forget_operations_before(round.marks_before);
-        let Parts { epoch, context, siblings, operations, retained, .. } = parts;
+        let Parts { epoch, siblings, operations, retained, .. } = parts;
         retained.pins.retain(|pin| pin.operation.started >= round.marks_before);
         retained.released_before = WallTime::default();
         let is_needed = |actor: Actor| {
             round.writing.contains(&actor)
-                || siblings.iter().any(|sibling| sibling.dot.actor == actor)
+                || siblings.live.iter().any(|sibling| sibling.dot.actor == actor)
                 || operations.iter().chain(&retained.pins).any(|mark| mark.dot.actor == actor)
         };
-        context.retain(is_needed);
+        siblings.context.retain(is_needed);
         *epoch = round.epoch.max(*epoch);
         // Combine partial sums only after pruning the context. The context must keep the entries for the sums
         // that this step removes.

@@ -76,7 +76,7 @@ impl Record {
     #[must_use]
     pub fn alternatives(&self) -> usize {
         let Parts { siblings, partial_sums, fields, .. } = &*self.parts;
-        siblings.len() - partial_sums.len().saturating_sub(1) - fields.len().saturating_sub(1)
+        siblings.live.len() - partial_sums.len().saturating_sub(1) - fields.len().saturating_sub(1)
     }
 
     /// Returns the reason why the key cannot be incremented, if any.
@@ -118,9 +118,9 @@ impl Parts {
     pub(super) fn add(&mut self, dot: Dot, by: i64) -> Result<(), Refusal> {
         let own = self.partial_sums.iter().find(|partial_sum| partial_sum.actor == dot.actor).copied();
         planted!(OnePartialSumForAll => let own = self.partial_sums.first().copied());
-        let own = own.and_then(|own| self.siblings.binary_search_by_key(&own, |sibling| sibling.dot).ok());
+        let own = own.and_then(|own| self.siblings.find(own).ok());
         let before =
-            own.map(|at| PartialSum::from_value(self.siblings[at].value.as_ref())).unwrap_or_default();
+            own.map(|at| PartialSum::from_value(self.siblings.live[at].value.as_ref())).unwrap_or_default();
         let total = before.total.checked_add(by).ok_or(Refusal::CounterOverflow)?;
         // Increments on the two sides of a partition may add up to a total that is already out of range. In
         // that case, allow only increments that do not move the total further out of range.
@@ -132,26 +132,20 @@ impl Parts {
         planted!(LargerPartialSumWins => let through = Timestamp(total as u64 ^ 1 << 63));
         let value = PartialSum { through, total }.to_value();
         match own {
-            Some(at) => self.siblings[at].value = value,
+            Some(at) => self.siblings.live[at].value = value,
             None => {
-                self.siblings.retain(|sibling| sibling.value.is_some());
-                if let Err(at) = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot) {
-                    self.siblings.insert(at, Sibling { dot, value });
-                }
+                self.siblings.live.retain(|sibling| sibling.value.is_some());
+                self.siblings.insert(Sibling { dot, value });
                 self.settle_partial_sums(&[dot]);
                 self.settle_marks();
             }
         }
-        self.context.note(dot);
+        self.siblings.context.note(dot);
         Ok(())
     }
 
     pub(super) fn subtotal(&self, dot: Dot) -> PartialSum {
-        let place = self.siblings.binary_search_by_key(&dot, |sibling| sibling.dot);
-        place.map_or_else(
-            |_| PartialSum::default(),
-            |place| PartialSum::from_value(self.siblings[place].value.as_ref()),
-        )
+        PartialSum::from_value(self.siblings.get(dot).and_then(|sibling| sibling.value.as_ref()))
     }
 
     /// The total of all partial sums.
@@ -201,9 +195,9 @@ impl Parts {
         // in flight, so the total needs a higher timestamp to win a merge against them.
         let newest = closed.iter().map(|dot| self.subtotal(*dot).through.0).max().unwrap_or_default();
         let value = PartialSum { through: Timestamp(newest + 1), total }.to_value();
-        self.siblings.retain(|sibling| !rest.contains(&sibling.dot));
-        if let Ok(place) = self.siblings.binary_search_by_key(first, |sibling| sibling.dot) {
-            self.siblings[place].value = value;
+        self.siblings.live.retain(|sibling| !rest.contains(&sibling.dot));
+        if let Ok(place) = self.siblings.find(*first) {
+            self.siblings.live[place].value = value;
         }
         self.settle_partial_sums(&[]);
     }
@@ -216,8 +210,7 @@ impl Parts {
                 partial_sums.insert(place, *partial_sum);
             }
         }
-        partial_sums
-            .retain(|partial_sum| siblings.binary_search_by_key(partial_sum, |sibling| sibling.dot).is_ok());
+        partial_sums.retain(|partial_sum| siblings.is_alive(*partial_sum));
     }
 
     /// Turns a counter into ordinary values, from which a register's first state is built. This is needed
@@ -234,7 +227,7 @@ impl Parts {
         }
         let sum = self.sum();
         let partial_sums = std::mem::take(&mut self.partial_sums);
-        self.siblings.retain(|sibling| !partial_sums.contains(&sibling.dot));
+        self.siblings.live.retain(|sibling| !partial_sums.contains(&sibling.dot));
         let mut numbers = self.take_numbers();
         if numbers.iter().all(|(_, expires)| expires.is_some()) {
             numbers.push((0, None));
@@ -246,7 +239,7 @@ impl Parts {
     pub(super) fn take_numbers(&mut self) -> Vec<(i64, Option<WallTime>)> {
         let mut numbers = Vec::new();
         let Parts { siblings, expiries, fields, .. } = self;
-        siblings.retain(|sibling| {
+        siblings.live.retain(|sibling| {
             let number = number_put(sibling, fields);
             let expiry = expiries.iter().find(|expiry| expiry.dot == sibling.dot);
             numbers.extend(number.map(|number| (number, expiry.map(|expiry| expiry.at))));
@@ -259,9 +252,9 @@ impl Parts {
     pub(super) fn put_numbers(&mut self, numbers: &[(i64, Option<WallTime>)], sum: i128, ballot: Dot) {
         for (offset, &(number, expires)) in (0..).zip(numbers) {
             let dot = Dot { actor: Actor(ballot.actor.0.wrapping_add(offset)), ..ballot };
-            self.siblings
-                .push(Sibling { dot, value: Some(sum.saturating_add(number.into()).to_string().into()) });
-            self.siblings.sort_by_key(|sibling| sibling.dot);
+            let value = Some(sum.saturating_add(number.into()).to_string().into());
+            self.siblings.live.push(Sibling { dot, value });
+            self.siblings.live.sort_by_key(|sibling| sibling.dot);
             self.settle_expiries(expires.map(|at| Expiry { dot, at }).as_slice());
         }
     }
@@ -275,16 +268,16 @@ impl Parts {
         else {
             return;
         };
-        self.siblings.retain(|sibling| partial_sums.binary_search(&sibling.dot).is_err());
+        self.siblings.live.retain(|sibling| partial_sums.binary_search(&sibling.dot).is_err());
         let mut is_shown = false;
-        for sibling in self.siblings.iter_mut() {
+        for sibling in self.siblings.live.iter_mut() {
             if let Some(number) = number_put(sibling, &self.fields) {
                 sibling.value = Some((i128::from(number) + sum).to_string().into());
                 is_shown = true;
             }
         }
-        if !is_shown && let Err(place) = self.siblings.binary_search_by_key(newest, |sibling| sibling.dot) {
-            self.siblings.insert(place, Sibling { dot: *newest, value: Some(sum.to_string().into()) });
+        if !is_shown {
+            self.siblings.insert(Sibling { dot: *newest, value: Some(sum.to_string().into()) });
         }
     }
 }

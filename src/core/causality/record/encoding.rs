@@ -17,7 +17,7 @@ use super::expiry::Expiry;
 use super::late_increments::{Counting, LateIncrements};
 use super::register::{Register, ballot_of, dot_of};
 use super::retained::RetainedMarks;
-use super::{FieldTag, Parts, Record, Sibling};
+use super::{FieldTag, Parts, Record, Sibling, SiblingSet};
 use crate::causality::short_list::ShortList;
 use crate::causality::{Dot, OperationId, OperationMark, Operations, VersionVector};
 use crate::codec::SharedBytes;
@@ -54,7 +54,7 @@ impl Parts {
     /// The encoded size of the pseudo-siblings of format 12.
     pub(super) fn format_12_len(&self) -> u64 {
         let RetainedMarks { live, pins, .. } = &self.retained;
-        let retained = 17 + (8 + self.siblings.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
+        let retained = 17 + (8 + self.siblings.live.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
         let counting = |counting: &Counting| 8 + 16 * counting.base.len() + 16;
         let late = |late: &LateIncrements| {
             17 + 8 + 32 * late.sums.len() + 1 + late.counting.as_ref().map_or(0, counting)
@@ -95,7 +95,7 @@ impl Serialize for EncodedSiblings<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Parts { siblings, fields, register, late, retained, .. } = self.0;
         let has_parts = [register.is_some(), late.is_some(), !retained.is_empty()];
-        let elements = siblings.len() + has_parts.map(usize::from).iter().sum::<usize>();
+        let elements = siblings.live.len() + has_parts.map(usize::from).iter().sum::<usize>();
         let mut list = serializer.serialize_seq(Some(elements))?;
         if let Some(Register { promised, accepted, closed }) = register {
             list.serialize_element(&(dot_of(*promised), REGISTER, accepted.map(dot_of), closed.map(dot_of)))?;
@@ -105,9 +105,9 @@ impl Serialize for EncodedSiblings<'_> {
             list.serialize_element(&(NO_DOT, LATE_INCREMENTS, sums, counting))?;
         }
         if !retained.is_empty() {
-            let mut operations: Vec<Option<OperationId>> = vec![None; siblings.len()];
+            let mut operations: Vec<Option<OperationId>> = vec![None; siblings.live.len()];
             for mark in &retained.live {
-                if let Ok(at) = siblings.binary_search_by_key(&mark.dot, |sibling| sibling.dot) {
+                if let Ok(at) = siblings.find(mark.dot) {
                     operations[at] = Some(mark.operation);
                 }
             }
@@ -142,14 +142,14 @@ impl Serialize for Parts {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut record = serializer.serialize_struct("Record", 4)?;
         record.serialize_field("epoch", &self.epoch)?;
-        record.serialize_field("context", &self.context)?;
+        record.serialize_field("context", &self.siblings.context)?;
         if self.expiries.is_empty()
             && self.partial_sums.is_empty()
             && self.fields.is_empty()
             && self.register.is_none()
             && self.retained.is_empty()
         {
-            record.serialize_field("siblings", &self.siblings)?;
+            record.serialize_field("siblings", &self.siblings.live)?;
         } else {
             record.serialize_field("siblings", &EncodedSiblings(self))?;
         }
@@ -203,8 +203,9 @@ impl TryFrom<DecodedParts> for Record {
         let mut is_canonical =
             elements.windows(2).all(|pair| pair[0].rank() < pair[1].rank() || pair[0].rank() == 3);
         is_canonical &= elements.is_sorted_by_key(Element::rank);
-        let (mut parts, mut operations_of_siblings) =
-            (Parts { epoch, context, operations, ..Parts::default() }, None);
+        let siblings = SiblingSet { context, live: ShortList::default() };
+        let mut parts = Parts { epoch, siblings, operations, ..Parts::default() };
+        let mut operations_of_siblings = None;
         for element in elements.drain(..) {
             match element {
                 Element::Register(register) => parts.register = Some(register),
@@ -216,7 +217,7 @@ impl TryFrom<DecodedParts> for Record {
                     parts.fields.extend(name_len.map(|name_len| FieldTag { dot: sibling.dot, name_len }));
                     parts.expiries.extend(expires.map(|at| Expiry { dot: sibling.dot, at }));
                     parts.partial_sums.extend(is_partial_sum.then_some(sibling.dot));
-                    parts.siblings.push(sibling);
+                    parts.siblings.live.push(sibling);
                 }
             }
         }
@@ -228,11 +229,12 @@ impl TryFrom<DecodedParts> for Record {
                 && late.sums.is_sorted_by(|a, b| a.0 < b.0)
                 && **late != LateIncrements::default()
         });
-        let sorted = parts.siblings.windows(2).all(|pair| pair[0].dot < pair[1].dot);
+        let SiblingSet { context, live } = &parts.siblings;
+        let sorted = live.windows(2).all(|pair| pair[0].dot < pair[1].dot);
         // Timestamp zero is invalid: every context would cover it, even an empty one.
-        let issued = parts.siblings.iter().all(|sibling| sibling.dot.at > Timestamp::default());
-        let covered = parts.siblings.iter().all(|sibling| parts.context.covers(sibling.dot))
-            && parts.operations.iter().chain(&parts.retained.pins).all(|mark| parts.context.covers(mark.dot));
+        let issued = live.iter().all(|sibling| sibling.dot.at > Timestamp::default());
+        let covered = live.iter().all(|sibling| context.covers(sibling.dot))
+            && parts.operations.iter().chain(&parts.retained.pins).all(|mark| context.covers(mark.dot));
         if sorted && issued && covered && is_canonical {
             Ok(Record { parts: Arc::new(parts) })
         } else {
@@ -252,7 +254,7 @@ impl Parts {
             })
             .collect();
         retained.live.sort_unstable();
-        operations.len() == siblings.len()
+        operations.len() == siblings.live.len()
             && !retained.is_empty()
             && !retained.live.iter().any(|mark| window.contains(mark))
             && retained.pins.is_sorted_by(|a, b| a < b)

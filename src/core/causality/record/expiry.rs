@@ -87,10 +87,6 @@ impl Parts {
                 expiries.insert(place, *expiry);
             }
         }
-        let expires = |expiry: &Expiry| {
-            let place = siblings.binary_search_by_key(&expiry.dot, |sibling| sibling.dot);
-            place.is_ok_and(|place| siblings[place].value.is_some())
-        };
-        expiries.retain(expires);
+        expiries.retain(|expiry| siblings.get(expiry.dot).is_some_and(|sibling| sibling.value.is_some()));
     }
 }

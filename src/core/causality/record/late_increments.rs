@@ -72,7 +72,7 @@ impl Parts {
             return late.sums.clone();
         }
         let sums = self.partial_sums.iter().map(|dot| (*dot, self.subtotal(*dot)));
-        sums.filter(|(dot, sum)| self.context.covers(Dot { at: sum.through, ..*dot })).collect()
+        sums.filter(|(dot, sum)| self.siblings.context.covers(Dot { at: sum.through, ..*dot })).collect()
     }
 
     /// Merges the sums of a record whose plain values or older state this state replaces.
@@ -86,7 +86,7 @@ impl Parts {
     /// Called on the plain values from which a register's first state is built.
     pub(super) fn start_counting(&mut self) {
         let mut late = LateIncrements { sums: self.open_sums(), counting: None };
-        late.counting = Some(Counting { base: self.context.clone(), included: late.total() });
+        late.counting = Some(Counting { base: self.siblings.context.clone(), included: late.total() });
         self.late = Some(Box::new(late));
     }
 
@@ -102,7 +102,7 @@ impl Parts {
         if numbers.iter().all(|(_, expires)| expires.is_some_and(|at| at <= now)) {
             numbers = vec![(0, None)];
         }
-        self.siblings.retain(|sibling| sibling.value.is_some());
+        self.siblings.live.retain(|sibling| sibling.value.is_some());
         self.put_numbers(&numbers, missing, ballot);
     }
 

@@ -173,10 +173,10 @@ impl Record {
                 || before.has_expired(sibling.dot, edit.expired_by)
         };
         let parts = Arc::make_mut(&mut self.parts);
-        parts.siblings.retain(|sibling| !is_dropped(sibling));
+        parts.siblings.live.retain(|sibling| !is_dropped(sibling));
         // Unlike a put, an edit must not join the client's context into the record. That would remove the entries
         // of other fields that the client has seen, and that this replica has yet to receive.
-        planted!(MapJoinsContext => parts.context.join(&put.context));
+        planted!(MapJoinsContext => parts.siblings.context.join(&put.context));
         let item =
             edit.value.clone().map(|value| Item { field: Some(name.clone()), value, expires: edit.expires });
         parts.add_items([(put.dot, item.as_ref())]);
@@ -249,12 +249,11 @@ impl Parts {
     fn add_items<'a>(&mut self, items: impl IntoIterator<Item = (Dot, Option<&'a Item>)>) {
         let (mut expiries, mut tags) = (Vec::new(), Vec::new());
         for (dot, item) in items {
-            if self.context.covers(dot) {
+            if self.siblings.context.covers(dot) {
                 continue;
             }
-            self.context.note(dot);
-            let at = self.siblings.partition_point(|sibling| sibling.dot < dot);
-            self.siblings.insert(at, Sibling { dot, value: item.map(Item::to_bytes) });
+            self.siblings.context.note(dot);
+            self.siblings.insert(Sibling { dot, value: item.map(Item::to_bytes) });
             if let Some(Item { field, expires, .. }) = item {
                 expiries.extend(expires.map(|at| Expiry { dot, at }));
                 tags.extend(field.as_ref().map(|name| FieldTag { dot, name_len: name.len() as u32 }));

@@ -8,19 +8,18 @@ use crate::planted::{self, Planted};
 /// The wrong merge of whichever bug is active.
 pub(super) fn merge(record: &mut Record, other: &Record) -> bool {
     let mut other = other.clone();
-    let held = record.parts.siblings.len();
+    let held = record.siblings().len();
     if planted::is(Planted::EqualDotsDropped) {
-        let theirs = &other.parts.siblings;
-        let siblings = &mut Arc::make_mut(&mut record.parts).siblings;
-        siblings.retain(|s| other.find(s.dot).map_or(true, |at| theirs[at].value == s.value));
+        let siblings = &mut Arc::make_mut(&mut record.parts).siblings.live;
+        siblings.retain(|s| other.parts.siblings.get(s.dot).is_none_or(|theirs| theirs.value == s.value));
     }
     if planted::is(Planted::ExpiriesNotMerged) {
         Arc::make_mut(&mut other.parts).expiries.clear();
     }
-    let has_dropped = record.parts.siblings.len() < held;
+    let has_dropped = record.siblings().len() < held;
     let changed = record.join(&other);
     if planted::is(Planted::LaterClockWins) {
-        let siblings = &mut Arc::make_mut(&mut record.parts).siblings;
+        let siblings = &mut Arc::make_mut(&mut record.parts).siblings.live;
         let newest = siblings.iter().map(|s| s.dot.at).max();
         siblings.retain(|s| Some(s.dot.at) == newest);
     }

@@ -278,7 +278,7 @@ impl Record {
         let decision = write.map(|write| parts.decide(ballot, write, &shown, now));
         let is_done = decision == Some(Decision::Done(dot_of(ballot)));
         parts.stop_counting_if(is_done && write.is_some_and(|write| write.discards_increments(&shown)), now);
-        parts.context = parts.dots().collect();
+        parts.siblings.context = parts.dots().collect();
         parts.register = Some(Register { promised: ballot, accepted: Some(ballot), closed: self.closed() });
         (next, decision)
     }
@@ -340,12 +340,12 @@ impl Parts {
         // produce the same dot.
         for (offset, old) in (1..).zip(ambiguous) {
             let new = Dot { actor: Actor(ballot.actor.0.wrapping_sub(offset)), ..ballot };
-            let siblings = self.siblings.iter_mut().map(|sibling| &mut sibling.dot);
+            let siblings = self.siblings.live.iter_mut().map(|sibling| &mut sibling.dot);
             let expiries = self.expiries.iter_mut().map(|expiry| &mut expiry.dot);
             let fields = self.fields.iter_mut().map(|tag| &mut tag.dot);
             siblings.chain(expiries).chain(fields).filter(|dot| **dot == old).for_each(|dot| *dot = new);
         }
-        self.siblings.sort_by_key(|sibling| sibling.dot);
+        self.siblings.live.sort_by_key(|sibling| sibling.dot);
         self.expiries.sort_by_key(|expiry| expiry.dot);
         self.fields.sort();
     }
@@ -386,7 +386,7 @@ impl Parts {
         let flattens_map = shown.is_map() && write.value.is_some() && write.guard.depends_on_values();
         let is_done = write.guard.holds(shown) && !flattens_map;
         if is_done {
-            self.siblings = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
+            self.siblings.live = [Sibling { dot, value: write.value.clone() }].into_iter().collect();
             self.expiries = write.expires.map(|at| Expiry { dot, at }).into_iter().collect();
             self.fields.clear();
         }

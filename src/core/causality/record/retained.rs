@@ -155,7 +155,7 @@ impl Parts {
     pub(super) fn settle_marks(&mut self) -> bool {
         let has_superseded = self.supersede_all_attempts();
         let Parts { siblings, operations, retained, .. } = self;
-        let is_alive = |mark: &OperationMark| siblings.binary_search_by_key(&mark.dot, |s| s.dot).is_ok();
+        let is_alive = |mark: &OperationMark| siblings.is_alive(mark.dot);
         let evicted: Vec<OperationMark> = operations.evict().filter(is_alive).collect();
         planted!(LiveMarksEvicted => let evicted = Vec::new());
         add_all(&mut retained.live, &evicted);
@@ -187,7 +187,7 @@ impl Parts {
     ///
     /// One pass is enough, because each dot belongs to one operation.
     fn supersede_all_attempts(&mut self) -> bool {
-        let Parts { context, siblings, operations, retained, .. } = self;
+        let Parts { siblings, operations, retained, .. } = self;
         let mut all = Vec::new();
         let marks = if retained.iter().next().is_none() {
             operations.as_slice()
@@ -196,14 +196,14 @@ impl Parts {
             all.sort();
             &all
         };
-        let held = siblings.len();
+        let held = siblings.live.len();
         for attempts in marks.chunk_by(|a, b| a.operation == b.operation).filter(|marks| marks.len() > 1) {
-            let is_alive = |mark: &OperationMark| siblings.binary_search_by_key(&mark.dot, |s| s.dot).is_ok();
-            let is_dead = |mark: &OperationMark| context.covers(mark.dot) && !is_alive(mark);
+            let is_alive = |mark: &OperationMark| siblings.is_alive(mark.dot);
+            let is_dead = |mark: &OperationMark| siblings.is_dead(mark.dot);
             if attempts.iter().any(is_dead) && attempts.iter().any(is_alive) {
-                siblings.retain(|sibling| attempts.iter().all(|mark| mark.dot != sibling.dot));
+                siblings.live.retain(|sibling| attempts.iter().all(|mark| mark.dot != sibling.dot));
             }
         }
-        siblings.len() < held
+        siblings.live.len() < held
     }
 }

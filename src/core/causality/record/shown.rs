@@ -24,9 +24,9 @@ impl Record {
         planted!(SumsExpireWithNumbers => parts.show_sum());
         for Expiry { dot, at } in std::mem::take(&mut parts.expiries) {
             if at <= now
-                && let Ok(place) = parts.siblings.binary_search_by_key(&dot, |sibling| sibling.dot)
+                && let Ok(place) = parts.siblings.find(dot)
             {
-                parts.siblings[place].value = None;
+                parts.siblings.live[place].value = None;
             }
         }
         parts.settle_fields(&[]);

@@ -369,10 +369,13 @@ fn non_canonical_bytes_do_not_decode() {
         codec::decode::<Record>(&codec::encode(&parts)).is_ok()
     };
     assert!(decodes(|_| ()));
-    assert!(!decodes(|parts| parts.siblings.reverse()), "unsorted siblings");
-    assert!(!decodes(|parts| parts.siblings[0] = parts.siblings[1].clone()), "a duplicate dot");
-    assert!(!decodes(|parts| parts.context = seen(&[dot_a(1)])), "a sibling or mark outside the context");
-    assert!(!decodes(|parts| parts.siblings[0].dot.at = Timestamp(0)), "a dot with timestamp zero");
+    assert!(!decodes(|parts| parts.siblings.live.reverse()), "unsorted siblings");
+    assert!(!decodes(|parts| parts.siblings.live[0] = parts.siblings.live[1].clone()), "a duplicate dot");
+    assert!(
+        !decodes(|parts| parts.siblings.context = seen(&[dot_a(1)])),
+        "a sibling or mark outside the context"
+    );
+    assert!(!decodes(|parts| parts.siblings.live[0].dot.at = Timestamp(0)), "a dot with timestamp zero");
 }
 
 fn expiring(context: &[Dot], dot: Dot, value: &str, at: u64) -> Put {
