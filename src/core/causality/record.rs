@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::Deserialize;
 
 use super::siblings::SiblingSet;
 use super::{Dot, KeyState, OperationMark, Operations, RecordAge, Sibling, VersionVector};
@@ -226,33 +226,6 @@ impl Record {
         self.parts.siblings.is_dead(dot)
     }
 
-    /// The size of the canonical encoding, in bytes.
-    #[must_use]
-    pub fn encoded_len(&self) -> u64 {
-        let (context, siblings, operations) = (self.context(), self.siblings(), self.operations());
-        let values = siblings.iter().filter_map(|sibling| sibling.value.as_ref());
-        let (values, bytes) =
-            values.fold((0, 0), |(count, sum), value| (count + 1, sum + value.len() as u64));
-        let deletions = siblings.len() as u64 - values;
-        let expiries = 8 * self.parts.expiries.len() as u64;
-        let register = self.parts.register.as_ref().map_or(0, Register::encoded_len);
-        Record::size_of(context.len() as u64, values, operations.len() as u64)
-            + bytes
-            + 17 * deletions
-            + expiries
-            + 4 * self.parts.fields.len() as u64
-            + register
-            + self.parts.format_12_len()
-    }
-
-    /// The encoded size of a record with the given numbers of context entries, empty values and operation
-    /// marks.
-    pub fn size_of(actors: u64, values: u64, marks: u64) -> u64 {
-        // Must match the encoding of `Parts`: fixed-width integers, 64-bit lengths, and one byte per option
-        // tag.
-        8 + (8 + 16 * actors) + (8 + (16 + 1 + 8) * values) + (8 + 32 * marks)
-    }
-
     /// Applies a change to the stored record. `None` means that the key is absent, which is treated as an
     /// empty record.
     ///
@@ -310,59 +283,6 @@ impl Record {
         }
     }
 
-    fn apply_put(put: &Put, stored: Option<&Record>) -> Applied {
-        let predates_gc =
-            put.base.as_ref().is_some_and(|base| !base.is_empty()) && put.age.predates_gc(stored);
-        if predates_gc {
-            return Applied::Refused(Refusal::Collected);
-        }
-        let mut record = stored.cloned().unwrap_or_else(|| Record::empty_since(put.age.committed));
-        let amnesia = put.base.as_ref().is_some_and(|base| record.has_lost_writes_of(put.dot.actor, base));
-        let changed = put.base.as_ref().is_some_and(|base| record.merge(base));
-        let is_register = record.is_register();
-        planted!(PlainWritesOfRegisters => let is_register = false);
-        if is_register {
-            return Applied::Refused(Refusal::Register);
-        }
-        if put.pin == Pin::Required && record.pins() >= PINS_MAX && !record.is_pinned(put.operation) {
-            return Applied::Refused(Refusal::TooManyPins);
-        }
-        // An earlier attempt may have been applied through another coordinator and then overwritten. Applying
-        // the put again under a second dot could resurrect its value. Look for that attempt before the
-        // refusals below: an operation that was already applied must not be reported as refused.
-        if let Some(dot) = record.attempt_of(put.operation) {
-            let changed = changed | record.pin(OperationMark { operation: put.operation, dot }, put.pin);
-            return Applied::Adopted { record, dot, changed, amnesia };
-        }
-        // A put whose context covers its own earlier attempt would supersede itself.
-        let covers_itself = put.usable_marks().any(|mark| mark.operation == put.operation);
-        if covers_itself || (put.at_most_once && record.operations().may_have_forgotten(put.operation)) {
-            return Applied::Refused(Refusal::Forgotten);
-        }
-        if put.now.is_some_and(|now| record.operations().is_too_early(put.operation, now)) {
-            return Applied::Refused(Refusal::TooEarly);
-        }
-        // The client's context may cover writes that the record is missing. That is no proof of data loss
-        // ("amnesia"), because tombstone GC may have removed those writes from this replica. But the context
-        // can never legitimately cover the dot that was just issued.
-        let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
-        planted!(EqualDotsDropped => let (amnesia, is_used) = (false, false));
-        if amnesia || is_used {
-            return Applied::Refused(Refusal::Amnesia);
-        }
-        let must_catch_up =
-            put.base.is_none() || put.map_write().is_some_and(|edit| edit.needs_whole_context);
-        planted!(MapEditsWhileBehind | MapJoinsContext if put.map_write().is_some() => let must_catch_up = false);
-        if must_catch_up && !record.context().dominates(&put.context) {
-            return Applied::Refused(Refusal::Behind);
-        }
-        if let Err(refusal) = record.write(put) {
-            return Applied::Refused(refusal);
-        }
-        record.pin(OperationMark { operation: put.operation, dot: put.dot }, put.pin);
-        Applied::Changed { record, amnesia: false }
-    }
-
     /// Creates an empty record for an absent key. The key may have been garbage-collected in round `epoch`,
     /// so records read before that round will not be merged into the new record.
     fn empty_since(epoch: GcEpoch) -> Record {
@@ -380,24 +300,6 @@ impl Record {
     fn has_lost_writes_of(&self, actor: Actor, witness: &Record) -> bool {
         let is_state = |record: &Record| record.accepted().is_some();
         !is_state(self) && !is_state(witness) && witness.context().get(actor) > self.context().get(actor)
-    }
-
-    /// Applies a map edit, increment, put or delete. After an error, the record must be discarded.
-    fn write(&mut self, put: &Put) -> Result<(), Refusal> {
-        let is_map = self.is_map_at(put.operation.started);
-        planted!(MapsFlattened => let is_map = false);
-        let actors_before = self.context().len();
-        match &put.kind {
-            PutKind::Map(edit) => return self.edit_map(put, edit),
-            PutKind::Value { .. } | PutKind::Increment(_) if is_map => return Err(Refusal::IsAMap),
-            PutKind::Increment(by) => match self.refuses_increment(put) {
-                Some(refusal) => return Err(refusal),
-                None => Arc::make_mut(&mut self.parts).add(put.dot, *by)?,
-            },
-            _ if self.is_unseen_counter(put) => return Err(Refusal::UnseenCounter),
-            PutKind::Value { .. } | PutKind::Delete => self.put(put),
-        }
-        Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)
     }
 
     /// [`SiblingSet::put`], plus the write's marks and expiry time.
@@ -481,12 +383,6 @@ impl Record {
             && mine.siblings.includes(&theirs.siblings)
             && mine.operations.contains_all(&theirs.operations)
             && mine.includes_retained(&theirs.retained)
-    }
-}
-
-impl Serialize for Record {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.parts.serialize(serializer)
     }
 }
 

@@ -25,6 +25,33 @@ use crate::id::{Actor, GcEpoch};
 use crate::time::{Timestamp, WallTime};
 
 impl Record {
+    /// The size of the canonical encoding, in bytes.
+    #[must_use]
+    pub fn encoded_len(&self) -> u64 {
+        let (context, siblings, operations) = (self.context(), self.siblings(), self.operations());
+        let values = siblings.iter().filter_map(|sibling| sibling.value.as_ref());
+        let (values, bytes) =
+            values.fold((0, 0), |(count, sum), value| (count + 1, sum + value.len() as u64));
+        let deletions = siblings.len() as u64 - values;
+        let expiries = 8 * self.parts.expiries.len() as u64;
+        let register = self.parts.register.as_ref().map_or(0, Register::encoded_len);
+        Record::size_of(context.len() as u64, values, operations.len() as u64)
+            + bytes
+            + 17 * deletions
+            + expiries
+            + 4 * self.parts.fields.len() as u64
+            + register
+            + self.parts.format_12_len()
+    }
+
+    /// The encoded size of a record with the given numbers of context entries, empty values and operation
+    /// marks.
+    pub fn size_of(actors: u64, values: u64, marks: u64) -> u64 {
+        // Must match the encoding of `Parts`: fixed-width integers, 64-bit lengths, and one byte per option
+        // tag.
+        8 + (8 + 16 * actors) + (8 + (16 + 1 + 8) * values) + (8 + 32 * marks)
+    }
+
     /// The oldest data directory format that can store this record.
     #[must_use]
     pub fn format(&self) -> u32 {
@@ -52,7 +79,7 @@ impl Record {
 
 impl Parts {
     /// The encoded size of the pseudo-siblings of format 12.
-    pub(super) fn format_12_len(&self) -> u64 {
+    fn format_12_len(&self) -> u64 {
         let RetainedMarks { live, pins, .. } = &self.retained;
         let retained = 17 + (8 + self.siblings.live.len() + 16 * live.len()) + (8 + 32 * pins.len()) + 8;
         let counting = |counting: &Counting| 8 + 16 * counting.base.len() + 16;
@@ -135,6 +162,12 @@ impl Serialize for EncodedSiblings<'_> {
             }?;
         }
         list.end()
+    }
+}
+
+impl Serialize for Record {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.parts.serialize(serializer)
     }
 }
 

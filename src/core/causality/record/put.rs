@@ -1,8 +1,10 @@
-//! A client's write, in the form in which its coordinator applies it to a record.
+//! A client's write, and the checks with which its coordinator applies it to a record.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{MapWrite, Pin, Record};
+use super::{Applied, MapWrite, PINS_MAX, Pin, Record, Refusal, Size};
 use crate::causality::{Dot, OperationId, OperationMark, RecordAge, START_ERROR_MAX, VersionVector};
 use crate::config::Limits;
 use crate::time::WallTime;
@@ -23,7 +25,7 @@ pub struct Put {
     pub operation: OperationId,
     /// The result of a majority read. It is merged into the stored record before the check for an earlier
     /// attempt. If there is no base, and `context` covers writes that this replica has not merged, the put is
-    /// refused as [`Behind`](super::Refusal::Behind).
+    /// refused as [`Behind`](Refusal::Behind).
     pub base: Option<Record>,
     /// The GC epochs that determine whether `base` is too old to merge.
     pub age: RecordAge,
@@ -119,5 +121,78 @@ impl Put {
         self.marks
             .iter()
             .filter(move |mark| self.context.covers(mark.dot) && mark.operation.started <= latest)
+    }
+}
+
+impl Record {
+    pub(super) fn apply_put(put: &Put, stored: Option<&Record>) -> Applied {
+        let predates_gc =
+            put.base.as_ref().is_some_and(|base| !base.is_empty()) && put.age.predates_gc(stored);
+        if predates_gc {
+            return Applied::Refused(Refusal::Collected);
+        }
+        let mut record = stored.cloned().unwrap_or_else(|| Record::empty_since(put.age.committed));
+        let amnesia = put.base.as_ref().is_some_and(|base| record.has_lost_writes_of(put.dot.actor, base));
+        let changed = put.base.as_ref().is_some_and(|base| record.merge(base));
+        let is_register = record.is_register();
+        planted!(PlainWritesOfRegisters => let is_register = false);
+        if is_register {
+            return Applied::Refused(Refusal::Register);
+        }
+        if put.pin == Pin::Required && record.pins() >= PINS_MAX && !record.is_pinned(put.operation) {
+            return Applied::Refused(Refusal::TooManyPins);
+        }
+        // An earlier attempt may have been applied through another coordinator and then overwritten. Applying
+        // the put again under a second dot could resurrect its value. Look for that attempt before the
+        // refusals below: an operation that was already applied must not be reported as refused.
+        if let Some(dot) = record.attempt_of(put.operation) {
+            let changed = changed | record.pin(OperationMark { operation: put.operation, dot }, put.pin);
+            return Applied::Adopted { record, dot, changed, amnesia };
+        }
+        // A put whose context covers its own earlier attempt would supersede itself.
+        let covers_itself = put.usable_marks().any(|mark| mark.operation == put.operation);
+        if covers_itself || (put.at_most_once && record.operations().may_have_forgotten(put.operation)) {
+            return Applied::Refused(Refusal::Forgotten);
+        }
+        if put.now.is_some_and(|now| record.operations().is_too_early(put.operation, now)) {
+            return Applied::Refused(Refusal::TooEarly);
+        }
+        // The client's context may cover writes that the record is missing. That is no proof of data loss
+        // ("amnesia"), because tombstone GC may have removed those writes from this replica. But the context
+        // can never legitimately cover the dot that was just issued.
+        let is_used = record.context().covers(put.dot) || put.context.covers(put.dot);
+        planted!(EqualDotsDropped => let (amnesia, is_used) = (false, false));
+        if amnesia || is_used {
+            return Applied::Refused(Refusal::Amnesia);
+        }
+        let must_catch_up =
+            put.base.is_none() || put.map_write().is_some_and(|edit| edit.needs_whole_context);
+        planted!(MapEditsWhileBehind | MapJoinsContext if put.map_write().is_some() => let must_catch_up = false);
+        if must_catch_up && !record.context().dominates(&put.context) {
+            return Applied::Refused(Refusal::Behind);
+        }
+        if let Err(refusal) = record.write(put) {
+            return Applied::Refused(refusal);
+        }
+        record.pin(OperationMark { operation: put.operation, dot: put.dot }, put.pin);
+        Applied::Changed { record, amnesia: false }
+    }
+
+    /// Applies a map edit, increment, put or delete. After an error, the record must be discarded.
+    fn write(&mut self, put: &Put) -> Result<(), Refusal> {
+        let is_map = self.is_map_at(put.operation.started);
+        planted!(MapsFlattened => let is_map = false);
+        let actors_before = self.context().len();
+        match &put.kind {
+            PutKind::Map(edit) => return self.edit_map(put, edit),
+            PutKind::Value { .. } | PutKind::Increment(_) if is_map => return Err(Refusal::IsAMap),
+            PutKind::Increment(by) => match self.refuses_increment(put) {
+                Some(refusal) => return Err(refusal),
+                None => Arc::make_mut(&mut self.parts).add(put.dot, *by)?,
+            },
+            _ if self.is_unseen_counter(put) => return Err(Refusal::UnseenCounter),
+            PutKind::Value { .. } | PutKind::Delete => self.put(put),
+        }
+        Size::of(self).refusal(actors_before, &put.limits).map_or(Ok(()), Err)
     }
 }
