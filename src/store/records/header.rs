@@ -1,7 +1,10 @@
-//! The *header* of a record: the part that is stored in sled.
+//! How a record's version vector is stored in sled. The store splits each record in two. The *header* has the version
+//! vector, and is stored in sled with the key, in a [block](super::block). The *body* has the siblings and everything
+//! else, and is appended to the [value log](super::value_log). A read joins the two again.
 //!
 //! ```text
 //! version (1 byte) · record hash (16) · segment (4) · offset (4) · length (4) · summary · version vector
+//! segment, offset, length: the location of the body
 //! summary: index state (8) · due time plus one, or zero (8) · newest mark (8)
 //! version vector: actor (8) · timestamp (8), for each actor in order; all numbers are little-endian
 //! ```
