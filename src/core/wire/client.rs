@@ -29,7 +29,7 @@ pub use super::release_info::{NodeRelease, ReleaseInfo, Releases};
 pub use super::ring_request::{RingAnswer, RingRequest};
 pub use super::settings::NodeSettings;
 pub use super::write::{MapEdit, Mutation, Replace, Write};
-use crate::causality::{ContextToken, Dot, FieldTag, Item, Revision, Sibling};
+use crate::causality::{ContextToken, Dot, FieldTag, Item, Refusal, Revision, Sibling};
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::ring::edit::RingEdit;
 use crate::ring::entry::{Entry, Name};
@@ -504,26 +504,30 @@ impl Problem {
     #[doc(hidden)]
     #[must_use]
     pub fn is_key_a_map(&self) -> bool {
-        self.code == Code::BadRequest && self.message.starts_with("the key is a map")
+        self.code == Code::BadRequest && self.message.starts_with(Refusal::KEY_IS_A_MAP)
     }
 
     /// Whether a plain write was refused because its key is a register.
     #[doc(hidden)]
     #[must_use]
     pub fn is_key_a_register(&self) -> bool {
-        self.code == Code::BadRequest && self.message.starts_with("the key is a CAS register")
+        self.code == Code::BadRequest && self.message.starts_with(Refusal::KEY_IS_A_REGISTER)
     }
 
-    /// The advice that ends a message about unreachable replicas, if some are reachable.
+    /// The advice that ends a message about unreachable replicas, if some are reachable. Frozen: clients match it.
     #[doc(hidden)]
     pub const TRY_A_LOWER_LEVEL: &str = ", or at a lower consistency level";
+
+    /// Joins the two alternatives that precede [that advice](Problem::TRY_A_LOWER_LEVEL). Frozen too.
+    #[doc(hidden)]
+    pub const HEALS_THROUGH: &str = "heals, through";
 
     /// Withdraws [that advice](Problem::TRY_A_LOWER_LEVEL), because `what` needs a majority at any level.
     #[doc(hidden)]
     #[must_use]
     pub fn needing_majority(self, what: &str) -> Problem {
         let Some(message) = self.message.strip_suffix(Problem::TRY_A_LOWER_LEVEL) else { return self };
-        let message = message.replace("heals, through", "heals or through");
+        let message = message.replace(Problem::HEALS_THROUGH, "heals or through");
         Problem::new(self.code, format!("{message}: {what} needs a majority at any consistency level"))
     }
 }

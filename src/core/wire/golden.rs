@@ -25,8 +25,8 @@ use super::keys::{KeyRange, KeysMessage};
 use super::peer::{Hello, PeerMessage, PeerRefusal, ReceivedMessage};
 use super::ring::RingMessage;
 use crate::causality::{
-    Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Revision,
-    Sibling,
+    Condition, ContextToken, Dot, Expected, FieldTag, Item, OperationId, Record, RecordHash, Refusal,
+    Revision, Sibling,
 };
 use crate::id::{Actor, ClusterId, GcEpoch, Incarnation, Lsn, NodeId, Place, RequestId};
 use crate::ring::edit::{self, RingEdit};
@@ -506,6 +506,17 @@ fn peer_messages_match_their_golden_file() {
         _ => None,
     };
     check("peer-messages.hex", peer_messages(), PeerMessage::since, PeerMessage::encode, decode);
+}
+
+/// Released nodes send these texts, and released clients match them.
+#[test]
+fn matched_parts_of_error_messages_are_frozen() {
+    assert_eq!(Refusal::KEY_IS_A_MAP, "the key is a map");
+    assert_eq!(Refusal::KEY_IS_A_REGISTER, "the key is a CAS register");
+    assert_eq!(Problem::TRY_A_LOWER_LEVEL, ", or at a lower consistency level");
+    assert_eq!(Problem::HEALS_THROUGH, "heals, through");
+    assert!(Problem::new(Code::BadRequest, Refusal::IsAMap.to_string()).is_key_a_map());
+    assert!(Problem::new(Code::BadRequest, Refusal::Register.to_string()).is_key_a_register());
 }
 
 #[test]

@@ -72,10 +72,11 @@ pub enum Refusal {
     /// A put or delete of a counter, with a context that does not cover all of its partial sums.
     #[error("the key is a counter: increment it, or read it and write with the context from that read")]
     UnseenCounter,
-    /// A plain write to a register. Clients match the start of the message, and repeat an increment as an atomic one.
+    /// A plain write to a register.
     #[error(
-        "the key is a CAS register, so it accepts neither blind puts nor plain increments: use if-absent, \
-         if-value, if-version or an atomic increment, or pass the context from a read"
+        "{}, so it accepts neither blind puts nor plain increments: use if-absent, if-value, if-version or an \
+         atomic increment, or pass the context from a read",
+        Refusal::KEY_IS_A_REGISTER
     )]
     Register,
     /// The write must not be applied twice, and the record may have dropped the mark of an earlier attempt.
@@ -84,8 +85,8 @@ pub enum Refusal {
          attempt is on an unreachable replica; read the key to find out"
     )]
     Forgotten,
-    /// A write that would flatten a map. Gateways match the message up to its colon.
-    #[error("the key is a map: edit its fields, or delete the key first")]
+    /// A write that would flatten a map.
+    #[error("{}: edit its fields, or delete the key first", Refusal::KEY_IS_A_MAP)]
     IsAMap,
     /// An edit of a key that has only plain values or a counter.
     #[error("the key has a value that is not a map: use another key, or delete this one first")]
@@ -111,4 +112,11 @@ pub enum Refusal {
          clock, or try again in a moment"
     )]
     TooEarly,
+}
+
+impl Refusal {
+    /// Frozen: released clients repeat an increment as an atomic one if the message starts with this text.
+    pub const KEY_IS_A_REGISTER: &str = "the key is a CAS register";
+    /// Frozen: released Redis gateways report a key of the wrong type if the message starts with this text.
+    pub const KEY_IS_A_MAP: &str = "the key is a map";
 }
