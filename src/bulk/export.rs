@@ -218,7 +218,8 @@ impl Exporter<'_> {
 
     fn page(&self, after: Option<&Bytes>) -> Result<KeyPage, ReadError> {
         let list = self.client.list(self.prefix).deadline(self.patience);
-        let mut page = block_on(after.iter().fold(list, |list, after| list.after(after)).into_future())?;
+        let list = if let Some(after) = after { list.after(after) } else { list };
+        let mut page = block_on(list.into_future())?;
         page.keys.retain(self.filter);
         Ok(page)
     }

@@ -138,7 +138,9 @@ pub(super) async fn run<O: Operation>(
         None => None,
     };
     let success = run_admitted(cluster, policy, started, operation).await?;
-    permit.into_iter().for_each(Permit::succeed);
+    if let Some(permit) = permit {
+        permit.succeed();
+    }
     Ok(success)
 }
 

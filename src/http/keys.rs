@@ -241,7 +241,7 @@ impl KeyRequest<'_> {
             None => self.client.delete_with(&seen),
         };
         let put = if replaces_current { put.replacing_current() } else { put };
-        self.commit(ttl.into_iter().fold(put, Put::ttl)).await
+        self.commit(if let Some(ttl) = ttl { put.ttl(ttl) } else { put }).await
     }
 
     async fn commit(&self, put: Put) -> Result<Response, HttpError> {
@@ -251,7 +251,8 @@ impl KeyRequest<'_> {
             Some(false) => put.strict(),
             None => put,
         };
-        Ok(match self.operation.into_iter().fold(put, Put::idempotency_key).decide().await? {
+        let put = if let Some(operation) = self.operation { put.idempotency_key(operation) } else { put };
+        Ok(match put.decide().await? {
             Decided::Done(receipt) => self.committed(&receipt),
             Decided::NotDone(found) => {
                 let message = "the key uses conditional writes, and this write is not based on its current \
@@ -294,9 +295,9 @@ impl KeyRequest<'_> {
                 Some(value) => self.client.put_if(&self.key, tried.clone(), value.clone()),
                 None => self.client.delete_if(&self.key, tried.clone()),
             };
-            let put = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl));
+            let put = if let Some(ttl) = ttl { put.ttl(ttl) } else { put };
             let put = put.deadline(self.time_left()).wait_for_owners(self.wait_for_owners());
-            let put = self.operation.into_iter().fold(put, |put, operation| put.repeating(operation));
+            let put = if let Some(operation) = self.operation { put.repeating(operation) } else { put };
             found = match put.await.map_err(conflict_if_bad)? {
                 Decided::Done(receipt) => return Ok(self.committed(&receipt)),
                 Decided::NotDone(found) => found,

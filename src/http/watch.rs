@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_lite::future;
 use futures_lite::stream::{self, StreamExt};
 use hyper::StatusCode;
-use starling_client::{BadCursor, Changes, Cursor, Role, Watch, WatchEvent};
+use starling_client::{BadCursor, Changes, Cursor, Role, WatchEvent};
 
 use super::access::Caller;
 use super::error::HttpError;
@@ -52,7 +52,7 @@ pub(super) async fn open(
             gateway.watches.take(WATCHES_MAX).ok_or_else(|| HttpError::too_many("watches", WATCHES_MAX))?;
         let prefix = gateway.namespace.key(query.bytes("prefix").unwrap_or_default());
         let watch = gateway.client().await?.watch(&prefix);
-        let watch = cursor.into_iter().fold(watch, Watch::after);
+        let watch = if let Some(cursor) = cursor { watch.after(cursor) } else { watch };
         let changes = if with_existing { watch.with_existing() } else { watch }.await?;
         Ok(EventStream { gateway: Arc::clone(gateway), caller, prefix, changes, _permit })
     };

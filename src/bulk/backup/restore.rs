@@ -278,7 +278,7 @@ impl RestoreOptions {
         }
         let put = |item: &Item| {
             let put = client.put_with(reading.context(), item.value.clone());
-            item.expires.map(moment).into_iter().fold(put, Put::expires_at)
+            if let Some(at) = item.expires { put.expires_at(moment(at)) } else { put }
         };
         let puts = match reading.is_map() || text::map::is_map(&saved.values) {
             true => client.replace_with_items(reading.context(), &saved.values),

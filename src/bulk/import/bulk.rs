@@ -101,7 +101,9 @@ impl BulkWorker {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         for (job, outcome) in batch.into_iter().zip(outcomes) {
             if let Insertion::Committed(_) = outcome {
-                queue.finish(&job).into_iter().for_each(|next| self.pass_on(next));
+                if let Some(next) = queue.finish(&job) {
+                    self.pass_on(next);
+                }
                 finished.push(job.finished(started, at, Ok(Loaded::Written)));
             } else {
                 let doubt = (outcome == Insertion::Unknown).then_some(Doubt::Insert(operation));

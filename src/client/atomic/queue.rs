@@ -216,7 +216,7 @@ impl KeyTask {
             .on_busy_key(self.is_busy)
             .deadline(deadline.unwrap_or_default())
             .wait_for_owners(wait_for_owners.unwrap_or_default());
-        let put = time.into_iter().fold(put, Put::computed_at);
+        let put = if let Some(time) = time { put.computed_at(time) } else { put };
         let response = put.final_response().await.inspect_err(|_| self.updater = Updater::default())?;
         self.calls.iter_mut().for_each(|queued| queued.precedes_snapshot = true);
         Ok(self.updater.on_response(request, &response).then_some(response))

@@ -108,7 +108,7 @@ impl Map {
     }
 
     fn edit(&self, edit: MapEdit) -> Put {
-        let edit = self.seen.iter().fold(edit, |edit, seen| edit.with_context(seen.token().cloned()));
+        let edit = if let Some(seen) = &self.seen { edit.with_context(seen.token().cloned()) } else { edit };
         self.client.write(self.key.clone(), edit.into())
     }
 }

@@ -411,9 +411,9 @@ impl Put {
         let get = Get::new(Arc::clone(&self.cluster), self.key.clone()).coordinated().r(r);
         let get = get.deadline(common.deadline).attempts(common.attempts);
         let reading = get.wait_for_owners(common.wait_for_owners).await.map_err(|error| {
-            let keyed = self.mutation.has_idempotency_key().then_some(Write::KEYED);
+            let (problem, is_keyed) = (error.problem().clone(), self.mutation.has_idempotency_key());
             let failure =
-                Failure::unsent(keyed.into_iter().fold(error.problem().clone(), Problem::needing_majority));
+                Failure::unsent(if is_keyed { problem.needing_majority(Write::KEYED) } else { problem });
             FailedWrite { failure, reported: ReportedCopies::default(), found: None }
         })?;
         self.read_by = Some(reading.coordinator());

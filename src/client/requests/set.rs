@@ -8,7 +8,6 @@ use bytes::Bytes;
 use starling_core::wire::client::{Code, Level, Problem};
 
 use super::conditional_put::Decided;
-use super::put::Put;
 use super::receipt::Receipt;
 use crate::error::WriteError;
 use crate::{Client, bytes_of};
@@ -68,12 +67,12 @@ impl Set {
         Set { w, ..self }
     }
 
-    /// Uses a sloppy quorum for the write; see [`Put::sloppy`]. The read then needs only one replica.
+    /// Uses a sloppy quorum for the write; see [`Put::sloppy`](crate::Put::sloppy). The read then needs only one replica.
     pub fn sloppy(self) -> Set {
         Set { sloppy: true, ..self }
     }
 
-    /// Sets the value's time to live; see [`Put::ttl`]. By default the new value never expires, even if the
+    /// Sets the value's time to live; see [`Put::ttl`](crate::Put::ttl). By default the new value never expires, even if the
     /// value that it replaces had a TTL.
     pub fn ttl(self, ttl: Duration) -> Set {
         Set { ttl: Some(ttl), ..self }
@@ -85,7 +84,7 @@ impl Set {
         Set { deadline, ..self }
     }
 
-    /// Sets how long to wait for unavailable replicas; see [`Put::wait_for_owners`].
+    /// Sets how long to wait for unavailable replicas; see [`Put::wait_for_owners`](crate::Put::wait_for_owners).
     pub fn wait_for_owners(self, at_most: Duration) -> Set {
         Set { wait_for_owners: at_most, ..self }
     }
@@ -103,7 +102,8 @@ impl Set {
                 .map_err(|error| WriteError::NotApplied { problem: error.problem().clone() })?;
             let put =
                 self.client.put_with(reading.context(), self.value.clone()).replacing_current().w(self.w);
-            let put = self.ttl.into_iter().fold(if self.sloppy { put.sloppy() } else { put }, Put::ttl);
+            let put = if self.sloppy { put.sloppy() } else { put };
+            let put = if let Some(ttl) = self.ttl { put.ttl(ttl) } else { put };
             match put.deadline(time_left()).wait_for_owners(self.wait_for_owners).decide().await? {
                 Decided::Done(receipt) => return Ok(receipt),
                 Decided::NotDone(_) if time_left().is_zero() => {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Serialize;
-use starling_client::{Context, Map, Put};
+use starling_client::{Context, Map};
 use starling_core::causality::Refusal;
 use starling_text::map::FieldJson;
 use starling_text::{Text, parse_ttl};
@@ -44,7 +44,8 @@ impl KeyRequest<'_> {
     ) -> Result<Response, HttpError> {
         let value = request.read_body(bytes_max).await?;
         let (map, field) = self.map_and_field(request)?;
-        let put = self.query.parsed("ttl", parse_ttl)?.into_iter().fold(map.put(field, value), Put::ttl);
+        let (ttl, put) = (self.query.parsed("ttl", parse_ttl)?, map.put(field, value));
+        let put = if let Some(ttl) = ttl { put.ttl(ttl) } else { put };
         KeyRequest { started: Instant::now(), ..self }.commit(put).await
     }
 

@@ -40,12 +40,9 @@ impl KeyRequest<'_> {
     pub(crate) async fn list(self) -> Result<Response, HttpError> {
         let key = |name| self.gateway.namespace.key(self.query.bytes(name).unwrap_or_default());
         let list = self.client.list(key("prefix")).from(key("from")).after(key("after"));
-        let list = self
-            .query
-            .bytes("to")
-            .into_iter()
-            .fold(list, |list, end| list.to(self.gateway.namespace.key(end)));
-        let list = self.limit()?.into_iter().fold(list, |list, limit| list.limit(limit));
+        let end = self.query.bytes("to").map(|end| self.gateway.namespace.key(end));
+        let list = if let Some(end) = end { list.to(end) } else { list };
+        let list = if let Some(limit) = self.limit()? { list.limit(limit) } else { list };
         let mut page = list.deadline(self.time_left()).wait_for_owners(self.wait_for_owners()).await?;
         let entries =
             if self.query.flag("values")? { Some(self.read_values(&mut page).await?) } else { None };

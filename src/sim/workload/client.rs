@@ -143,7 +143,8 @@ impl SimClient {
 
     /// A write with a strict majority quorum.
     pub(super) fn write(&self, key: &Bytes, mutation: Mutation) -> Put {
-        mutation.ttl().into_iter().fold(self.client.write(key.clone(), mutation), Put::ttl).strict()
+        let (ttl, put) = (mutation.ttl(), self.client.write(key.clone(), mutation).strict());
+        if let Some(ttl) = ttl { put.ttl(ttl) } else { put }
     }
 
     /// Reads a key. Only clients that leave routing to the library may read directly from the replicas.

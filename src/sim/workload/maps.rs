@@ -135,7 +135,8 @@ impl Editor {
         if rng.chance(600) {
             write.ttl =
                 (self.uses_expiry && rng.chance(200)).then(|| Duration::from_millis(rng.between(500, 8_000)));
-            edit = write.ttl.into_iter().fold(map.put(&field, value.clone()), Put::ttl);
+            let put = map.put(&field, value.clone());
+            edit = if let Some(ttl) = write.ttl { put.ttl(ttl) } else { put };
             write.adds.push((field, value));
         }
         (write.quorum, edit) = match rng.below(10) {

@@ -139,7 +139,9 @@ impl Workload {
         now: Moment,
     ) {
         let Directed { held, task: current } = self.directed.remove(&client).unwrap_or_default();
-        current.into_iter().for_each(|current| self.executor.cancel(current, now));
+        if let Some(current) = current {
+            self.executor.cancel(current, now);
+        }
         let profile = Profile { attempts_max: route.len() as u32, ..self.profile.clone() };
         let plan = Plan::new(client, route.to_vec(), profile.attempt, profile.deadline);
         let mut connector = self.connector(Plan { route: Route::InOrder(hosts.ids_of(route)), ..plan });

@@ -59,7 +59,9 @@ pub(super) async fn run(mut sim: SimClient) {
 
 async fn start(sim: &mut SimClient, after: Option<Cursor>) -> Changes {
     loop {
-        match after.iter().fold(sim.client.watch(""), |watch, cursor| watch.after(cursor.clone())).await {
+        let watch = sim.client.watch("");
+        let watch = if let Some(cursor) = &after { watch.after(cursor.clone()) } else { watch };
+        match watch.await {
             Ok(changes) => return changes,
             Err(_) => sim.pause(RETRY_PAUSE_MAX).await,
         };
