@@ -16,6 +16,7 @@ mod counter;
 mod due_time;
 mod encoding;
 mod expiry;
+mod format;
 mod hash;
 mod late_increments;
 mod map;
@@ -34,6 +35,7 @@ pub use compaction::Compact;
 pub use counter::number_in;
 use encoding::DecodedParts;
 use expiry::Expiry;
+pub use format::RecordFormat;
 pub use hash::RecordHash;
 use late_increments::LateIncrements;
 pub use map::{FieldTag, Item, LOADED_ENTRIES_MAX, MAP_FIELDS_MAX, MapTarget, MapWrite};
@@ -120,7 +122,7 @@ pub enum Change {
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
-        /// Whether the result may use [format 12](Record::format).
+        /// Whether the result may use [format 12](RecordFormat::V12).
         has_format_12: bool,
     },
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
@@ -226,31 +228,8 @@ impl Record {
         self.parts.siblings.is_dead(dot)
     }
 
-    /// Applies a change to the stored record. `None` means that the key is absent, which is treated as an
-    /// empty record.
-    ///
-    /// Every change to a stored record goes through this function, on both the real and the simulated disk.
-    #[must_use]
-    pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
-        let (Change::Put(Put { has_format_12, .. })
-        | Change::Merge { has_format_12, .. }
-        | Change::Compact(Compact { has_format_12, .. })) = change;
-        match Record::apply_in_format_12(change, stored) {
-            Applied::Changed { record, amnesia } if !has_format_12 && record.format() == 12 => {
-                match record.in_format_11() {
-                    record if Some(&record) == stored => Applied::Unchanged { record },
-                    record => Applied::Changed { record, amnesia },
-                }
-            }
-            Applied::Adopted { record, dot, amnesia, changed: true } if !has_format_12 => {
-                let record = record.in_format_11();
-                Applied::Adopted { changed: Some(&record) != stored, record, dot, amnesia }
-            }
-            applied => applied,
-        }
-    }
-
-    fn apply_in_format_12(change: &Change, stored: Option<&Record>) -> Applied {
+    /// [`Record::apply`], before any downgrade for older nodes.
+    fn apply_change(change: &Change, stored: Option<&Record>) -> Applied {
         let current = || stored.cloned().unwrap_or_default();
         match change {
             Change::Put(put) => Record::apply_put(put, stored),

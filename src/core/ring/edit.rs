@@ -6,6 +6,7 @@ use thiserror::Error;
 use super::member::{RingMember, Weight, Zone};
 use super::replicas::{ReplicaChange, Replicas};
 use super::version::{BadRingChange, RingMembers, RingStage, VersionedRing};
+use crate::causality::RecordFormat;
 use crate::id::NodeId;
 
 /// One change requested by an operator. Several edits can be combined into one ring change. Edits are
@@ -65,7 +66,7 @@ impl RingEdit {
                 self.leaving().is_some_and(|node| ring.is_retired(node))
             }
             RingEdit::Set { .. } => true,
-            RingEdit::FinishUpgrade => ring.has_format_12(),
+            RingEdit::FinishUpgrade => ring.record_format() >= RecordFormat::V12,
             RingEdit::Replicas(count) => ring.replicas(initial) == *count && ring.replica_change().is_none(),
         }
     }

@@ -28,6 +28,7 @@ use thiserror::Error;
 pub use self::delta::RingDelta;
 use super::member::RingMember;
 use super::replicas::{ReplicaChange, Replicas};
+use crate::causality::RecordFormat;
 use crate::id::NodeId;
 
 /// A ring version number. Version 1 consists of the cluster's initial members.
@@ -468,6 +469,16 @@ impl VersionedRing {
         Some(released)
     }
 
+    /// The newest format that records may use. Releases that do not know the format cannot use this version either.
+    #[must_use]
+    pub fn record_format(&self) -> RecordFormat {
+        match (self.has_format_12, self.has_maps) {
+            (true, _) => RecordFormat::V12,
+            (false, true) => RecordFormat::V11,
+            (false, false) => RecordFormat::V5,
+        }
+    }
+
     /// Whether keys may hold maps. Releases before 0.4.0 cannot use such a version.
     #[must_use]
     pub fn has_maps(&self) -> bool {
@@ -482,7 +493,7 @@ impl VersionedRing {
         (self.stage == RingStage::Stable && !self.has_maps).then_some(next)
     }
 
-    /// Whether records may use [data format 12](crate::causality::Record::format). Releases before 0.5.0 cannot
+    /// Whether records may use [data format 12](RecordFormat::V12). Releases before 0.5.0 cannot
     /// use such a version.
     #[must_use]
     pub fn has_format_12(&self) -> bool {

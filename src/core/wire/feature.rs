@@ -3,6 +3,7 @@
 use super::client::{Code, Problem};
 use super::envelope::ProtocolVersion;
 use super::release_info::ReleaseInfo;
+use crate::causality::RecordFormat;
 use crate::id::NodeId;
 use crate::ring::version::{RingVersion, VersionedRing};
 
@@ -38,9 +39,9 @@ impl Release {
     /// The oldest release that can be part of a cluster with this ring.
     #[must_use]
     pub fn required_by(ring: &VersionedRing) -> Release {
-        if ring.has_format_12() {
+        if ring.record_format() >= RecordFormat::V12 {
             Feature::Format12.since()
-        } else if ring.has_maps() {
+        } else if ring.record_format() >= RecordFormat::V11 {
             Feature::Maps.since()
         } else if ring.stated_replicas().is_some() {
             Feature::ReplicaChanges.since()

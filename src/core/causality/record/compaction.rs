@@ -23,7 +23,7 @@ pub struct Compact {
     pub writing: Vec<Actor>,
     /// Marks of operations that started before this node time are dropped.
     pub marks_before: WallTime,
-    /// Whether the result may use [format 12](Record::format).
+    /// Whether the result may use [format 12](super::RecordFormat::V12).
     pub has_format_12: bool,
 }
 

@@ -51,30 +51,6 @@ impl Record {
         // tag.
         8 + (8 + 16 * actors) + (8 + (16 + 1 + 8) * values) + (8 + 32 * marks)
     }
-
-    /// The oldest data directory format that can store this record.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        match () {
-            () if self.parts.late.is_some() || !self.parts.retained.is_empty() => 12,
-            () if self.is_map() => 11,
-            () if self.has_ballots() => 5,
-            () if self.is_counter() => 4,
-            () if self.has_expiry() => 3,
-            () => 1,
-        }
-    }
-
-    /// The record without the parts that need format 12, for a cluster that has not enabled it. Merging records can
-    /// produce those parts, even if none of them had any.
-    #[must_use]
-    pub fn in_format_11(mut self) -> Record {
-        if self.format() == 12 {
-            let parts = Arc::make_mut(&mut self.parts);
-            (parts.late, parts.retained) = Default::default();
-        }
-        self
-    }
 }
 
 impl Parts {

@@ -38,7 +38,7 @@ pub struct Put {
     pub now: Option<WallTime>,
     /// Whether to pin the mark that the put writes or adopts.
     pub pin: Pin,
-    /// Whether the result may use [format 12](Record::format).
+    /// Whether the result may use [format 12](super::RecordFormat::V12).
     pub has_format_12: bool,
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::expiry::Expiry;
-use super::{Record, Sibling};
+use super::{Record, RecordFormat, Sibling};
 use crate::time::WallTime;
 
 impl Record {
@@ -15,7 +15,7 @@ impl Record {
     /// map. It is for display only, and must not be merged or stored.
     #[must_use]
     pub fn shown_at(&self, now: WallTime) -> Record {
-        if self.format() == 1 {
+        if RecordFormat::of(self) == RecordFormat::V1 {
             return self.clone();
         }
         let mut shown = self.clone();

@@ -4,7 +4,7 @@ use super::client::{answer_v1, request_v1};
 use super::extension::Extension;
 use super::notes::{Noted, Notes};
 use super::{Encoder, unknown_tag};
-use crate::causality::Record;
+use crate::causality::{Record, RecordFormat};
 use crate::codec::{self, DecodeError};
 use crate::wire::antientropy::AntiEntropyMessage;
 use crate::wire::digest_read::Equal;
@@ -55,10 +55,14 @@ impl Encoder<'_, ()> {
             PeerMessage::Hinted { request, progress } => self.v1(12, &(request, progress)),
             PeerMessage::AskHints { request, slots } => self.v1(13, &(request, slots)),
             PeerMessage::NoHints { request, slots } => self.v1(14, &(request, slots)),
-            PeerMessage::Ring(message) if message.rings().iter().any(|ring| ring.has_format_12()) => {
+            PeerMessage::Ring(message)
+                if message.rings().iter().any(|ring| ring.record_format() >= RecordFormat::V12) =>
+            {
                 self.named(Kind::RING_WITH_FORMAT_12, message);
             }
-            PeerMessage::Ring(message) if message.rings().iter().any(|ring| ring.has_maps()) => {
+            PeerMessage::Ring(message)
+                if message.rings().iter().any(|ring| ring.record_format() >= RecordFormat::V11) =>
+            {
                 self.named(Kind::RING_WITH_MAPS, message);
             }
             PeerMessage::Ring(message)
@@ -155,7 +159,7 @@ impl RunHistory {
 
 /// Whether the record has a TTL, a counter, a register or a map, which version 1 nodes cannot decode.
 fn needs_v2(record: &Record) -> bool {
-    record.format() > 1
+    RecordFormat::of(record) > RecordFormat::V1
 }
 
 fn added_message(kind: Kind, number: u64, body: &[u8]) -> Result<ReceivedMessage, DecodeError> {

@@ -30,7 +30,7 @@ pub struct Cluster {
 const FORMAT_12_KEY_ID: u8 = 2;
 
 impl Cluster {
-    /// Makes a new cluster start with [format 12](VersionedRing::has_format_12).
+    /// Makes a new cluster start with [format 12](VersionedRing::record_format).
     #[must_use]
     pub fn with_format_12(mut self) -> Cluster {
         self.secret.key_id = FORMAT_12_KEY_ID;

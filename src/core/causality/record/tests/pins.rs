@@ -64,7 +64,7 @@ fn an_increment_drops_the_mark_of_the_old_deletion_that_it_replaces() {
     let deleted = after(&absent(), attempt_of(1, delete(&[], dot_a(1))));
     let deleted = after(&deleted, attempt_of(MUCH_LATER, delete(&[], dot_b(1))));
     let counter = after(&deleted, Put { kind: PutKind::Increment(1), base: None, ..put(&[], dot_a(2), "") });
-    assert_eq!(deleted.format(), 12);
+    assert_eq!(RecordFormat::of(&deleted), RecordFormat::V12);
     assert_eq!(codec::decode::<Record>(&codec::encode(&counter)).unwrap(), counter);
 }
 

@@ -36,7 +36,7 @@ fn plain_value_is_the_first_state_and_later_plain_values_are_dropped() {
     let (register, decision) = decide(&plain, 7, &write(Condition::Value("old".into()), "new", 1));
     assert!(is_done(decision) && register.is_settled());
     assert_eq!(register.values(), ["new"]);
-    assert_eq!(register.shown_at(NOW).format(), 1, "0.1.0 clients can decode it");
+    assert_eq!(RecordFormat::of(&register.shown_at(NOW)), RecordFormat::V1, "0.1.0 clients can decode it");
     let late = after(&plain, put(&[], dot_b(9), "late"));
     assert_eq!(register.merged(&late), register);
     assert_eq!(late.merged(&register), register);
