@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, Compact, Record, RecordHash, START_ERROR_MAX, VersionVector,
+    Applied, Change, Compact, Record, RecordFormat, RecordHash, START_ERROR_MAX, VersionVector,
 };
 use starling_core::config::{CLOCK_SKEW_MAX, GcConfig};
 use starling_core::id::{Actor, GcEpoch, NodeId};
@@ -86,8 +86,8 @@ pub struct GcEnv<'a> {
     pub own: NodeId,
     /// The replicas of every slot.
     pub view: &'a RingView,
-    /// Whether the ring allows records of data format 12.
-    pub has_format_12: bool,
+    /// The newest record format that the ring allows.
+    pub format: RecordFormat,
     /// The GC epochs of this node's slots.
     pub epochs: &'a mut GcTable,
     /// The other members.
@@ -549,7 +549,7 @@ impl Collector {
                         epoch,
                         writing: writing.clone(),
                         marks_before,
-                        has_format_12: env.has_format_12,
+                        has_format_12: env.format >= RecordFormat::V12,
                     };
                     let request = DiskRequest::Update { slot, key, change: Change::Compact(compact) };
                     self.ask(RequestPurpose::Commit, request, env.out);

@@ -2,7 +2,7 @@
 //! disk and outputs.
 
 use bytes::Bytes;
-use starling_core::causality::{Change, Record, RecordAge};
+use starling_core::causality::{Change, Record, RecordAge, RecordFormat};
 use starling_core::id::{Actor, GcEpoch, NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -43,8 +43,8 @@ pub struct LocalSlots<'a> {
     pub gc_epochs: &'a GcTable,
     /// Slots that this node has acquired in a ring change but not yet copied.
     pub gained: &'a SlotSet,
-    /// Whether the ring allows records of data format 12.
-    pub has_format_12: bool,
+    /// The newest record format that the ring allows.
+    pub format: RecordFormat,
 }
 
 impl<'a> LocalSlots<'a> {
@@ -84,7 +84,7 @@ impl<'a> LocalSlots<'a> {
     /// A merged record, in the format that the ring allows.
     #[must_use]
     pub fn storable(&self, record: Record) -> Record {
-        if self.has_format_12 { record } else { record.in_format_11() }
+        self.format.downgrade(record)
     }
 
     /// Builds this node's reply to a read from the record that the local disk has just returned.
@@ -210,10 +210,6 @@ impl LocalNode<'_> {
     pub fn merge(&mut self, purpose: DiskPurpose, key: &Bytes, record: RecordAtEpoch) {
         let RecordAtEpoch { record, epoch } = record;
         let age = self.slots.age(key, epoch);
-        self.update(
-            purpose,
-            key,
-            Change::Merge { record, own: self.actor, age, has_format_12: self.slots.has_format_12 },
-        );
+        self.update(purpose, key, Change::Merge { record, own: self.actor, age, format: self.slots.format });
     }
 }

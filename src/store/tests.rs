@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 
-use starling_core::causality::{Applied, Change, Record, RecordAge};
+use starling_core::causality::{Applied, Change, Record, RecordAge, RecordFormat};
 use starling_core::id::Actor;
 use starling_core::wire::keys::KeyRange;
 use starling_protocol::storage::log::Untrusted;
@@ -253,7 +253,7 @@ fn updates_are_refused_while_the_backlog_exceeds_its_limit() {
             record: record(1, &value(1)),
             own: Actor(99),
             age: RecordAge::default(),
-            has_format_12: true,
+            format: RecordFormat::V12,
         };
         update(&mut disk, key(*number), change).1 != Applied::Refused(Refusal::Overloaded)
     });

@@ -122,12 +122,20 @@ pub enum Change {
         own: Actor,
         /// The GC epochs that determine whether `record` is too old to merge.
         age: RecordAge,
-        /// Whether the result may use [format 12](RecordFormat::V12).
-        has_format_12: bool,
+        /// The newest format that the result may use.
+        format: RecordFormat,
     },
     /// A compaction agreed in a tombstone GC round. It is skipped if the record has changed since the
     /// replicas agreed, unless it only releases pins.
     Compact(Compact),
+}
+
+impl Change {
+    /// A merge whose result may use the newest format.
+    #[must_use]
+    pub fn merge(record: Record, own: Actor, age: RecordAge) -> Change {
+        Change::Merge { record, own, age, format: RecordFormat::V12 }
+    }
 }
 
 /// The result of a [`Change`].

@@ -479,25 +479,12 @@ impl VersionedRing {
         }
     }
 
-    /// Whether keys may hold maps. Releases before 0.4.0 cannot use such a version.
-    #[must_use]
-    pub fn has_maps(&self) -> bool {
-        self.has_maps
-    }
-
     /// Enables maps for good. Returns `None` if they are enabled already, or during a change.
     #[must_use]
     pub fn enable_maps(&self) -> Option<VersionedRing> {
         let next =
             VersionedRing { has_maps: true, ..self.followed_by(self.members.clone(), RingStage::Stable) };
         (self.stage == RingStage::Stable && !self.has_maps).then_some(next)
-    }
-
-    /// Whether records may use [data format 12](RecordFormat::V12). Releases before 0.5.0 cannot
-    /// use such a version.
-    #[must_use]
-    pub fn has_format_12(&self) -> bool {
-        self.has_format_12
     }
 
     /// Enables format 12 and maps for good. Returns `None` if that has been done already, or during a change.

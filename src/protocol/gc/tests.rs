@@ -156,7 +156,7 @@ impl ReplicaGroup {
             node_time,
             knows_time: true,
             own: NodeId(at as u64 + 1),
-            has_format_12: true,
+            format: RecordFormat::V12,
             view: &self.view,
             epochs: &mut replica.epochs,
             peers: &self.up,
@@ -241,12 +241,7 @@ impl ReplicaGroup {
     }
 
     fn store(&mut self, at: usize, key: &Bytes, record: &Record) {
-        let change = Change::Merge {
-            record: record.clone(),
-            own: Actor(0),
-            age: RecordAge::default(),
-            has_format_12: true,
-        };
+        let change = Change::merge(record.clone(), Actor(0), RecordAge::default());
         let slot = Slot::of_key(key);
         let reply = self.execute(at, DiskRequest::Update { slot, key: key.clone(), change });
         if let DiskReply::Applied { applied: Applied::Changed { record, .. }, .. } = reply {
@@ -586,11 +581,8 @@ fn long_context_loses_the_entries_of_former_actors() {
     assert_eq!((compacted.context().len(), compacted.operations().len()), (1, 0));
     assert_eq!((compacted.values(), compacted.epoch()), (record.values(), GcEpoch(1)));
     // A record that was read before the round is refused; one that was read after it is merged.
-    let merge = |read| Change::Merge {
-        record: record.clone(),
-        own: Actor(0),
-        age: RecordAge { read: GcEpoch(read), committed: GcEpoch(1) },
-        has_format_12: true,
+    let merge = |read| {
+        Change::merge(record.clone(), Actor(0), RecordAge { read: GcEpoch(read), committed: GcEpoch(1) })
     };
     let apply = |read| Record::apply(&merge(read), Some(&compacted));
     assert_eq!(apply(0), Applied::Refused(starling_core::causality::Refusal::Collected));

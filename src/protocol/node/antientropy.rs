@@ -84,7 +84,7 @@ impl Node {
                         record,
                         own: self.writes.dots.actor(),
                         age,
-                        has_format_12: self.ring.has_format_12(),
+                        format: self.ring.record_format(),
                     };
                     let request = DiskRequest::Update { slot, key, change };
                     self.disk_tracker.ask(DiskPurpose::AntiEntropy(token.0), request, out);

@@ -138,7 +138,7 @@ impl Node {
             knows_time: time.is_known(),
             own: self.membership.own().id,
             view,
-            has_format_12: self.ring.has_format_12(),
+            format: self.ring.record_format(),
             epochs: &mut self.gc_table,
             peers: &self.membership,
             writing: self.writes.dots.actor(),

@@ -88,7 +88,7 @@ impl Node {
                 statuses: self.recovery.slots(),
                 gc_epochs: &self.gc_table,
                 gained: self.synchronisation.gained(),
-                has_format_12: self.ring.has_format_12(),
+                format: self.ring.record_format(),
             },
             peers: &self.membership,
             disk: &mut self.disk_tracker,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use starling_core::causality::RecordFormat;
 use starling_core::id::{NodeId, RequestId, SessionId};
 use starling_core::time::Now;
 use starling_core::wire::changes::HistoryMessage;
@@ -236,7 +237,7 @@ impl Node {
             )),
             Request::Write(Write { mutation: Mutation::Map(_), .. })
                 if self.run_state == RunState::Running
-                    && self.ring().is_some_and(|ring| !ring.has_maps()) =>
+                    && self.ring().is_some_and(|ring| ring.record_format() < RecordFormat::V11) =>
             {
                 Answer::Refused(self.with_ring(now, out, RingManager::enable_maps))
             }

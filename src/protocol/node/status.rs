@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use starling_core::causality::RecordFormat;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::{Entry, Stage};
 use starling_core::ring::slot::Slot;
@@ -143,7 +144,10 @@ impl Node {
         let counts = [
             ("time_unknown", u64::from(!self.membership.time(now).is_known())),
             ("time_disputes", disputes.count() as u64),
-            ("upgrade_unfinished", u64::from(self.ring().is_some_and(|ring| !ring.has_format_12()))),
+            (
+                "upgrade_unfinished",
+                u64::from(self.ring().is_some_and(|ring| ring.record_format() < RecordFormat::V12)),
+            ),
             ("actor_changes", self.counts.actor_changes),
             ("exchange_bytes_received", antientropy.bytes_received),
             ("exchange_bytes_sent", antientropy.bytes_sent),

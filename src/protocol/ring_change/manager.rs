@@ -1,5 +1,6 @@
 //! Combines a node's roles in ring changes: voter, leader and joining node.
 
+use starling_core::causality::RecordFormat;
 use starling_core::id::{Actor, NodeId};
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::edit::{self, BadEdit, RingEdit};
@@ -74,10 +75,10 @@ impl RingManager {
         self.agreement.as_ref().map(Agreement::newest)
     }
 
-    /// Whether the version in effect allows records of data format 12.
+    /// The newest record format that the version in effect allows.
     #[must_use]
-    pub fn has_format_12(&self) -> bool {
-        self.current().is_some_and(VersionedRing::has_format_12)
+    pub fn record_format(&self) -> RecordFormat {
+        self.current().map_or(RecordFormat::V5, VersionedRing::record_format)
     }
 
     /// The ring version in effect, if the ring has changed since bootstrap.

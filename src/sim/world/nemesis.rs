@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use starling_core::causality::RecordFormat;
 use starling_core::ring::edit::{self, RingEdit};
 use starling_core::ring::version::VersionedRing;
 use starling_core::ring::{Replicas, Weight};
@@ -109,7 +110,7 @@ impl Nemesis {
         ring: &VersionedRing,
         earlier_edits: usize,
     ) -> Option<RingEdit> {
-        if !ring.has_format_12() && self.rng.chance(300) {
+        if ring.record_format() < RecordFormat::V12 && self.rng.chance(300) {
             return Some(RingEdit::FinishUpgrade);
         }
         if cluster.swarm.replicas_min.is_some() && self.rng.chance(500) {

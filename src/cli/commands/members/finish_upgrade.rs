@@ -1,6 +1,7 @@
 //! `starling members finish-upgrade`: enables the newest record format in an upgraded cluster.
 
 use futures_lite::future::block_on;
+use starling_core::causality::RecordFormat;
 use starling_core::ring::edit::RingEdit;
 use starling_core::wire::client::{RingAnswer, RingRequest};
 
@@ -30,7 +31,7 @@ impl FinishUpgradeArgs {
         let (session, mut leader) = (Session::connect(&self.connection)?, self.connection.via.clone());
         let client = session.client();
         let RingAnswer { ring, .. } = ask_leader(client, &mut leader)?;
-        if ring.has_format_12() {
+        if ring.record_format() >= RecordFormat::V12 {
             output::line("the cluster already uses the newest record format");
             return Ok(());
         }

@@ -9,17 +9,17 @@ use super::{Applied, Change, Put, Record};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordFormat {
     /// Values and deletions.
-    V1 = 1,
+    V1,
     /// Expiry times.
-    V3 = 3,
+    V3,
     /// Counters.
-    V4 = 4,
+    V4,
     /// Registers.
-    V5 = 5,
+    V5,
     /// Maps. Requires release 0.4.0.
-    V11 = 11,
+    V11,
     /// Retained marks and late increments. Requires release 0.5.0.
-    V12 = 12,
+    V12,
 }
 
 impl RecordFormat {
@@ -60,11 +60,9 @@ impl Record {
     #[must_use]
     pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
         let format = match change {
-            Change::Put(Put { has_format_12: true, .. }) | Change::Merge { has_format_12: true, .. } => {
-                RecordFormat::V12
-            }
+            Change::Put(Put { format, .. }) | Change::Merge { format, .. } => *format,
             Change::Compact(round) if round.has_format_12 => RecordFormat::V12,
-            _ => RecordFormat::V11,
+            Change::Compact(_) => RecordFormat::V11,
         };
         match Record::apply_change(change, stored) {
             Applied::Changed { record, amnesia } if format.must_downgrade(&record) => {
@@ -79,17 +77,5 @@ impl Record {
             }
             applied => applied,
         }
-    }
-
-    /// The number of [`RecordFormat::of`] this record.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        RecordFormat::of(self) as u32
-    }
-
-    /// The record, [downgraded](RecordFormat::downgrade) to format 11.
-    #[must_use]
-    pub fn in_format_11(self) -> Record {
-        RecordFormat::V11.downgrade(self)
     }
 }

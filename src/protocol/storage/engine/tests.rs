@@ -59,7 +59,7 @@ fn flush_batch(engine: &mut Engine<MemoryStore>) {
 }
 
 fn merge(record: Record) -> Change {
-    Change::Merge { record, own: Actor(99), age: RecordAge::default(), has_format_12: true }
+    Change::merge(record, Actor(99), RecordAge::default())
 }
 
 #[test]
