@@ -549,7 +549,7 @@ impl Collector {
                         epoch,
                         writing: writing.clone(),
                         marks_before,
-                        has_format_12: env.format >= RecordFormat::V12,
+                        format: env.format,
                     };
                     let request = DiskRequest::Update { slot, key, change: Change::Compact(compact) };
                     self.ask(RequestPurpose::Commit, request, env.out);

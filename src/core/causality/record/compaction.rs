@@ -3,16 +3,14 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::{Parts, Record, RecordHash};
+use super::{Parts, Record, RecordFormat, RecordHash};
 use crate::id::{Actor, GcEpoch};
 use crate::time::WallTime;
 
 /// Compacts one record. A deleted register is *closed*, which turns it back into a plain key. Any other
 /// record loses the context entries of actors that will never write again, and the marks of operations that
 /// can no longer be retried.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compact {
     /// The hash of the record that all replicas agreed on. A record with a different hash is left unchanged. If
     /// this is a [release certificate](Record::release_certificate) instead, the round only releases those pins.
@@ -23,8 +21,8 @@ pub struct Compact {
     pub writing: Vec<Actor>,
     /// Marks of operations that started before this node time are dropped.
     pub marks_before: WallTime,
-    /// Whether the result may use [format 12](super::RecordFormat::V12).
-    pub has_format_12: bool,
+    /// The newest format that the result may use.
+    pub format: RecordFormat,
 }
 
 impl Record {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Applied, Change, Put, Record};
+use super::{Applied, Change, Compact, Put, Record};
 
 /// What a record may contain. Each format includes the earlier ones, and has the number of the data directory format
 /// that introduced it.
@@ -59,11 +59,9 @@ impl Record {
     /// Every change to a stored record goes through this function, on both the real and the simulated disk.
     #[must_use]
     pub fn apply(change: &Change, stored: Option<&Record>) -> Applied {
-        let format = match change {
-            Change::Put(Put { format, .. }) | Change::Merge { format, .. } => *format,
-            Change::Compact(round) if round.has_format_12 => RecordFormat::V12,
-            Change::Compact(_) => RecordFormat::V11,
-        };
+        let (Change::Put(Put { format, .. })
+        | Change::Merge { format, .. }
+        | Change::Compact(Compact { format, .. })) = *change;
         match Record::apply_change(change, stored) {
             Applied::Changed { record, amnesia } if format.must_downgrade(&record) => {
                 match format.downgrade(record) {

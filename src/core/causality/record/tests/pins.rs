@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::causality::Compact;
+use crate::causality::{Compact, RecordFormat};
 use crate::id::GcEpoch;
 use crate::planted::{self, Planted};
 
@@ -16,7 +16,7 @@ fn retry(number: u64, put: Put) -> Put {
 
 fn released(record: &Record, certified: RecordHash) -> Record {
     let (writing, marks_before) = Default::default();
-    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before, has_format_12: true };
+    let round = Compact { certified, epoch: GcEpoch(1), writing, marks_before, format: RecordFormat::V12 };
     match Record::apply(&Change::Compact(round), Some(record)) {
         // The storage engine makes this check.
         Applied::Changed { record: released, .. } if record.has_certified_pins(certified) => released,

@@ -1,7 +1,7 @@
 //! Example-based tests for registers, and their merge laws.
 
 use super::*;
-use crate::causality::{Compact, Session};
+use crate::causality::{Compact, RecordFormat, Session};
 use crate::codec;
 use crate::consensus::Ballot;
 use crate::id::GcEpoch;
@@ -156,7 +156,7 @@ fn garbage_collected_register_accepts_plain_values_again() {
         epoch: GcEpoch(1),
         writing: Vec::new(),
         marks_before: WallTime::default(),
-        has_format_12: true,
+        format: RecordFormat::V12,
     };
     let Applied::Changed { record: closed, .. } = Record::apply(&Change::Compact(round), Some(&deleted))
     else {
