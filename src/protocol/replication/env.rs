@@ -155,9 +155,9 @@ impl ReplicationEnv<'_> {
         }
         let has_replica = quorum.members().any(|replica| self.node.can_reach(replica));
         let message = format!(
-            "{}; try again when the network heals{} through a node on the other side of the partition{}",
+            "{}; try again when the network {} a node on the other side of the partition{}",
             self.describe_reachable(quorum),
-            if has_replica { "," } else { " or" },
+            if has_replica { Problem::HEALS_THROUGH } else { "heals or through" },
             if has_replica { Problem::TRY_A_LOWER_LEVEL } else { "" },
         );
         Problem::new(Code::Unavailable, message)
