@@ -96,66 +96,9 @@ impl ScenarioTarget for LabTarget<'_> {
 
     fn command(&mut self, command: &Command) -> Result<(), String> {
         match command {
-            Command::Partition(groups) => {
-                self.lab.change_faults(|faults, _| faults.partition(groups))?;
-            }
-            Command::Fault(links, change) => {
-                self.lab.change_faults(|faults, nodes| faults.change(links, *change, nodes))?;
-            }
-            Command::RoundTrip(pairs, millis) => {
-                self.lab.set_round_trip(pairs, *millis)?;
-            }
-            Command::Heal => {
-                self.lab.change_faults(|faults, _| faults.heal())?;
-            }
-            Command::Kill(names) => {
-                self.lab.kill(names);
-            }
-            Command::Wipe(names) => {
-                self.lab.wipe(names)?;
-            }
-            Command::Backup(names) => {
-                self.lab.backup(names)?;
-            }
-            Command::Restore(names) => {
-                self.lab.restore(names)?;
-            }
-            Command::Restart(names) => {
-                self.lab.restart(names)?;
-            }
-            Command::Pause(names) => {
-                self.lab.pause(names);
-            }
-            Command::Resume(names) => {
-                self.lab.resume(names)?;
-            }
-            Command::Clock(names, by_ms) => {
-                self.lab.shift_clocks(names, *by_ms)?;
-            }
-            Command::Add(name, zone) => {
-                self.lab.add(name.as_deref(), zone.clone())?;
-            }
-            Command::Leave(names) => {
-                self.lab.leave(names)?;
-            }
-            Command::Remove(names) => {
-                self.lab.remove(names)?;
-            }
-            Command::GiveUp(names) => {
-                self.lab.give_up(names)?;
-            }
-            Command::Replace(old, new) => {
-                self.lab.replace(old, new.as_deref())?;
-            }
-            Command::Replicas(count) => {
-                self.lab.set_replicas(*count)?;
-            }
-            Command::Wait(span) => self.lab.wait(*span, &mut |_| {})?,
-            Command::Status | Command::Stop => {
-                return Err("this command is not allowed in a scenario".to_owned());
-            }
+            Command::Status | Command::Stop => Err("this command is not allowed in a scenario".to_owned()),
+            _ => self.lab.execute(command).map(drop),
         }
-        Ok(())
     }
 
     fn sim_fault(&mut self, _trouble: &SimFault, _key: &[u8]) -> Result<(), String> {

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use futures_lite::future::block_on;
 use serde::Serialize;
 use starling_lab::cluster::client_faults::command::{self as client_faults, Rule};
+use starling_lab::cluster::commands::round_trips_line;
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{ControlReply, ControlRequest};
 use starling_lab::journal::Journal;
@@ -280,11 +281,8 @@ impl Interpreter {
         }
         if let Some(rule) = Rule::parse(&words) {
             let later = self.lab.set_client_fault(rule?)?;
-            return Ok(done(
-                &verb,
-                &prepend(client_faults_line(&self.lab.client_faults().described()), later),
-                shown,
-            ));
+            let faults = client_faults_line(&self.lab.client_faults().described());
+            return Ok(done(&verb, &[vec![faults], later].concat(), shown));
         }
         let rest: Vec<&str> = words.iter().skip(1).map(String::as_str).collect();
         match (verb.as_str(), rest.as_slice()) {
@@ -336,52 +334,20 @@ impl Interpreter {
                 }
                 lines
             }
-            Command::Partition(groups) => {
-                let groups_text: Vec<_> = groups.iter().map(|group| group.join(",")).collect();
-                let later = self.lab.change_faults(|faults, _| faults.partition(&groups))?;
-                prepend(format!("cut: {}", groups_text.join(" | ")), later)
-            }
-            Command::Fault(links, change) => {
-                self.lab.change_faults(|faults, nodes| faults.change(&links, change, nodes))?
-            }
-            Command::RoundTrip(pairs, millis) => {
-                let later = self.lab.set_round_trip(&pairs, millis)?;
-                prepend(round_trips_line(self.lab.zones()), later)
-            }
-            Command::Heal => {
-                let others = if self.lab.client_faults().is_empty() { "" } else { " and client faults" };
-                prepend(format!("removed all network faults{others}"), self.lab.heal()?)
-            }
-            Command::Kill(names) => self.lab.kill(&names),
-            Command::Wipe(names) => self.lab.wipe(&names)?,
-            Command::Backup(names) => self.lab.backup(&names)?,
-            Command::Restore(names) => self.lab.restore(&names)?,
-            Command::Pause(names) => self.lab.pause(&names),
-            Command::Resume(names) => self.lab.resume(&names)?,
-            Command::Clock(names, by_ms) => self.lab.shift_clocks(&names, by_ms)?,
-            Command::Restart(names) => {
+            Command::Restart(_) => {
                 let addresses = self.lab.record().addresses();
-                let mut said = self.lab.restart(&names)?;
+                let mut said = self.lab.execute(&command)?;
                 said.extend(program::replaced());
                 if self.lab.record().addresses() != addresses {
                     self.session = None;
                 }
                 said
             }
-            Command::Add(name, zone) => self.lab.add(name.as_deref(), zone)?,
-            Command::Leave(names) => self.lab.leave(&names)?,
-            Command::Remove(names) => self.lab.remove(&names)?,
-            Command::GiveUp(names) => self.lab.give_up(&names)?,
-            Command::Replace(old, new) => self.lab.replace(&old, new.as_deref())?,
-            Command::Replicas(count) => self.lab.set_replicas(count)?,
-            Command::Wait(span) => {
-                self.lab.wait(span, &mut |_| {})?;
-                vec!["all running nodes can reach each other".to_owned()]
-            }
             Command::Stop => {
                 self.stopping = true;
                 Vec::new()
             }
+            _ => self.lab.execute(&command)?,
         };
         Ok(done(verb, &said, shown))
     }
@@ -497,10 +463,6 @@ fn done(verb: &str, said: &[String], shown: OutputOptions) -> Outcome {
     Outcome { out, ok: true }
 }
 
-fn prepend(first: String, rest: Vec<String>) -> Vec<String> {
-    std::iter::once(first).chain(rest).collect()
-}
-
 /// The help for all commands, or for one.
 fn help(about: Option<&str>) -> String {
     let mut columns = Columns::new(&["command", "what it does"]);
@@ -544,13 +506,6 @@ fn reports_table(reports: &[NodeReport]) -> String {
 fn zone_lines(zones: &Zones) -> [String; 2] {
     let all = zones.names().into_iter().map(|zone| format!("{zone} ({})", zones.nodes_in(zone).join(", ")));
     [format!("zones: {}", Vec::from_iter(all).join(", ")), round_trips_line(zones)]
-}
-
-fn round_trips_line(zones: &Zones) -> String {
-    let all =
-        zones.round_trips().iter().map(|((one, other), millis)| format!("{one} <> {other} {millis} ms"));
-    let all = Vec::from_iter(all).join(", ");
-    format!("round trips: {}", if all.is_empty() { "no delays between zones" } else { &all })
 }
 
 fn client_faults_line(faults: &[String]) -> String {
