@@ -408,13 +408,7 @@ impl Lab {
         let chosen: Vec<usize> =
             (0..self.nodes.len()).filter(|index| names.contains(&self.nodes[*index].name)).collect();
         let addresses = self.record.addresses();
-        for index in &chosen {
-            self.nodes[*index].ask_to_stop();
-        }
-        let deadline = Instant::now() + STOP_DEADLINE;
-        for index in &chosen {
-            self.nodes[*index].await_end(deadline, &mut self.supervisor);
-        }
+        self.stop(names);
         for index in &chosen {
             self.start_and_wait(*index).map_err(|error| error.to_string())?;
         }
@@ -541,17 +535,7 @@ impl Lab {
     /// killed.
     pub fn shutdown(mut self) -> Vec<String> {
         self.clients.clear();
-        for node in &mut self.nodes {
-            node.ask_to_stop();
-        }
-        let deadline = Instant::now() + STOP_DEADLINE;
-        let mut killed = Vec::new();
-        for node in &mut self.nodes {
-            if !node.await_end(deadline, &mut self.supervisor) {
-                killed.push(node.name.clone());
-            }
-        }
-        killed
+        self.stop(&self.record.names())
     }
 }
 
