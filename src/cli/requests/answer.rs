@@ -138,18 +138,9 @@ impl Answer {
                 problem: Some(problem),
                 found: None,
             }),
-            Action::Get | Action::MapGet => Answer::Read(ReadAnswer {
-                available: false,
-                values: Vec::new(),
-                deleted: false,
-                context: None,
-                replies: Vec::new(),
-                problem: Some(problem),
-                expires: None,
-                others_expire: Vec::new(),
-                revision: None,
-                fields: Vec::new(),
-            }),
+            Action::Get | Action::MapGet => {
+                Answer::Read(ReadAnswer { available: false, problem: Some(problem), ..ReadAnswer::default() })
+            }
             Action::Explain => Answer::Explained(Err(problem)),
             Action::List => Answer::Listed(Err(problem)),
         }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
-use starling_client::{AskError, Client, Condition, Context, ReadError, UnknownOutcome, WriteError};
+use starling_client::{AskError, Client, ReadError, UnknownOutcome, WriteError};
 use starling_core::causality::{ContextToken, Refusal};
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
-use starling_core::wire::client::{Code, Level, Outcome, Problem, Written};
+use starling_core::wire::client::{Code, Level, MapEdit, Mutation, Outcome, Problem, Written};
 use starling_text::request::{Action, LAST_CONTEXT, Operation, Options};
 
 use super::answer::Answer;
@@ -240,6 +240,7 @@ async fn interrupted(flag: &AtomicBool, operation: &Operation) -> Answer {
 async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Answer {
     let options = &operation.options;
     let atomic_key = || atomic::key_of(client, operation, wait_for_owners);
+    let write = |mutation| write(client, operation, mutation, wait_for_owners);
     match &operation.action {
         Action::Get | Action::MapGet => {
             // Always go through a coordinator, instead of letting the client switch to reading from the
@@ -270,40 +271,11 @@ async fn run(client: &Client, operation: &Operation, wait_for_owners: Duration) 
         }
         Action::Expire(ttl) => Answer::Updated(Update::expire(atomic_key(), *ttl).await),
         Action::Set(value) => Answer::Written(set(client, operation, value, wait_for_owners).await),
-        Action::Put(_) | Action::Delete if options.condition.is_some() => {
-            Answer::Written(write_if(client, operation, wait_for_owners).await)
-        }
-        Action::Put(_)
-        | Action::Delete
-        | Action::Increment(_)
-        | Action::MapPut { .. }
-        | Action::MapRemove { .. } => {
-            let seen = Context::from_token(&operation.key, options.context.clone());
-            let map =
-                if options.context.is_some() { client.map_with(&seen) } else { client.map(&operation.key) };
-            let mut write = match (&operation.action, options.context.is_some()) {
-                (Action::Put(value), true) => client.put_with(&seen, value.clone()),
-                (Action::Put(value), false) => client.put_blind(&operation.key, value.clone()),
-                (Action::Increment(number), _) => client.increment(&operation.key, *number),
-                (Action::MapPut { field, value }, _) => map.put(field, value.clone()),
-                (Action::MapRemove { field }, _) => map.remove(field),
-                (_, true) => client.delete_with(&seen),
-                (_, false) => client.delete(&operation.key),
-            };
-            write = write.w(options.w).wait_for_owners(wait_for_owners);
-            write = match options.sloppy {
-                Some(true) => write.sloppy(),
-                Some(false) => write.strict(),
-                None => write,
-            };
-            if let Some(deadline) = options.deadline {
-                write = write.deadline(deadline);
-            }
-            if let Some(ttl) = options.ttl {
-                write = write.ttl(ttl);
-            }
-            Answer::Written(write.answer().await)
-        }
+        Action::Put(value) => write(put_or_delete(Some(value.clone()), options)).await,
+        Action::Delete => write(put_or_delete(None, options)).await,
+        Action::Increment(by) => write(Mutation::Increment { by: *by }).await,
+        Action::MapPut { field, value } => write(map_edit(field, Some(value.clone()), options)).await,
+        Action::MapRemove { field } => write(map_edit(field, None, options)).await,
         Action::Explain => Answer::Explained(client.explain(&operation.key).await.map_err(ask_problem)),
         Action::List => Answer::Listed(KeyList::read(client, operation, wait_for_owners).await),
     }
@@ -350,22 +322,40 @@ async fn set(client: &Client, operation: &Operation, value: &Bytes, wait_for_own
     }
 }
 
-/// Runs a conditional write.
-async fn write_if(client: &Client, operation: &Operation, wait_for_owners: Duration) -> Written {
-    let options = &operation.options;
-    let condition = options.condition.clone().unwrap_or(Condition::Absent);
-    let mut write = match &operation.action {
-        Action::Put(value) => client.put_if(&operation.key, condition, value.clone()),
-        _ => client.delete_if(&operation.key, condition),
+fn put_or_delete(value: Option<Bytes>, options: &Options) -> Mutation {
+    match &options.condition {
+        Some(condition) => Mutation::conditional(value, condition.clone()),
+        None => Mutation::plain(value, options.context.clone()),
+    }
+}
+
+fn map_edit(field: &Bytes, value: Option<Bytes>, options: &Options) -> Mutation {
+    let edit = MapEdit::field(field.clone(), value);
+    Mutation::from(if options.context.is_some() { edit.with_context(options.context.clone()) } else { edit })
+}
+
+/// Runs a write. A conditional write always uses a strict majority.
+async fn write(
+    client: &Client,
+    operation: &Operation,
+    mutation: Mutation,
+    wait_for_owners: Duration,
+) -> Answer {
+    let (options, is_conditional) = (&operation.options, mutation.is_conditional());
+    let mut write = client.write(operation.key.clone(), mutation).wait_for_owners(wait_for_owners);
+    write = match options.sloppy {
+        _ if is_conditional => write,
+        Some(true) => write.w(options.w).sloppy(),
+        Some(false) => write.w(options.w).strict(),
+        None => write.w(options.w),
     };
-    write = write.wait_for_owners(wait_for_owners);
     if let Some(deadline) = options.deadline {
         write = write.deadline(deadline);
     }
     if let Some(ttl) = options.ttl {
         write = write.ttl(ttl);
     }
-    write.answer().await
+    Answer::Written(write.answer().await)
 }
 
 /// Converts a query error to a `Problem`.
