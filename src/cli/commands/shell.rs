@@ -19,31 +19,18 @@ use crate::requests::session::{Session, ShownContexts};
 
 /// Run operations interactively or from stdin, one per line
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
+#[command(after_help = format!("\
 Each operation runs as soon as it is read and prints one line; without --json, `list` prints one line per \
 key. An invalid line prints an error and does not stop the shell. The shell exits at the end of input or \
 on `exit`. Unless stdin is a terminal, the exit code is 1 if any line failed.
 
 Operations are words, quoted as in a Unix shell:
-  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] [ttl=10m]
-  put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
-  put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
-  get KEY [r=LEVEL] [atomic] [latest]
-  delete KEY [context=C] [w=LEVEL] [sloppy|strict]
-  delete KEY if-value=OLD|if-version=N
-  increment KEY [NUMBER] [w=LEVEL] [sloppy|strict]
-  increment KEY [NUMBER] atomic [ttl=10m]
-  expire KEY 10m|never
-  map put KEY FIELD [VALUE] [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
-  map remove KEY FIELD [context=C] [w=LEVEL] [sloppy|strict]
-  map get KEY [r=LEVEL] [atomic]
-  explain KEY
-  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+{OPERATIONS}
 
 or JSON objects:
-  {\"op\":\"set\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}
-  {\"op\":\"get\",\"key\":{\"base64\":\"/w==\"}}
-  {\"op\":\"increment\",\"key\":\"k\",\"value\":5}
+  {{\"op\":\"set\",\"key\":\"k\",\"value\":\"v\",\"w\":\"all\"}}
+  {{\"op\":\"get\",\"key\":{{\"base64\":\"/w==\"}}}}
+  {{\"op\":\"increment\",\"key\":\"k\",\"value\":5}}
 
 set replaces the current value; put without a context or condition adds a sibling. \
 Every operation also accepts via=NAME and deadline=2s. LEVEL is one, majority, all or a number. \
@@ -52,7 +39,7 @@ value even if they look like options.
 
 Examples:
   starling shell --lab ./lab
-  printf 'put a 1\\nget a\\n' | starling shell --json --lab ./lab")]
+  printf 'put a 1\\nget a\\n' | starling shell --json --lab ./lab"))]
 pub(crate) struct ShellArgs {
     #[command(flatten)]
     shown: OutputOptions,
@@ -66,9 +53,7 @@ const WORDS: &[&str] =
 const PROMPT: PromptText =
     PromptText { prompt: "starling>", how_to_leave: "to quit, press Ctrl-C again or Ctrl-D, or type exit" };
 
-const HELP: &str = "\
-Operations:
-  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] [ttl=10m]
+const OPERATIONS: &str = "  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE|--file FILE [context=C] [w=LEVEL] [sloppy|strict] [ttl=10m]
   put KEY VALUE if-absent|if-value=OLD|if-version=N [ttl=10m]
   get KEY [r=LEVEL] [atomic] [latest]
@@ -81,8 +66,10 @@ Operations:
   map remove KEY FIELD [context=C] [w=LEVEL] [sloppy|strict]
   map get KEY [r=LEVEL] [atomic]
   explain KEY
-  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]
+  list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]";
 
+/// What `help` prints below the operations.
+const NOTES: &str = "\
 set replaces the current value; put without a context or condition adds a sibling.
 Every operation also accepts via=NAME and deadline=2s.
 LEVEL is one, majority, all or a number.
@@ -123,7 +110,7 @@ impl ShellArgs {
                 _ if line.starts_with('#') => continue,
                 "exit" | "quit" => break,
                 text if text.split(' ').next() == Some("help") && !self.shown.json => {
-                    output::line(HELP);
+                    output::line(&format!("Operations:\n{OPERATIONS}\n\n{NOTES}"));
                     continue;
                 }
                 _ => {}
