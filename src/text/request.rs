@@ -9,9 +9,11 @@
 //! [`verbs`](crate::verbs) lists the verbs and their options.
 
 mod json;
+mod last_context;
 mod operation;
 mod parser;
 
+pub use self::last_context::ShownContexts;
 pub use self::operation::{Action, ContextSource, LAST_CONTEXT, Operation, Options, ScenarioOptions};
 pub use self::parser::{
     ParseError, parse_scenario_step, reads_file, refuse_options_as_arguments, with_full_path,

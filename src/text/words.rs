@@ -2,6 +2,15 @@
 
 use crate::verbs::Verb;
 
+/// All of Starling's prompts, which are stripped from pasted lines.
+const PROMPTS: [&str; 2] = ["lab>", "starling>"];
+
+/// Strips a pasted prompt from the start of a line.
+pub fn without_prompt(line: &str) -> &str {
+    let line = line.trim();
+    PROMPTS.iter().find_map(|prompt| line.strip_prefix(prompt)).map_or(line, str::trim_start)
+}
+
 /// Splits a line as a shell does, with quotes, backslashes and comments. A `#` at the start of a word starts
 /// a comment, unless that word is the key or value of an operation, as in `put color #ff0000`. A `#` on its
 /// own always starts a comment.
@@ -97,6 +106,14 @@ mod tests {
 
     fn words(line: &str) -> Vec<String> {
         split(line).unwrap()
+    }
+
+    #[test]
+    fn pasted_prompt_is_stripped_from_a_line() {
+        for line in ["get k", "lab> get k", " lab>get k ", "starling> get k"] {
+            assert_eq!(without_prompt(line), "get k", "{line}");
+        }
+        assert_eq!(without_prompt("put lab> x"), "put lab> x");
     }
 
     #[test]

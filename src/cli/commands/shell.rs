@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
-use starling_text::request::{self, Operation};
-use starling_text::words;
+use starling_text::request::{self, Operation, ShownContexts};
+use starling_text::words::{self, without_prompt};
 
 use crate::args::connection::ConnectionArgs;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, OutputOptions};
 use crate::prompt::completion::Completion;
-use crate::prompt::editor::{PromptText, say, without_prompt};
+use crate::prompt::editor::{PromptText, say};
 use crate::prompt::lines::{Line, LineReader};
 use crate::prompt::terminal::{CloseTerminalOnDrop, Terminal};
 use crate::requests::answer;
-use crate::requests::session::{Session, ShownContexts};
+use crate::requests::session::Session;
 
 /// Run operations interactively or from stdin, one per line
 #[derive(Debug, clap::Args)]
@@ -124,7 +124,7 @@ impl ShellArgs {
                     } else {
                         answer.line(&operation, session.names(), self.shown.base64)
                     });
-                    contexts.remember(&operation, &answer);
+                    contexts.remember(&operation.key, answer.context());
                     if is_person {
                         operation.options.assumed.iter().for_each(|assumed| say(assumed));
                     }

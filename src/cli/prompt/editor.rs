@@ -8,7 +8,7 @@ use nix::sys::termios::{FlushArg, tcflush};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Editor, ExternalPrinter};
-use starling_text::words;
+use starling_text::words::{self, without_prompt};
 
 use super::completion::Completion;
 use super::terminal::Terminal;
@@ -22,9 +22,6 @@ pub(crate) struct PromptText {
     /// How to leave, printed after Ctrl-C on an empty line.
     pub(crate) how_to_leave: &'static str,
 }
-
-/// All of Starling's prompts, which are stripped from pasted lines.
-const PROMPTS: [&str; 2] = ["lab>", "starling>"];
 
 type LineEditor = Editor<Completion, DefaultHistory>;
 
@@ -164,12 +161,6 @@ fn after_last_ctrl_c(line: &str) -> &str {
     line.rsplit('\x03').next().unwrap_or(line)
 }
 
-/// Strips a pasted prompt from the start of a line.
-pub(crate) fn without_prompt(line: &str) -> &str {
-    let line = line.trim();
-    PROMPTS.iter().find_map(|prompt| line.strip_prefix(prompt)).map_or(line, str::trim_start)
-}
-
 /// Prints a line on standard error. Errors are ignored, since the terminal may be closed.
 pub(crate) fn say(text: &str) {
     eprintln!("{text}");
@@ -178,14 +169,6 @@ pub(crate) fn say(text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pasted_prompt_is_stripped_from_a_line() {
-        for line in ["get k", "lab> get k", " lab>get k ", "starling> get k"] {
-            assert_eq!(without_prompt(line), "get k", "{line}");
-        }
-        assert_eq!(without_prompt("put lab> x"), "put lab> x");
-    }
 
     #[test]
     fn only_the_commands_of_a_pasted_transcript_are_run() {

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 use starling_client::WriteError;
-use starling_core::causality::Record;
+use starling_core::causality::{ContextToken, Record};
 use starling_core::id::NodeId;
 use starling_core::wire::client::{Code, Explanation, Outcome, Problem, ReadAnswer, Written};
 use starling_http::json::ErrorJson;
@@ -154,6 +154,16 @@ impl Answer {
             Answer::Read(read) => read.available,
             Answer::Explained(explained) => explained.is_ok(),
             Answer::Listed(listed) => listed.is_ok(),
+        }
+    }
+
+    /// The context that a successful read or write returned.
+    pub(crate) fn context(&self) -> Option<ContextToken> {
+        match self {
+            Answer::Written(Written { context, .. }) | Answer::Read(ReadAnswer { context, .. }) => {
+                context.clone().filter(|_| self.is_success())
+            }
+            Answer::Updated(_) | Answer::Explained(_) | Answer::Listed(_) => None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! A connection to a cluster that runs operations and returns their results.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
 use starling_client::{AskError, Client, ReadError, UnknownOutcome, WriteError};
-use starling_core::causality::{ContextToken, Refusal};
+use starling_core::causality::Refusal;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Code, Level, MapEdit, Mutation, Outcome, Problem, Written};
-use starling_text::request::{Action, LAST_CONTEXT, Operation, Options};
+use starling_text::request::{Action, Operation, Options};
 
 use super::answer::Answer;
 use super::atomic::{self, Update};
@@ -28,44 +28,6 @@ const INTERACTIVE_REPLICA_WAIT: Duration = Duration::from_secs(1);
 
 /// How often a running operation checks whether it was interrupted.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How many contexts are remembered for `context=last`.
-const SHOWN_CONTEXTS_MAX: usize = 1_000;
-
-/// The most recently printed contexts, newest first, for `context=last`.
-#[derive(Debug, Default)]
-pub(crate) struct ShownContexts(VecDeque<(Bytes, ContextToken)>);
-
-impl ShownContexts {
-    /// Remembers the context of a result that is about to be shown.
-    pub(crate) fn remember(&mut self, operation: &Operation, answer: &Answer) {
-        let context = match answer {
-            Answer::Written(written) => written.context.as_ref(),
-            Answer::Read(read) => read.context.as_ref(),
-            Answer::Updated(_) | Answer::Explained(_) | Answer::Listed(_) => None,
-        };
-        if let Some(context) = context.filter(|_| answer.is_success()) {
-            self.0.truncate(SHOWN_CONTEXTS_MAX - 1);
-            self.0.push_front((operation.key.clone(), context.clone()));
-        }
-    }
-
-    /// Resolves `context=last`. Fails if no context has been printed for the key.
-    pub(crate) fn fill_in(&self, mut operation: Operation) -> Result<Operation, String> {
-        if std::mem::take(&mut operation.options.last_context) {
-            let shown = self.0.iter().find(|(key, _)| *key == operation.key);
-            let (_, context) = shown.ok_or_else(|| {
-                let key = starling_text::shown(&operation.key, false);
-                format!(
-                    "context={LAST_CONTEXT} is not available: no context has been printed for {key} yet; \
-                     get the key first"
-                )
-            })?;
-            operation.options.context = Some(context.clone());
-        }
-        Ok(operation)
-    }
-}
 
 /// A connection to a cluster.
 pub(crate) struct Session {

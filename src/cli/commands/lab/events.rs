@@ -10,11 +10,12 @@ use std::time::Duration;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use starling_lab::control::{self, ControlReply, ControlRequest};
+use starling_text::words::without_prompt;
 
 use crate::failure::Failure;
 use crate::output::OutputOptions;
 use crate::prompt::completion::Completion;
-use crate::prompt::editor::{PromptText, say, without_prompt};
+use crate::prompt::editor::{PromptText, say};
 use crate::prompt::lines::{Line, LineReader};
 use crate::prompt::terminal::{CloseTerminalOnDrop, Terminal};
 

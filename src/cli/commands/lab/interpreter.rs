@@ -18,9 +18,9 @@ use starling_lab::program;
 use starling_lab::web;
 use starling_scenario::command::{Command, VERBS, node};
 use starling_scenario::zones::Zones;
-use starling_text::request::{self, Operation};
+use starling_text::request::{self, Operation, ShownContexts};
 use starling_text::verbs::Verb;
-use starling_text::words::{self, did_you_mean};
+use starling_text::words::{self, did_you_mean, without_prompt};
 use starling_text::{self as text, to_line};
 
 use super::events::{Origin, WebCommands};
@@ -29,8 +29,7 @@ use crate::cluster::status;
 use crate::commands::members::{self, matrix};
 use crate::commands::ring;
 use crate::output::{Columns, OutputOptions, coloured, duration_text};
-use crate::prompt::editor::without_prompt;
-use crate::requests::session::{Session, ShownContexts};
+use crate::requests::session::Session;
 
 /// The names of all commands, for completion.
 pub(super) const WORDS: &[&str] = &[
@@ -424,8 +423,8 @@ impl Interpreter {
         };
         match origin {
             Origin::OtherProcess => {}
-            Origin::WebPage => self.web_contexts.remember(&operation, &answer),
-            Origin::Person | Origin::Script => self.contexts.remember(&operation, &answer),
+            Origin::WebPage => self.web_contexts.remember(&operation.key, answer.context()),
+            Origin::Person | Origin::Script => self.contexts.remember(&operation.key, answer.context()),
         }
         Ok(Outcome { out, ok: answer.is_success() })
     }
