@@ -2,7 +2,7 @@
 //! both.
 
 pub mod client_faults;
-pub mod commands;
+pub(crate) mod commands;
 mod faults;
 pub mod layout;
 mod members;

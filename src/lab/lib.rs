@@ -10,13 +10,15 @@
 //! Commands, link faults and scenarios are defined in [`starling_scenario`] and shared with the
 //! simulator. [`web`] serves a page that shows the cluster, and replays simulations.
 //!
-//! The prompt reuses the output of `starling members`, `ring` and the shell, so its interpreter is part of the
-//! command line, in `src/cli/commands/lab`.
+//! The [`interpreter`] runs the commands that arrive as [`events`] from the prompt, other processes and the page.
+//! The command line supplies its terminal output, as a [`Frontend`](interpreter::frontend::Frontend).
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this crate does real I/O")]
 
 pub mod cluster;
 pub mod control;
+pub mod events;
+pub mod interpreter;
 pub mod journal;
 pub mod load;
 pub mod messages;

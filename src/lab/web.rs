@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! page/ ──▶ access ──▶ api ─┬─▶ Monitor, Load     snapshots and messages of the real nodes
-//!                           ├─▶ Commands          the lab's own commands, as lines of text
+//!                           ├─▶ Queue             the lab's own commands, as lines of text
 //!                           └─▶ starling_course   lessons, tours and seeds, run in the simulator
 //! ```
 
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use self::access::Token;
 use self::api::Api;
-use crate::control::ControlReply;
+use crate::events::Queue;
 use crate::load::Load;
 use crate::monitor::Monitor;
 use async_io::Async;
@@ -45,14 +45,8 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; base-uri 'none'; form
 /// The status and message for a rejected request.
 type Refusal = (StatusCode, String);
 
-/// The functions of the `cli` crate that the page needs.
-pub trait Commands: Send + Sync {
-    /// Runs a lab command and waits for its reply. Returns `None` if the lab has stopped.
-    fn run(&self, line: String) -> Option<ControlReply>;
-
-    /// Parses a seed, given as a number or as a command line of `starling sim`.
-    fn parse_seed(&self, line: &str) -> Result<starling_sim::Options, String>;
-}
+/// Parses a seed, given as a number or as a command line of `starling sim`.
+pub type SeedParser = fn(&str) -> Result<starling_sim::Options, String>;
 
 struct Server {
     token: Token,
@@ -74,14 +68,15 @@ pub fn serve(
     listener: TcpListener,
     monitor: Monitor,
     load: Load,
-    commands: Arc<dyn Commands>,
+    queue: Queue,
+    parse_seed: SeedParser,
 ) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("cannot serve the web page: {error}");
     let token = Token::random()?;
     // Browsers never send the URL fragment to a server. The lab does not launch a browser itself, because other users
     // could read the token from the browser's command line.
     let address = format!("http://{}/#{}", listener.local_addr().map_err(failed)?, token.as_str());
-    let server = Arc::new(Server { token, api: Api::new(monitor, load, commands) });
+    let server = Arc::new(Server { token, api: Api::new(monitor, load, queue, parse_seed) });
     async_std::task::spawn(server.accept(Async::new(listener).map_err(failed)?));
     Ok(address)
 }

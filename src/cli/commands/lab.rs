@@ -10,6 +10,8 @@ use signal_hook::SigId;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{self, ControlReply, ControlRequest};
+use starling_lab::events::{Event, Origin};
+use starling_lab::interpreter::{Interpreter, WORDS};
 use starling_lab::record::LabRecord;
 use starling_lab::web;
 use starling_scenario::zones::ZoneList;
@@ -22,20 +24,16 @@ use crate::prompt::editor::say;
 use crate::prompt::terminal::Terminal;
 
 mod chaos;
-mod clients;
 mod detached;
-mod events;
 mod exec;
-mod http;
-mod interpreter;
-mod load;
-mod redis;
-mod rolling_restart;
+mod frontend;
+mod input;
+mod status;
 
 use chaos::Chaos;
 pub(crate) use detached::{COMMAND as DETACHED_LAB_COMMAND, DetachedLabArgs};
-use events::{Event, Events, Origin};
-use interpreter::{Interpreter, WORDS};
+use frontend::CommandLine;
+use input::Input;
 
 /// Run a local cluster and inject faults into it
 #[derive(Debug, clap::Args)]
@@ -180,13 +178,9 @@ impl LabArgs {
         }
         let terminal = Terminal::of_standard_input(&interrupted);
         let (dir, record, refusals) = (lab.dir().to_owned(), lab.record().clone(), refusals(&mut lab));
-        let mut events = Events::new(&dir)?;
-        let mut interpreter = Interpreter::new(
-            lab,
-            events.web_commands(),
-            terminal.is_some().then_some(interrupted),
-            self.pipelines,
-        );
+        let mut input = Input::new(&dir)?;
+        let frontend = Box::new(CommandLine { interrupted: terminal.is_some().then_some(interrupted) });
+        let mut interpreter = Interpreter::new(lab, frontend, input.queue.clone(), self.pipelines);
         let page =
             listener.map(|listener| interpreter.serve_web(listener)).transpose().map_err(Failure::Failed)?;
         let greeting = greeting(&dir, &record, page.as_deref());
@@ -199,17 +193,17 @@ impl LabArgs {
         }
         refusals.iter().for_each(|refusal| eprintln!("{refusal}"));
         let _chaos = self.chaos.map(|seed| Chaos::start(&dir, seed, record.names()));
-        events.read_standard_input(terminal, self.shown, Completion::new(WORDS, record.names()))?;
-        if serve(interpreter, &mut events) { Err(Failure::AlreadyReported) } else { Ok(()) }
+        input.read_standard_input(terminal, self.shown, Completion::new(WORDS, record.names()))?;
+        if serve(interpreter, &mut input) { Err(Failure::AlreadyReported) } else { Ok(()) }
     }
 }
 
 /// Runs commands until `stop`, the end of stdin or a signal, and then stops all nodes. Returns true if a
 /// script command failed or a result could not be written to stdout.
-fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
+fn serve(mut interpreter: Interpreter, input: &mut Input) -> bool {
     let mut failed = false;
     let last = loop {
-        match events.next() {
+        match input.events.wait() {
             Event::Command(command) => {
                 let reply = interpreter.run(&command.request, command.origin);
                 interpreter.publish_layout();
@@ -231,8 +225,8 @@ fn serve(mut interpreter: Interpreter, events: &mut Events) -> bool {
             }
         }
     };
-    if events.has_prompt() {
-        events.close_prompt();
+    if input.has_prompt() {
+        input.close_prompt();
         // A second Ctrl-C exits without waiting for the nodes.
         let _ = catch_signal(SIGINT, &Arc::new(AtomicBool::new(false)));
     }

@@ -84,7 +84,7 @@ impl MembersArgs {
         if self.matrix {
             let mut connector = self.connection.clone().or_defaults()?.connector()?;
             connector.options.deadlines.request = self.connection.deadline.unwrap_or(matrix::TIMEOUT);
-            let session = Session::open(connector)?;
+            let session = Session::open(connector).map_err(Failure::failed)?;
             output::line(&matrix::render(&matrix::ask(session.client()), self.json));
             return Ok(());
         }

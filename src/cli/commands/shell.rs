@@ -119,11 +119,7 @@ impl ShellArgs {
                 Ok(operation) => {
                     let answer = session.run(&operation, is_person);
                     failed |= !answer.is_success();
-                    output::line(&if self.shown.json {
-                        answer.json(&operation, session.names(), self.shown.base64)
-                    } else {
-                        answer.line(&operation, session.names(), self.shown.base64)
-                    });
+                    output::line(&answer.render(&operation, session.names(), self.shown));
                     contexts.remember(&operation.key, answer.context());
                     if is_person {
                         operation.options.assumed.iter().for_each(|assumed| say(assumed));

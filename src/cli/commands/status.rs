@@ -79,7 +79,7 @@ impl StatusArgs {
             })
             .map_err(Failure::Failed)?;
         }
-        let session = Session::open(connector)?;
+        let session = Session::open(connector).map_err(Failure::failed)?;
         if self.wait.is_some()
             && let Ok(Err(warning)) = check_settled(session.client()).map(|cluster| cluster.tolerance())
         {

@@ -55,7 +55,7 @@ pub(crate) struct TopArgs {
 
 impl TopArgs {
     pub(crate) fn run(self) -> CommandResult {
-        let session = Session::open(connector(&self.connection)?)?;
+        let session = Session::open(connector(&self.connection)?).map_err(Failure::failed)?;
         let mut reports = reports(session);
         let has_terminal =
             stdin().is_terminal() && stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");

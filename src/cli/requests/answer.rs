@@ -18,8 +18,8 @@ use starling_text::{self as text, Text};
 use super::atomic::Update;
 use super::gc_status::{self, GcStatusJson};
 use super::key_list::{self, KeyList};
-use crate::output::duration_text;
 use crate::output::node_names::NodeNames;
+use crate::output::{OutputOptions, duration_text};
 
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,6 +165,12 @@ impl Answer {
             }
             Answer::Updated(_) | Answer::Explained(_) | Answer::Listed(_) => None,
         }
+    }
+
+    /// Formats the result for a prompt.
+    pub(crate) fn render(&self, operation: &Operation, names: &NodeNames, shown: OutputOptions) -> String {
+        let format = if shown.json { Answer::json } else { Answer::line };
+        format(self, operation, names, shown.base64)
     }
 
     /// Formats the result as one line of JSON.

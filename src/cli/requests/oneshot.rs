@@ -67,10 +67,8 @@ pub(crate) fn run_all(
     };
     let answers = session.run_all(&operations, stdout().is_terminal());
     for (operation, answer) in operations.iter().zip(&answers) {
-        if shown.json {
-            output::line(&answer.json(operation, session.names(), shown.base64));
-        } else if operations.len() > 1 && answer.is_success() {
-            output::line(&answer.line(operation, session.names(), shown.base64));
+        if shown.json || operations.len() > 1 && answer.is_success() {
+            output::line(&answer.render(operation, session.names(), shown));
         } else {
             print(answer, operation, &session, shown.base64);
         }

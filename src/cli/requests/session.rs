@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, or};
-use starling_client::{AskError, Client, ReadError, UnknownOutcome, WriteError};
+use starling_client::{AskError, Client, ConnectError, ReadError, UnknownOutcome, WriteError};
 use starling_core::causality::Refusal;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
@@ -46,15 +46,15 @@ impl Session {
     /// Connects using the command-line options and their defaults.
     pub(crate) fn connect(connection: &ConnectionArgs) -> Result<Session, Failure> {
         let connection = connection.clone().or_defaults()?;
-        let session = Session::open(connection.connector()?)?;
+        let session = Session::open(connection.connector()?).map_err(Failure::failed)?;
         session.client.use_names(connection.connect.iter().map(|text| text.trim().to_owned()));
         Ok(Session { has_deadline: connection.deadline.is_some(), ..session })
     }
 
     /// Connects with options that are already resolved. Unlike a session from `connect`, this one has no host
     /// names to re-resolve, and behaves as if `--deadline` was not given.
-    pub(crate) fn open(connector: Connector) -> Result<Session, Failure> {
-        let client = connector.connect().map_err(Failure::failed)?;
+    pub(crate) fn open(connector: Connector) -> Result<Session, ConnectError> {
+        let client = connector.connect()?;
         let names = NodeNames::of_members(&client.members());
         Ok(Session {
             connector,

@@ -53,7 +53,7 @@ fn prepend(first: String, rest: Vec<String>) -> Vec<String> {
     std::iter::once(first).chain(rest).collect()
 }
 
-pub fn round_trips_line(zones: &Zones) -> String {
+pub(crate) fn round_trips_line(zones: &Zones) -> String {
     let all =
         zones.round_trips().iter().map(|((one, other), millis)| format!("{one} <> {other} {millis} ms"));
     let all = Vec::from_iter(all).join(", ");

@@ -10,8 +10,9 @@ use serde::Serialize;
 use starling_scenario::decode;
 use starling_text::to_line;
 
-use super::Commands;
+use super::SeedParser;
 use super::simulator::Simulator;
+use crate::events::Queue;
 use crate::load::{Load, LoadReport};
 use crate::monitor::{Monitor, Observation};
 
@@ -19,7 +20,8 @@ use crate::monitor::{Monitor, Observation};
 pub(super) struct Api {
     monitor: Arc<Mutex<Monitor>>,
     load: Load,
-    commands: Arc<dyn Commands>,
+    queue: Queue,
+    parse_seed: SeedParser,
     simulator: Simulator,
 }
 
@@ -31,8 +33,14 @@ struct LiveState {
 }
 
 impl Api {
-    pub(super) fn new(monitor: Monitor, load: Load, commands: Arc<dyn Commands>) -> Api {
-        Api { monitor: Arc::new(Mutex::new(monitor)), load, commands, simulator: Simulator::default() }
+    pub(super) fn new(monitor: Monitor, load: Load, queue: Queue, parse_seed: SeedParser) -> Api {
+        Api {
+            monitor: Arc::new(Mutex::new(monitor)),
+            load,
+            queue,
+            parse_seed,
+            simulator: Simulator::default(),
+        }
     }
 
     /// Handles one API call.
@@ -49,17 +57,16 @@ impl Api {
                 Ok(to_line(&placement.ok_or("there is no such placement")?))
             }
             "command" => {
-                let commands = self.commands.clone();
+                let queue = self.queue.clone();
                 let mut reply =
-                    spawn_blocking(move || commands.run(text)).await.ok_or("the lab has stopped")?;
+                    spawn_blocking(move || queue.run_for_page(text)).await.ok_or("the lab has stopped")?;
                 // The reply is coloured if the lab itself runs on a terminal.
                 reply.out = anstream::adapter::strip_str(&reply.out).to_string();
                 Ok(to_line(&reply))
             }
             "progress" => Ok(to_line(&self.simulator.simulated_ms())),
             _ => {
-                let (name, commands) = (name.to_owned(), self.commands.clone());
-                let parse_seed = move |line: &str| commands.parse_seed(line);
+                let (name, parse_seed) = (name.to_owned(), self.parse_seed);
                 self.simulator
                     .run(move |progress| starling_course::call(&name, &text, parse_seed, progress))
                     .await

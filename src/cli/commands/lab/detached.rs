@@ -13,14 +13,13 @@ use std::sync::Arc;
 
 use nix::sys::signal::SigSet;
 use starling_lab::cluster::Lab;
+use starling_lab::interpreter::Interpreter;
 use starling_lab::program;
 use starling_lab::record::LabRecord;
 use starling_lab::web;
 use starling_scenario::zones::ZoneList;
 
-use super::events::Events;
-use super::interpreter::Interpreter;
-use super::{LabArgs, TemporaryDirectory};
+use super::{CommandLine, Input, LabArgs, TemporaryDirectory};
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 
@@ -157,9 +156,9 @@ impl DetachedLabArgs {
         // The parent deletes the directory too, unless it is killed.
         let _temporary = (self.lifetime == Lifetime::Temporary).then(|| TemporaryDirectory(self.dir.clone()));
         match self.start() {
-            Ok((interpreter, mut events)) => {
+            Ok((interpreter, mut input)) => {
                 send(READY);
-                super::serve(interpreter, &mut events);
+                super::serve(interpreter, &mut input);
                 Ok(())
             }
             Err(failure) => {
@@ -171,7 +170,7 @@ impl DetachedLabArgs {
         }
     }
 
-    fn start(&self) -> Result<(Interpreter, Events), Failure> {
+    fn start(&self) -> Result<(Interpreter, Input), Failure> {
         let listener = self.web.map(web::listen).transpose().map_err(Failure::Failed)?;
         let interrupted = super::catch_signals()?;
         let mut lab =
@@ -181,16 +180,17 @@ impl DetachedLabArgs {
             lab.shutdown();
             return Err(Failure::failed(error));
         }
-        let events = Events::new(lab.dir())?;
+        let input = Input::new(lab.dir())?;
         if self.lifetime != Lifetime::Detached {
-            events.end_with_standard_input(interrupted);
+            input.end_with_standard_input(interrupted);
         }
         super::refusals(&mut lab).iter().for_each(|refusal| send(&format!("{NOTE}{refusal}")));
-        let mut interpreter = Interpreter::new(lab, events.web_commands(), None, self.pipelines);
+        let frontend = Box::new(CommandLine { interrupted: None });
+        let mut interpreter = Interpreter::new(lab, frontend, input.queue.clone(), self.pipelines);
         if let Some(listener) = listener {
             send(&format!("{PAGE}{}", interpreter.serve_web(listener).map_err(Failure::Failed)?));
         }
-        Ok((interpreter, events))
+        Ok((interpreter, input))
     }
 }
 

@@ -1,22 +1,9 @@
 //! The lab's `http` command, which prints what an HTTP client needs to reach the nodes.
 
 use futures_lite::future::block_on;
-use starling_client::{Name, Role};
-use starling_lab::cluster::Lab;
-use starling_lab::process::TOKENS_FILE;
+use starling_client::Name;
 
-use crate::commands::token;
-
-const TOKEN_NAME: &str = "lab";
-
-/// Issues a token for this run of the lab, replacing the token of the previous run.
-pub(super) fn issue_token(lab: &Lab) -> Result<String, String> {
-    let file = lab.dir().join(TOKENS_FILE);
-    // Ignore errors here. On the first run there is no token to remove, and any other error makes `add` fail
-    // too.
-    let _ = token::remove(&file, TOKEN_NAME);
-    token::add(&file, TOKEN_NAME, &Role::Writer.into())
-}
+use crate::cluster::Lab;
 
 /// Shell variable assignments for the token, the CA certificate and the URLs of the nodes that respond.
 pub(super) fn describe(lab: &mut Lab, token: &str) -> Vec<String> {

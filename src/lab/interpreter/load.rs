@@ -1,6 +1,6 @@
 //! Argument parsing and output for the lab's `load` command.
 
-use starling_lab::load::{LoadOptions, LoadReport, WriteCounts};
+use crate::load::{LoadOptions, LoadReport, WriteCounts};
 
 pub(super) const USAGE: &str = "load [on|off|RATE] [keys=200]";
 

@@ -1,0 +1,431 @@
+//! Interprets lab commands: cluster control, fault injection and operations on keys.
+
+mod clients;
+pub mod frontend;
+mod http;
+mod load;
+mod redis;
+mod rolling_restart;
+
+use std::net::TcpListener;
+
+use futures_lite::future::block_on;
+use serde::Serialize;
+use starling_client::{Client, Topology};
+use starling_scenario::command::{Command, VERBS, node};
+use starling_scenario::snapshot::Verdict;
+use starling_scenario::zones::Zones;
+use starling_text::request::{self, Operation, ShownContexts};
+use starling_text::verbs::Verb;
+use starling_text::words::{self, did_you_mean, without_prompt};
+use starling_text::{self as text, to_line};
+
+use self::frontend::{Frontend, Session, View};
+use crate::cluster::Lab;
+use crate::cluster::client_faults::command::{self as client_faults, Rule};
+use crate::cluster::commands::round_trips_line;
+use crate::control::{ControlReply, ControlRequest};
+use crate::events::{Origin, Queue};
+use crate::journal::Journal;
+use crate::load::Load;
+use crate::monitor::Monitor;
+use crate::{program, web};
+
+/// The names of all commands, for completion.
+pub const WORDS: &[&str] = &[
+    "status",
+    "partition",
+    "cut",
+    "delay",
+    "loss",
+    "duplicate",
+    "reorder",
+    "rtt",
+    "lose-reply",
+    "lose-request",
+    "delay-reply",
+    "heal",
+    "kill",
+    "wipe",
+    "backup",
+    "restore",
+    "restart",
+    "rolling-restart",
+    "pause",
+    "resume",
+    "clock",
+    "add",
+    "leave",
+    "remove",
+    "replace",
+    "replicas",
+    "wait",
+    "stop",
+    "members",
+    "ring",
+    "set",
+    "put",
+    "get",
+    "delete",
+    "increment",
+    "expire",
+    "map",
+    "explain",
+    "list",
+    "load",
+    "web",
+    "http",
+    "redis",
+    "help",
+];
+
+/// The usage and description of the commands that [`Command`] does not cover.
+const OTHERS: &[(&str, &str)] = &[
+    client_faults::COMMANDS[0],
+    client_faults::COMMANDS[1],
+    client_faults::COMMANDS[2],
+    ("rolling-restart", "restart the nodes one at a time, waiting for each to catch up"),
+    ("set KEY VALUE [w=one] [via=n1] [ttl=10m] ..", "store a value, replacing the current one"),
+    (
+        "put KEY VALUE [w=one] [via=n1] [as NAME] [if-absent|if-value=OLD] ..",
+        "add a sibling, or replace what the client NAME has seen",
+    ),
+    ("get KEY [r=one] [via=n1] [as NAME] ..", "read a key"),
+    ("delete KEY ..", "delete a key"),
+    ("increment KEY [NUMBER] [atomic] [ttl=10m] ..", "add NUMBER (default 1) to a counter"),
+    ("expire KEY 10m|never", "change or remove a key's TTL"),
+    ("map put KEY FIELD [VALUE]", "add a field to a map, which merges after a partition"),
+    ("map remove KEY FIELD", "remove a field"),
+    ("map get KEY", "read all fields"),
+    ("explain KEY", "show each replica's copy of a key"),
+    ("list [PREFIX] [values] [count] [after=KEY] ..", "list keys in order, 1,000 at a time"),
+    ("members [n1|matrix]", "show the members as n1 sees them, or as every node does"),
+    ("ring [KEY]", "show each node's share of the ring, or the replicas of a key"),
+    (load::USAGE, "run reads and writes in the background, and count lost writes"),
+    ("web [PORT]", "serve the lab's web page and print its URL"),
+    ("http", "print a token and the node URLs as shell variables, for curl"),
+    ("redis [ordered|concurrent]", "start a Redis gateway in this pipeline mode, and print its URL"),
+    ("help [COMMAND]", "show this help"),
+];
+
+/// The output of a command, and whether it succeeded.
+struct Outcome {
+    out: String,
+    ok: bool,
+}
+
+/// Runs commands one at a time.
+pub struct Interpreter {
+    lab: Lab,
+    frontend: Box<dyn Frontend>,
+    /// The connection for operations on keys, opened on first use.
+    session: Option<Box<dyn Session>>,
+    /// The contexts that were printed for commands from standard input, for `context=last`.
+    contexts: ShownContexts,
+    /// Like `contexts`, for commands from the web page.
+    web_contexts: ShownContexts,
+    journal: Journal,
+    /// Where the web page sends its commands.
+    queue: Queue,
+    /// The address of the web page, once it is served.
+    web_address: Option<String>,
+    /// The bearer token, once it is issued.
+    http_token: Option<String>,
+    gateways: redis::Gateways,
+    load: Load,
+    stopping: bool,
+}
+
+#[derive(Serialize)]
+struct DoneJson<'a> {
+    command: &'a str,
+    done: bool,
+    said: Vec<&'a str>,
+    error: Option<&'a str>,
+}
+
+impl Interpreter {
+    pub fn new(
+        lab: Lab,
+        frontend: Box<dyn Frontend>,
+        queue: Queue,
+        pipelines: starling_redis::Pipelines,
+    ) -> Interpreter {
+        Interpreter {
+            lab,
+            frontend,
+            session: None,
+            contexts: ShownContexts::default(),
+            web_contexts: ShownContexts::default(),
+            journal: Journal::default(),
+            queue,
+            web_address: None,
+            http_token: None,
+            gateways: redis::Gateways::new(pipelines),
+            load: Load::default(),
+            stopping: false,
+        }
+    }
+
+    /// Whether a command has asked to stop the lab.
+    pub fn is_stopping(&self) -> bool {
+        self.stopping
+    }
+
+    /// Returns the lab, to shut it down.
+    pub fn into_lab(self) -> Lab {
+        self.load.stop();
+        self.lab
+    }
+
+    /// Publishes the current processes and faults to the web page.
+    pub fn publish_layout(&mut self) {
+        self.lab.publish_layout();
+    }
+
+    /// Keeps the web page up to date between commands. Also resends any pending membership change. At the
+    /// prompt the `wait` command does that, but users of the page do not type `wait`.
+    pub fn tick(&mut self) {
+        if self.serves_web() && self.lab.is_changing() {
+            self.lab.drive_change();
+        }
+        self.publish_layout();
+    }
+
+    pub fn serves_web(&self) -> bool {
+        self.web_address.is_some()
+    }
+
+    /// Starts serving the web page, and returns its URL.
+    pub fn serve_web(&mut self, listener: TcpListener) -> Result<String, String> {
+        let monitor =
+            Monitor::new(self.lab.layout(), self.journal.clone(), self.lab.connect_options(Vec::new())?);
+        let parse_seed = self.frontend.seed_parser();
+        let address = web::serve(listener, monitor, self.load.clone(), self.queue.clone(), parse_seed)?;
+        Ok(self.web_address.insert(address).clone())
+    }
+
+    /// Runs one command.
+    pub fn run(&mut self, request: &ControlRequest, origin: Origin) -> ControlReply {
+        let mut assumed = Vec::new();
+        match self.try_run(request, origin, &mut assumed) {
+            Ok(outcome) => {
+                let err = if matches!(origin, Origin::Person | Origin::WebPage) {
+                    assumed.join("\n")
+                } else {
+                    String::new()
+                };
+                ControlReply { out: outcome.out, err, ok: outcome.ok }
+            }
+            Err(error) if request.json => {
+                let command = request.line.split_whitespace().next().unwrap_or_default();
+                let out = to_line(&DoneJson { command, done: false, said: Vec::new(), error: Some(&error) });
+                ControlReply { out, err: error, ok: false }
+            }
+            Err(error) => ControlReply { out: String::new(), err: error, ok: false },
+        }
+    }
+
+    fn try_run(
+        &mut self,
+        request: &ControlRequest,
+        origin: Origin,
+        assumed: &mut Vec<String>,
+    ) -> Result<Outcome, String> {
+        let line = without_prompt(&request.line);
+        if line.starts_with('{') {
+            return self.operate(Operation::parse_json(line)?, request, origin);
+        }
+        let words = words::split(line)?;
+        let Some(first) = words.first() else {
+            return Err("no command given; `help` lists the commands".to_owned());
+        };
+        let verb = first.to_lowercase();
+        if Verb::starts_with(&verb) {
+            if origin == Origin::Person {
+                request::refuse_options_as_arguments(&words)?;
+            }
+            if origin == Origin::WebPage && request::reads_file(&words) {
+                return Err(format!("the web page cannot read files; use `starling {verb} KEY --file FILE`"));
+            }
+            let operation = Operation::parse_lab_words(&words, request.base64)?;
+            assumed.extend(operation.options.assumed.iter().cloned());
+            return self.operate(operation, request, origin);
+        }
+        let names = self.lab.record().names();
+        if let Some(command) = Command::parse_noting(&words, &names, self.lab.zones(), assumed) {
+            return self.command(command?, &verb, request);
+        }
+        if let Some(rule) = Rule::parse(&words) {
+            let later = self.lab.set_client_fault(rule?)?;
+            let faults = client_faults_line(&self.lab.client_faults().described());
+            return Ok(done(&verb, &[vec![faults], later].concat(), request));
+        }
+        let rest: Vec<&str> = words.iter().skip(1).map(String::as_str).collect();
+        let said = |lines: &[String]| Ok(done(&verb, lines, request));
+        let view = match (verb.as_str(), rest.as_slice()) {
+            ("members", []) => View::Members(self.topology()?, self.client().ok()),
+            ("members", ["matrix" | "--matrix"]) => View::Matrix(self.client()?),
+            ("members", [name]) => {
+                View::Members(self.lab.topology_of(&node(name, &names)?)?, self.client().ok())
+            }
+            ("ring", []) => View::Ring(None, self.topology()?),
+            ("ring", [key]) => View::Ring(Some(text::parse_bytes(key, request.base64)?), self.topology()?),
+            ("help", []) => View::Help(usages(None)),
+            ("help", [about]) if WORDS.contains(&about.to_lowercase().as_str()) => {
+                View::Help(usages(Some(&about.to_lowercase())))
+            }
+            ("load", words) => return said(&self.load(words)?),
+            ("web", [] | [_]) => return said(&[self.web(rest.first().copied())?]),
+            ("http", []) => {
+                let token =
+                    self.http_token.take().map_or_else(|| self.frontend.issue_token(&self.lab), Ok)?;
+                return said(&http::describe(&mut self.lab, self.http_token.insert(token)));
+            }
+            ("redis", [] | [_] | ["--pipelines", _]) => {
+                return said(&self.gateways.describe(&self.lab, &*self.frontend, rest.last().copied())?);
+            }
+            ("rolling-restart", []) => return said(&rolling_restart::run(&mut self.lab, &*self.frontend)?),
+            ("exit" | "quit", []) => return self.command(Command::Stop, "stop", request),
+            (
+                "members" | "ring" | "web" | "http" | "redis" | "rolling-restart" | "help" | "exit" | "quit",
+                _,
+            ) => return Err(format!("invalid arguments for {verb}; `help` shows the usage")),
+            _ => {
+                let near = did_you_mean(&verb, WORDS.iter().copied().chain(["exit", "quit"]));
+                return Err(format!("unknown command {first:?}{near}; `help` lists the commands"));
+            }
+        };
+        Ok(Outcome { out: self.frontend.render(view, request)?, ok: true })
+    }
+
+    fn command(&mut self, command: Command, verb: &str, request: &ControlRequest) -> Result<Outcome, String> {
+        let said = match command {
+            Command::Status => {
+                let reports = self.lab.report();
+                let nodes = self.frontend.render(View::Nodes(reports, &self.lab), request)?;
+                if request.json {
+                    return Ok(Outcome { out: nodes, ok: true });
+                }
+                let (zones, client_faults) = (self.lab.zones(), self.lab.client_faults().described());
+                let mut lines = vec![nodes];
+                if !zones.is_empty() {
+                    lines.extend(zone_lines(zones));
+                }
+                if !client_faults.is_empty() {
+                    lines.push(client_faults_line(&client_faults));
+                }
+                lines
+            }
+            Command::Restart(_) => {
+                let addresses = self.lab.record().addresses();
+                let mut said = self.lab.execute(&command)?;
+                said.extend(program::replaced());
+                if self.lab.record().addresses() != addresses {
+                    self.session = None;
+                }
+                said
+            }
+            Command::Stop => {
+                self.stopping = true;
+                Vec::new()
+            }
+            _ => self.lab.execute(&command)?,
+        };
+        Ok(done(verb, &said, request))
+    }
+
+    fn load(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
+        if !words.is_empty() {
+            match load::parse(words)? {
+                Some(options) => {
+                    let client = self.client()?;
+                    self.load.start(client, options);
+                }
+                None => self.load.stop(),
+            }
+        }
+        Ok(load::describe(&self.load.report()))
+    }
+
+    fn web(&mut self, port: Option<&str>) -> Result<String, String> {
+        let number = |port: &str| {
+            port.parse().map_err(|_| format!("invalid port {port:?}: use 1 to 65535, or omit it"))
+        };
+        let port: u16 = port.map_or(Ok(0), number)?;
+        match &self.web_address {
+            Some(address) if port == 0 || address.contains(&format!(":{port}/")) => Ok(address.clone()),
+            Some(address) => Err(format!("the web page is already served on another port: {address}")),
+            None => self.serve_web(web::listen(port)?),
+        }
+    }
+
+    fn session(&mut self) -> Result<&mut dyn Session, String> {
+        let connect = || self.frontend.connect(self.lab.connect_options(self.lab.record().addresses())?);
+        let session = self.session.take().map_or_else(connect, Ok)?;
+        Ok(self.session.insert(session).as_mut())
+    }
+
+    fn client(&mut self) -> Result<Client, String> {
+        Ok(self.session()?.client().clone())
+    }
+
+    fn topology(&mut self) -> Result<Topology, String> {
+        block_on(self.client()?.topology()).map_err(|error| error.to_string())
+    }
+
+    fn operate(
+        &mut self,
+        operation: Operation,
+        request: &ControlRequest,
+        origin: Origin,
+    ) -> Result<Outcome, String> {
+        let operation = match origin {
+            Origin::OtherProcess if operation.options.last_context => {
+                return Err(
+                    "context=last works only at the lab's own prompt and in starling shell, which remember \
+                     the contexts that they printed; pass the context itself"
+                        .to_owned(),
+                );
+            }
+            Origin::OtherProcess => operation,
+            Origin::WebPage => self.web_contexts.fill_in(operation)?,
+            Origin::Person | Origin::Script => self.contexts.fill_in(operation)?,
+        };
+        let journal = self.journal.clone();
+        let answer = clients::run(self.session()?, &journal, operation.clone(), request);
+        match origin {
+            Origin::OtherProcess => {}
+            Origin::WebPage => self.web_contexts.remember(&operation.key, answer.context),
+            Origin::Person | Origin::Script => self.contexts.remember(&operation.key, answer.context),
+        }
+        Ok(Outcome { out: answer.out, ok: answer.verdict == Verdict::Ok })
+    }
+}
+
+/// A successful outcome with these output lines.
+fn done(verb: &str, said: &[String], request: &ControlRequest) -> Outcome {
+    let out = if request.json {
+        let said = said.iter().map(String::as_str).collect();
+        to_line(&DoneJson { command: verb, done: true, said, error: None })
+    } else {
+        said.join("\n")
+    };
+    Outcome { out, ok: true }
+}
+
+/// The usage and description of all commands, or of one.
+pub fn usages(about: Option<&str>) -> Vec<[&'static str; 2]> {
+    let all = VERBS.iter().map(|(_, usage, meaning)| [*usage, *meaning]);
+    let all = all.chain(OTHERS.iter().map(|(usage, meaning)| [*usage, *meaning]));
+    all.filter(|[usage, _]| about.is_none_or(|about| usage.split(' ').next() == Some(about))).collect()
+}
+
+fn zone_lines(zones: &Zones) -> [String; 2] {
+    let all = zones.names().into_iter().map(|zone| format!("{zone} ({})", zones.nodes_in(zone).join(", ")));
+    [format!("zones: {}", Vec::from_iter(all).join(", ")), round_trips_line(zones)]
+}
+
+fn client_faults_line(faults: &[String]) -> String {
+    format!("client faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join("; ") })
+}

@@ -1,0 +1,69 @@
+//! What the interpreter needs from the command line: terminal output, and the parts of other commands that
+//! the lab's commands reuse, so that `get`, `members` and `ring` print what `starling` itself prints.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_client::{Client, ConnectOptions, Topology};
+use starling_core::causality::ContextToken;
+use starling_redis::Pipelines;
+use starling_scenario::snapshot::Verdict;
+use starling_text::request::Operation;
+
+use crate::cluster::{Lab, NodeReport};
+use crate::control::ControlRequest;
+use crate::web::SeedParser;
+
+pub trait Frontend {
+    fn connect(&self, options: ConnectOptions) -> Result<Box<dyn Session>, String>;
+
+    /// Formats a view as text or JSON, as the request asks.
+    fn render(&self, view: View<'_>, request: &ControlRequest) -> Result<String, String>;
+
+    /// Waits like `starling status --wait`, for as long as `keep_waiting` returns true.
+    fn wait_until_caught_up(
+        &self,
+        options: ConnectOptions,
+        timeout: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<(), String>;
+
+    /// Issues a bearer token for this run of the lab, replacing the token of the previous run.
+    fn issue_token(&self, lab: &Lab) -> Result<String, String>;
+
+    /// Starts a Redis gateway that runs until the lab exits, and returns its URL.
+    fn start_gateway(&self, lab: &Lab, pipelines: Pipelines) -> Result<String, String>;
+
+    fn seed_parser(&self) -> SeedParser;
+}
+
+/// A connection that runs operations on keys, as `starling shell` does.
+pub trait Session {
+    fn client(&self) -> &Client;
+
+    fn operate(&mut self, operation: &Operation, request: &ControlRequest) -> Operated;
+}
+
+/// The result of an operation on a key.
+pub struct Operated {
+    /// What the prompt prints.
+    pub out: String,
+    /// The result as plain text, whatever format the request asks for.
+    pub line: String,
+    pub verdict: Verdict,
+    /// The context that a successful read or write returned.
+    pub context: Option<ContextToken>,
+}
+
+/// The data that a command shows.
+pub enum View<'a> {
+    Nodes(Vec<NodeReport>, &'a Lab),
+    /// One node's view of the members. Without a client, their versions are left out.
+    Members(Topology, Option<Client>),
+    /// Every node's view of the members.
+    Matrix(Client),
+    /// The replicas of a key, or else each node's share of the ring.
+    Ring(Option<Bytes>, Topology),
+    /// The usage and description of some commands.
+    Help(Vec<[&'static str; 2]>),
+}
