@@ -22,7 +22,7 @@ pub struct HistoryRecorder {
     started: Instant,
     replicas: usize,
     state: Mutex<RecorderState>,
-    tally: Tally,
+    counts: Mutex<Counts>,
     next_write: AtomicU64,
 }
 
@@ -42,15 +42,6 @@ pub struct ClusterEvent {
     pub at: Moment,
     /// Its description.
     pub what: String,
-}
-
-#[derive(Debug, Default)]
-struct Tally {
-    committed: AtomicU64,
-    unknown: AtomicU64,
-    not_applied: AtomicU64,
-    answered: AtomicU64,
-    unavailable: AtomicU64,
 }
 
 /// Operations by outcome.
@@ -94,34 +85,20 @@ impl Counts {
     /// Counts the operations of a history.
     #[must_use]
     pub fn of(operations: &[Operation]) -> Counts {
-        let tally = Tally::default();
-        operations.iter().for_each(|operation| tally.count(&operation.ending));
-        tally.counts()
+        let mut counts = Counts::default();
+        operations.iter().for_each(|operation| counts.add(&operation.ending));
+        counts
     }
-}
 
-impl Tally {
-    fn count(&self, ending: &Ending) {
-        let count = match ending {
-            Ending::Committed(_) => &self.committed,
-            Ending::Unknown => &self.unknown,
-            Ending::NotApplied => &self.not_applied,
-            Ending::Answered(_) => &self.answered,
-            Ending::Unavailable => &self.unavailable,
+    fn add(&mut self, ending: &Ending) {
+        *match ending {
+            Ending::Committed(_) => &mut self.committed,
+            Ending::Unknown => &mut self.unknown,
+            Ending::NotApplied => &mut self.not_applied,
+            Ending::Answered(_) => &mut self.answered,
+            Ending::Unavailable => &mut self.unavailable,
             Ending::Open | Ending::Equal => return,
-        };
-        count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn counts(&self) -> Counts {
-        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Counts {
-            committed: read(&self.committed),
-            unknown: read(&self.unknown),
-            not_applied: read(&self.not_applied),
-            answered: read(&self.answered),
-            unavailable: read(&self.unavailable),
-        }
+        } += 1;
     }
 }
 
@@ -163,7 +140,7 @@ impl HistoryRecorder {
             started: Instant::now(),
             replicas,
             state: Mutex::default(),
-            tally: Tally::default(),
+            counts: Mutex::default(),
             next_write: AtomicU64::new(1),
         })
     }
@@ -171,7 +148,7 @@ impl HistoryRecorder {
     /// Operations by outcome, so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.tally.counts()
+        *self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The time since the start, in microseconds.
@@ -259,7 +236,7 @@ impl HistoryRecorder {
         attempts: u32,
     ) -> usize {
         let ended = self.now();
-        self.tally.count(&ending);
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner).add(&ending);
         let key = Bytes::copy_from_slice(key.as_bytes());
         let mut state = self.state();
         state.operations.push(Operation {
