@@ -16,6 +16,7 @@ use starling_core::wire::client::{Health, Outcome};
 
 use super::expectation::StepResult;
 use super::script::{AtomicChange, ClientOperation, StepStart};
+use super::snapshot::health_name;
 use super::target::ReplicaContent;
 
 /// Responses that are faster than this are shown without a duration. Longer durations are rounded to half a
@@ -103,13 +104,7 @@ pub(super) fn answer(found: &StepResult, took: Duration) -> String {
         if keys.is_empty() { "no keys".to_owned() } else { format!("keys: {}", quoted(keys.iter())) }
     } else if !found.members.is_empty() {
         let show = |(name, health, reachable): &(String, Health, bool)| {
-            let health = match health {
-                Health::Alive => "alive",
-                Health::Stopped => "stopped",
-                Health::Suspect => "suspect",
-                Health::Down => "down",
-            };
-            format!("{name} {health}{}", if *reachable { "" } else { ", unreachable" })
+            format!("{name} {}{}", health_name(*health), if *reachable { "" } else { ", unreachable" })
         };
         found.members.iter().map(show).collect::<Vec<_>>().join(" | ")
     } else {

@@ -123,11 +123,19 @@ impl FaultyLink {
 #[must_use]
 pub fn belief(member: &MemberView) -> &'static str {
     match member.health {
-        Health::Alive if member.reachable => "alive",
-        Health::Alive => "unreachable",
+        Health::Alive if !member.reachable => "unreachable",
+        health => health_name(health),
+    }
+}
+
+/// The name in JSON, in tables and in reports.
+#[must_use]
+pub fn health_name(health: Health) -> &'static str {
+    match health {
+        Health::Alive => "alive",
+        Health::Stopped => "stopped",
         Health::Suspect => "suspect",
         Health::Down => "down",
-        Health::Stopped => "stopped",
     }
 }
 

@@ -16,6 +16,7 @@ use starling_client::Client;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Stage;
 use starling_core::wire::client::{Health, MemberView, Topology};
+use starling_scenario::snapshot::health_name;
 use starling_text::to_line;
 
 use crate::args::connection::ConnectionArgs;
@@ -173,16 +174,6 @@ impl MemberJson<'_> {
             incarnation: entry.incarnation.0,
             version: programs.get(&entry.id).map(String::as_str),
         }
-    }
-}
-
-/// The name in JSON and in tables.
-pub(crate) fn health_name(health: Health) -> &'static str {
-    match health {
-        Health::Alive => "alive",
-        Health::Stopped => "stopped",
-        Health::Suspect => "suspect",
-        Health::Down => "down",
     }
 }
 

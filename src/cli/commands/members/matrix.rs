@@ -8,10 +8,9 @@ use serde::Serialize;
 use starling_client::Client;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Health, MemberView, Topology};
-use starling_scenario::snapshot;
+use starling_scenario::snapshot::{self, health_name};
 use starling_text::to_line;
 
-use super::health_name;
 use crate::output::node_names::natural_order;
 use crate::output::{Columns, coloured};
 
