@@ -145,14 +145,7 @@ mod tests {
         text.split(' ').map(str::to_owned).collect()
     }
 
-    const CUT: Fault = Fault {
-        cut: true,
-        delay_ms: 0,
-        jitter_ms: 0,
-        loss_per_mille: 0,
-        duplicate_per_mille: 0,
-        reorder_per_mille: 0,
-    };
+    const CUT: Fault = Fault::CUT;
 
     #[test]
     fn partition_cuts_both_directions_between_groups_only() {

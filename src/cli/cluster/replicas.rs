@@ -173,17 +173,37 @@ fn first(problems: impl IntoIterator<Item = String>) -> Result<(), String> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use starling_client::Incarnation;
+    use starling_client::{Health, Incarnation, Phase};
+    use starling_core::id::Place;
+    use starling_core::ring::entry::Entry;
+    use starling_core::ring::member::{Weight, Zone};
 
     use super::*;
 
-    fn name(id: u64) -> Name {
+    pub(crate) fn name(id: u64) -> Name {
         Name::new(format!("n{id}")).unwrap()
     }
 
-    /// Healthy replicas n1, n2 and so on.
-    pub(crate) fn healthy(count: u64) -> ReplicaStates {
-        let status = |id| Status {
+    /// A healthy member of the ring.
+    pub(crate) fn member(id: u64) -> MemberView {
+        let entry = Entry {
+            id: NodeId(id),
+            place: Place(id),
+            name: name(id),
+            addresses: vec![([127, 0, 0, 1], 7_000).into()],
+            zone: Zone::default(),
+            weight: Weight::default(),
+            incarnation: Incarnation(3),
+            version: 0,
+            amnesia: 0,
+            phase: Phase { generation: 1, stage: Stage::Active },
+        };
+        MemberView { entry, health: Health::Alive, reachable: true }
+    }
+
+    /// The status of a healthy node.
+    pub(crate) fn status(id: u64) -> Status {
+        Status {
             node: NodeId(id),
             name: name(id),
             address: None,
@@ -197,7 +217,11 @@ pub(crate) mod tests {
             counts: Vec::new(),
             dirty: Vec::new(),
             unreachable: Vec::new(),
-        };
+        }
+    }
+
+    /// Healthy replicas n1, n2 and so on.
+    pub(crate) fn healthy(count: u64) -> ReplicaStates {
         ReplicaStates(
             (1..=count)
                 .map(|id| ReplicaState {

@@ -187,36 +187,19 @@ pub(crate) fn stage_name(stage: Stage) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::id::{ClusterId, Incarnation, Place};
-    use starling_core::ring::entry::{Entry, Name, Phase};
-    use starling_core::ring::member::{Weight, Zone};
+    use starling_core::id::ClusterId;
     use starling_core::ring::replicas::Replicas;
     use starling_core::time::WallTime;
 
     use super::*;
+    use crate::cluster::replicas::tests::member;
 
     pub(super) fn topology() -> Topology {
-        let member = |number: u64| MemberView {
-            entry: Entry {
-                id: NodeId(number),
-                place: Place(number),
-                name: Name::new(format!("n{number}")).unwrap(),
-                addresses: vec![([127, 0, 0, 1], 7_000).into()],
-                zone: Zone::default(),
-                weight: Weight::default(),
-                incarnation: Incarnation(3),
-                version: 0,
-                amnesia: 0,
-                phase: Phase { generation: 1, stage: Stage::Active },
-            },
-            health: if number == 2 { Health::Down } else { Health::Alive },
-            reachable: number != 2,
-        };
         Topology {
             node: NodeId(1),
             cluster: Some(ClusterId(9)),
             replicas: Replicas::THREE,
-            members: vec![member(10), member(2)],
+            members: vec![member(10), MemberView { health: Health::Down, reachable: false, ..member(2) }],
             time: WallTime(0),
             version: 1,
         }

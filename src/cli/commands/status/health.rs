@@ -312,34 +312,14 @@ struct HealthJson<'a> {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::id::{ClusterId, Incarnation, Place};
-    use starling_core::ring::entry::{Entry, Name, Phase, Stage};
-    use starling_core::ring::member::{Weight, Zone};
+    use starling_core::id::ClusterId;
     use starling_core::ring::replicas::Replicas;
     use starling_core::time::WallTime;
-    use starling_core::wire::client::{Code, Health as MemberHealth, MemberView, Problem};
+    use starling_core::wire::client::{Code, Problem};
 
     use super::*;
-
-    fn name(id: u64) -> Name {
-        Name::new(format!("n{id}")).unwrap()
-    }
-
-    fn member(id: u64) -> MemberView {
-        let entry = Entry {
-            id: NodeId(id),
-            place: Place(id),
-            name: name(id),
-            addresses: Vec::new(),
-            zone: Zone::default(),
-            weight: Weight::default(),
-            incarnation: Incarnation(1),
-            version: 0,
-            amnesia: 0,
-            phase: Phase { generation: 0, stage: Stage::Active },
-        };
-        MemberView { entry, health: MemberHealth::Alive, reachable: true }
-    }
+    use crate::cluster::replicas;
+    use crate::cluster::replicas::tests::{member, name};
 
     fn topology() -> Topology {
         Topology {
@@ -353,21 +333,8 @@ mod tests {
     }
 
     fn status(id: u64, unreachable: &[u64]) -> Status {
-        Status {
-            node: NodeId(id),
-            name: name(id),
-            address: None,
-            cluster: Some(ClusterId(7)),
-            waiting_for: None,
-            incarnation: Incarnation(1),
-            uptime_ms: 1,
-            slots_owned: 1,
-            requests: 0,
-            clock_offset_ms: 0,
-            counts: Vec::new(),
-            dirty: Vec::new(),
-            unreachable: unreachable.iter().copied().map(NodeId).collect(),
-        }
+        let unreachable = unreachable.iter().copied().map(NodeId).collect();
+        Status { cluster: Some(ClusterId(7)), unreachable, ..replicas::tests::status(id) }
     }
 
     fn answers(statuses: Vec<Status>) -> Answers {
