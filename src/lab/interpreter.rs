@@ -31,54 +31,6 @@ use crate::load::Load;
 use crate::monitor::Monitor;
 use crate::{program, web};
 
-/// The names of all commands, for completion.
-pub const WORDS: &[&str] = &[
-    "status",
-    "partition",
-    "cut",
-    "delay",
-    "loss",
-    "duplicate",
-    "reorder",
-    "rtt",
-    "lose-reply",
-    "lose-request",
-    "delay-reply",
-    "heal",
-    "kill",
-    "wipe",
-    "backup",
-    "restore",
-    "restart",
-    "rolling-restart",
-    "pause",
-    "resume",
-    "clock",
-    "add",
-    "leave",
-    "remove",
-    "replace",
-    "replicas",
-    "wait",
-    "stop",
-    "members",
-    "ring",
-    "set",
-    "put",
-    "get",
-    "delete",
-    "increment",
-    "expire",
-    "map",
-    "explain",
-    "list",
-    "load",
-    "web",
-    "http",
-    "redis",
-    "help",
-];
-
 /// The usage and description of the commands that [`Command`] does not cover.
 const OTHERS: &[(&str, &str)] = &[
     client_faults::COMMANDS[0],
@@ -272,7 +224,7 @@ impl Interpreter {
             ("ring", []) => View::Ring(None, self.topology()?),
             ("ring", [key]) => View::Ring(Some(text::parse_bytes(key, request.base64)?), self.topology()?),
             ("help", []) => View::Help(usages(None)),
-            ("help", [about]) if WORDS.contains(&about.to_lowercase().as_str()) => {
+            ("help", [about]) if command_names().contains(&about.to_lowercase().as_str()) => {
                 View::Help(usages(Some(&about.to_lowercase())))
             }
             ("load", words) => return said(&self.load(words)?),
@@ -292,7 +244,7 @@ impl Interpreter {
                 _,
             ) => return Err(format!("invalid arguments for {verb}; `help` shows the usage")),
             _ => {
-                let near = did_you_mean(&verb, WORDS.iter().copied().chain(["exit", "quit"]));
+                let near = did_you_mean(&verb, command_names().into_iter().chain(["exit", "quit"]));
                 return Err(format!("unknown command {first:?}{near}; `help` lists the commands"));
             }
         };
@@ -412,6 +364,13 @@ fn done(verb: &str, said: &[String], request: &ControlRequest) -> Outcome {
         said.join("\n")
     };
     Outcome { out, ok: true }
+}
+
+/// The names of all commands, for completion.
+pub fn command_names() -> Vec<&'static str> {
+    let mut names = Vec::from_iter(usages(None).iter().filter_map(|[usage, _]| usage.split(' ').next()));
+    names.dedup();
+    names
 }
 
 /// The usage and description of all commands, or of one.

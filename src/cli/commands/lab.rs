@@ -11,7 +11,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use starling_lab::cluster::{Lab, NodeReport};
 use starling_lab::control::{self, ControlReply, ControlRequest};
 use starling_lab::events::{Event, Origin};
-use starling_lab::interpreter::{Interpreter, WORDS};
+use starling_lab::interpreter::{Interpreter, command_names};
 use starling_lab::record::LabRecord;
 use starling_lab::web;
 use starling_scenario::zones::ZoneList;
@@ -193,7 +193,7 @@ impl LabArgs {
         }
         refusals.iter().for_each(|refusal| eprintln!("{refusal}"));
         let _chaos = self.chaos.map(|seed| Chaos::start(&dir, seed, record.names()));
-        input.read_standard_input(terminal, self.shown, Completion::new(WORDS, record.names()))?;
+        input.read_standard_input(terminal, self.shown, Completion::new(command_names(), record.names()))?;
         if serve(interpreter, &mut input) { Err(Failure::AlreadyReported) } else { Ok(()) }
     }
 }

@@ -90,7 +90,7 @@ impl ShellArgs {
         }
         let is_person = terminal.is_some();
         let _closes = terminal.clone().map(CloseTerminalOnDrop);
-        let mut lines = LineReader::standard_input(terminal, PROMPT, Completion::new(WORDS, names))?;
+        let mut lines = LineReader::standard_input(terminal, PROMPT, Completion::new(WORDS.to_vec(), names))?;
         let mut contexts = ShownContexts::default();
         let mut failed = false;
         let mut number = 0;

@@ -10,7 +10,7 @@ use starling_text::verbs::{Dialect, Verb, is_flag};
 /// The completion candidates, and the state of the line being edited.
 #[derive(Helper, Highlighter, Validator)]
 pub(crate) struct Completion {
-    commands: &'static [&'static str],
+    commands: Vec<&'static str>,
     nodes: Vec<String>,
     is_empty: Cell<bool>,
     on_display: Box<dyn Fn() + Send>,
@@ -18,7 +18,7 @@ pub(crate) struct Completion {
 
 impl Completion {
     /// The first word completes to `commands`, and later words to options or to `nodes`.
-    pub(crate) fn new(commands: &'static [&'static str], nodes: Vec<String>) -> Completion {
+    pub(crate) fn new(commands: Vec<&'static str>, nodes: Vec<String>) -> Completion {
         Completion { commands, nodes, is_empty: Cell::new(true), on_display: Box::new(|| {}) }
     }
 
@@ -38,7 +38,7 @@ impl Completion {
         let start = begin(&[' ']);
         let earlier = Vec::from_iter(before[..start].split_whitespace());
         match earlier[..] {
-            [] => return (start, all(self.commands)),
+            [] => return (start, all(&self.commands)),
             [command] if command.eq_ignore_ascii_case("map") => {
                 return (start, all(&["put", "remove", "get"]));
             }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     fn complete(line: &str) -> (usize, Vec<String>) {
-        let completion = Completion::new(&["pause", "partition", "put"], vec!["n1".into(), "n2".into()]);
+        let completion = Completion::new(vec!["pause", "partition", "put"], vec!["n1".into(), "n2".into()]);
         let history = DefaultHistory::new();
         completion.complete(line, line.len(), &Context::new(&history)).unwrap()
     }

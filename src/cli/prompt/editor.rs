@@ -122,7 +122,7 @@ impl Prompt {
         let Ok(mut editor) = LineEditor::new() else { return };
         mem::swap(editor.history_mut(), self.editor.history_mut());
         if let Some(completion) = self.editor.helper_mut() {
-            editor.set_helper(Some(mem::replace(completion, Completion::new(&[], Vec::new()))));
+            editor.set_helper(Some(mem::replace(completion, Completion::new(Vec::new(), Vec::new()))));
         }
         self.printer = printer_of(&mut editor);
         self.editor = editor;

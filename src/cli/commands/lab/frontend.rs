@@ -142,7 +142,7 @@ fn help(usages: Vec<[&str; 2]>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use starling_lab::interpreter::{WORDS, usages};
+    use starling_lab::interpreter::{command_names, usages};
     use starling_scenario::command::VERBS;
 
     use super::*;
@@ -151,12 +151,12 @@ mod tests {
     fn every_command_completes_and_is_in_the_help() {
         let all = help(usages(None));
         for (verb, usage, _) in VERBS {
-            assert!(WORDS.contains(verb), "{verb}");
+            assert!(command_names().contains(verb), "{verb}");
             assert!(all.contains(usage), "{usage}");
         }
-        for word in WORDS {
+        for word in command_names() {
             assert!(all.lines().any(|line| line.starts_with(word)), "{word}");
-            let forms = if *word == "map" { 3 } else { 1 };
+            let forms = if word == "map" { 3 } else { 1 };
             assert_eq!(help(usages(Some(word))).lines().count(), 1 + forms, "{word}");
         }
     }
