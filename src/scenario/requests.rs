@@ -21,7 +21,8 @@ impl Requests {
         let deadline = request.deadline;
         match request.operation {
             TargetOperation::Write { key, mutation, w, sloppy } => {
-                let write = mutation.ttl().into_iter().fold(client.write(key, mutation), Put::ttl);
+                let (ttl, write) = (mutation.ttl(), client.write(key, mutation));
+                let write = if let Some(ttl) = ttl { write.ttl(ttl) } else { write };
                 let write = if sloppy { write.sloppy() } else { write.strict() };
                 self.write(client, write.w(w).deadline(deadline), request.repeat).await
             }

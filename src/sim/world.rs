@@ -482,7 +482,9 @@ impl World {
 
     fn execute_disk_requests(&mut self, index: usize) {
         let host = &mut self.cluster.hosts[index];
-        host.process.iter_mut().for_each(|process| process.disk_is_busy = false);
+        if let Some(process) = &mut host.process {
+            process.disk_is_busy = false;
+        }
         match host.disk.execute() {
             Ok(replies) => {
                 let has_applied = replies.iter().any(|reply| matches!(reply, DiskReply::Applied { .. }));

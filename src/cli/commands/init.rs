@@ -138,7 +138,9 @@ impl InitArgs {
         let directory = Directory(self.directory.clone());
         // Serialise runs on an existing directory. On a new one, only one run can create the CA.
         let lock = File::open(&directory.0).ok();
-        lock.iter().try_for_each(File::lock).map_err(failure("lock", &directory.0))?;
+        if let Some(file) = &lock {
+            file.lock().map_err(failure("lock", &directory.0))?;
+        }
         let mut before = directory.load()?.map_or_else(|| self.new_layout(), Ok)?;
         // Deleting a host's bundle retires the host, and deleting an application's lets it be issued again.
         let is_being_replaced = |address: &String| {

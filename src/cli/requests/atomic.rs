@@ -35,7 +35,7 @@ struct UpdateJson {
 /// The operation's key, with its time limits.
 pub(super) fn key_of(client: &Client, operation: &Operation, wait_for_owners: Duration) -> AtomicKey {
     let key = client.atomic(&operation.key).wait_for_owners(wait_for_owners);
-    operation.options.deadline.into_iter().fold(key, AtomicKey::deadline)
+    if let Some(deadline) = operation.options.deadline { key.deadline(deadline) } else { key }
 }
 
 impl Update {

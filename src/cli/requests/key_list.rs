@@ -60,11 +60,22 @@ impl KeyList {
         let problem = |(ReadError::Unavailable(problem) | ReadError::Refused(problem))| problem;
         let list = |after: Option<&Bytes>| {
             let mut list = client.list(&operation.key).wait_for_owners(wait_for_owners);
-            list = options.from.iter().fold(list, |list, from| list.from(from));
-            list = options.to.iter().fold(list, |list, to| list.to(to));
-            list = options.limit.into_iter().fold(list, |list, limit| list.limit(limit));
-            list = options.deadline.into_iter().fold(list, |list, deadline| list.deadline(deadline));
-            after.into_iter().fold(list, |list, after| list.after(after))
+            if let Some(from) = &options.from {
+                list = list.from(from);
+            }
+            if let Some(to) = &options.to {
+                list = list.to(to);
+            }
+            if let Some(limit) = options.limit {
+                list = list.limit(limit);
+            }
+            if let Some(deadline) = options.deadline {
+                list = list.deadline(deadline);
+            }
+            if let Some(after) = after {
+                list = list.after(after);
+            }
+            list
         };
         let mut page = list(options.after.as_ref()).await.map_err(problem)?;
         if options.count {

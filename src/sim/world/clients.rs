@@ -126,7 +126,9 @@ impl Clients {
 
     /// A node's transport acknowledges a request.
     pub(super) fn acknowledge(&self, id: u64) {
-        self.sent.get(&id).into_iter().for_each(|sent| sent.connection.acknowledge());
+        if let Some(sent) = self.sent.get(&id) {
+            sent.connection.acknowledge();
+        }
     }
 
     /// Sends a node's response to its client.

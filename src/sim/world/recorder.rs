@@ -140,7 +140,9 @@ impl Recorder {
         for (host, name) in hosts() {
             let Some(process) = &host.process else { continue };
             self.actors.learn(process.node.actor(), name);
-            process.node.ring().into_iter().for_each(|ring| self.rings.update(ring, cluster.replicas));
+            if let Some(ring) = process.node.ring() {
+                self.rings.update(ring, cluster.replicas);
+            }
         }
         let mut held = |host: &Host, name: &String, key: &Bytes| {
             if host.process.is_none() && host.disk.is_blank() {

@@ -51,12 +51,18 @@ fn run_in(lab: &detached::Started, args: &LabArgs, line: &OsStr, signals: &Signa
     command.env_remove("STARLING_CONNECT").env_remove(THREADS_VARIABLE);
     let nodes = lab.record.names();
     eprintln!("lab: {} nodes are running in {}", nodes.len(), lab.dir.display());
-    lab.page.iter().for_each(|page| eprintln!("lab: in a browser: {page}"));
+    if let Some(page) = &lab.page {
+        eprintln!("lab: in a browser: {page}");
+    }
     lab.notes.iter().for_each(|note| eprintln!("lab: {note}"));
     let chaos = args.chaos.map(|seed| Chaos::start(&lab.dir, seed, nodes.clone()));
-    chaos.iter().for_each(Chaos::wait_for_first_fault);
+    if let Some(chaos) = &chaos {
+        chaos.wait_for_first_fault();
+    }
     let code = starling_job::exec::run(&mut command, signals, lab.process.id()).map_err(Failure::Failed);
-    chaos.into_iter().for_each(Chaos::stop);
+    if let Some(chaos) = chaos {
+        chaos.stop();
+    }
     if let (Ok(code @ 1..), Some(seed)) = (&code, args.chaos) {
         eprintln!(
             "lab: the command exited with code {code}; to rerun it under the same faults:\n  \
