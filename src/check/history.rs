@@ -29,6 +29,17 @@ use crate::exemptions::Exemption;
 pub use lost_disks::LostDisk;
 pub use registers::{REGISTER_OPERATIONS_MAX, Register, RegisterAction, RegisterOperation, RegisterResult};
 
+/// Formats a consistency level as on the command line.
+#[must_use]
+pub fn show_level(level: Level) -> String {
+    match level {
+        Level::One => "one".to_owned(),
+        Level::Majority => "majority".to_owned(),
+        Level::All => "all".to_owned(),
+        Level::Count(count) => count.to_string(),
+    }
+}
+
 /// Identifies one put or delete in a history. A put embeds the ID in its value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);

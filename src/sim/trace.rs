@@ -6,11 +6,12 @@ mod traffic;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use starling_check::history::show_level;
 use starling_core::causality::{Record, Sibling};
 use starling_core::id::RequestId;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::AntiEntropyMessage;
-use starling_core::wire::client::{Answer, Level, Mutation, Outcome, Request};
+use starling_core::wire::client::{Answer, Mutation, Outcome, Request};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
 use starling_core::wire::peer::PeerMessage;
@@ -180,15 +181,6 @@ pub(super) fn show_record(record: &Record) -> String {
         let _ = write!(text, "{separator}{value}@{:04x}", sibling.dot.actor.0 >> 48);
     }
     text + "]"
-}
-
-fn show_level(level: Level) -> String {
-    match level {
-        Level::One => "one".to_owned(),
-        Level::Majority => "majority".to_owned(),
-        Level::All => "all".to_owned(),
-        Level::Count(count) => count.to_string(),
-    }
 }
 
 /// The last digits of a request id, enough to tell requests apart. Repairs have no id.

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_check::history::{
     Action, Basis, Ending, FinalReads, History, LostDisk, Operation, REGISTER_OPERATIONS_MAX, Register, Seen,
-    WriteId,
+    WriteId, show_level,
 };
 use starling_core::causality::Dot;
 use starling_core::codec;
@@ -35,7 +35,6 @@ use starling_core::wire::client::Level;
 
 use self::redis_command::RedisCommand;
 use super::history_recorder::ClusterEvent;
-use super::violation_timeline;
 
 /// The name of the history file in a soak's directory.
 pub const FILE: &str = "history.jsonl";
@@ -250,7 +249,7 @@ impl OperationLine {
         line.asks = match &operation.action {
             Action::Write { id, deletes, basis, w, .. } => {
                 line.write = Some(id.0);
-                line.level = violation_timeline::level(*w);
+                line.level = show_level(*w);
                 line.shown = match basis {
                     Basis::Shown(shown) => Some(shown.iter().map(|id| id.0).collect()),
                     Basis::CurrentValues => None,
@@ -262,7 +261,7 @@ impl OperationLine {
                 if *deletes { "delete" } else { "put" }
             }
             Action::Read { r, atomic } => {
-                line.level = violation_timeline::level(*r);
+                line.level = show_level(*r);
                 line.atomic = *atomic;
                 "get"
             }

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use starling_check::history::{Action, Basis, Ending, History, Operation, WriteId};
+use starling_check::history::{Action, Basis, Ending, History, Operation, WriteId, show_level};
 use starling_check::invariants::Violation;
 use starling_core::time::Moment;
-use starling_core::wire::client::Level;
 
 use super::history_recorder::ClusterEvent;
 
@@ -104,9 +103,11 @@ fn asked(action: &Action) -> String {
                 Basis::CurrentValues => "in place of the current values".to_owned(),
                 Basis::Nothing => "with an invalid context".to_owned(),
             };
-            format!("{verb} {id} {basis}, w={}", level(*w))
+            format!("{verb} {id} {basis}, w={}", show_level(*w))
         }
-        Action::Read { r, atomic } => format!("{}get, r={}", if *atomic { "atomic " } else { "" }, level(*r)),
+        Action::Read { r, atomic } => {
+            format!("{}get, r={}", if *atomic { "atomic " } else { "" }, show_level(*r))
+        }
         Action::Compare => "compare".to_owned(),
     }
 }
@@ -140,14 +141,4 @@ fn ended(operation: &Operation) -> String {
 fn ids<'a>(ids: impl IntoIterator<Item = &'a WriteId>) -> String {
     let ids: Vec<String> = ids.into_iter().map(ToString::to_string).collect();
     if ids.is_empty() { "nothing".to_owned() } else { ids.join(",") }
-}
-
-/// Formats a consistency level as on the command line.
-pub(super) fn level(level: Level) -> String {
-    match level {
-        Level::One => "one".to_owned(),
-        Level::Majority => "majority".to_owned(),
-        Level::All => "all".to_owned(),
-        Level::Count(count) => count.to_string(),
-    }
 }
