@@ -1,7 +1,7 @@
 //! `starling gateway`.
 
 mod certificate;
-mod startup;
+pub(super) mod startup;
 mod tokens;
 
 use std::path::PathBuf;

@@ -3,8 +3,8 @@
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
-use async_io::Timer;
-use futures_lite::future::{block_on, or};
+use async_std::future::timeout;
+use futures_lite::future::block_on;
 use nix::sys::stat::{Mode, umask};
 use starling_client::Client;
 use starling_redis::Address;
@@ -42,18 +42,15 @@ pub(super) fn connect(
             tracing::warn!(reason, "waiting for the cluster");
             logged = reason;
         }
-        let signalled = async {
-            signals.next().await;
-            true
-        };
-        let paused = async {
-            Timer::after(RETRY_DELAY).await;
-            false
-        };
-        if block_on(or(signalled, paused)) {
+        if is_signalled_within(signals, RETRY_DELAY) {
             return Ok(None);
         }
     }
+}
+
+/// Sleeps for `span`. Returns true as soon as a signal arrives.
+pub(crate) fn is_signalled_within(signals: &mut Signals, span: Duration) -> bool {
+    block_on(timeout(span, signals.next())).is_ok()
 }
 
 fn has_formed(client: &Client) -> bool {

@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use async_io::Timer;
-use futures_lite::future::{block_on, or};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -20,6 +18,7 @@ use super::bundles::{Directory, HOST_ETC, client_settings, create_dir, failure, 
 use super::host_list::parse_address;
 use super::layout::{App, Host, Layout};
 use super::settings;
+use crate::commands::gateway::startup::is_signalled_within;
 use crate::commands::node::SHARED_SETTINGS_VARIABLE;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns};
@@ -237,15 +236,7 @@ impl<'a> Rehearsal<'a> {
     /// Reports the processes that exit. They are not restarted, so that the operator can rehearse failures.
     fn supervise(&mut self, mut signals: Signals) -> CommandResult {
         while !self.processes.is_empty() {
-            let signalled = async {
-                signals.next().await;
-                true
-            };
-            let paused = async {
-                Timer::after(POLL_INTERVAL).await;
-                false
-            };
-            if block_on(or(signalled, paused)) {
+            if is_signalled_within(&mut signals, POLL_INTERVAL) {
                 return Ok(());
             }
             self.processes.retain_mut(|Process { name, log, child }| {
