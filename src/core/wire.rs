@@ -8,6 +8,7 @@ pub mod changes;
 pub mod client;
 pub mod client_fault;
 pub mod client_frame;
+pub mod count;
 pub mod digest_read;
 pub mod direct_read;
 mod encoding;

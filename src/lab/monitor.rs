@@ -12,6 +12,7 @@ use starling_core::codec;
 use starling_core::ring::entry::Name;
 use starling_core::ring::version::VersionedRing;
 use starling_core::wire::client::{LocalRecord, RingRequest, Status, Topology};
+use starling_core::wire::count::Count;
 use starling_scenario::snapshot::{
     self, ActorNames, FaultyLink, Held, KeySnapshot, Message, NodeSnapshot, Placement, ProcessState, Rings,
     ShownOperation, Snapshot,
@@ -148,7 +149,7 @@ impl Monitor {
             let ((topology, status), record) =
                 zip(about_node, client.local_record(&name, key.as_bytes())).await;
             let (topology, status) = (topology.ok()?, status.ok()?);
-            let ring = match count(&status, "ring_version") > known_version {
+            let ring = match status.count(Count::RingVersion).unwrap_or(0) > known_version {
                 true => client.ring(None, RingRequest::QUESTION).await.ok().map(|answer| answer.ring),
                 false => None,
             };
@@ -193,10 +194,10 @@ fn node_snapshot(name: &str, state: &State, answers: Option<&Answers>) -> NodeSn
     NodeSnapshot {
         note: status.waiting_for.clone(),
         beliefs: Some(snapshot::beliefs(&topology.members)),
-        ring_version: count(status, "ring_version"),
-        keys: Some(count(status, "keys")),
-        hints: count(status, "hints"),
-        slots_refilling: count(status, "slots_refilling"),
+        ring_version: status.count(Count::RingVersion).unwrap_or(0),
+        keys: Some(status.count(Count::Keys).unwrap_or(0)),
+        hints: status.count(Count::Hints).unwrap_or(0),
+        slots_refilling: status.count(Count::SlotsRefilling).unwrap_or(0),
         clock_offset_s: status.clock_offset_ms / 1_000,
         ..silent
     }
@@ -213,8 +214,4 @@ fn mark_removed(nodes: &mut [NodeSnapshot], ring_version: u64) {
             node.process = ProcessState::Left;
         }
     }
-}
-
-fn count(status: &Status, name: &str) -> u64 {
-    status.counts.iter().find(|(counted, _)| counted == name).map_or(0, |(_, count)| *count)
 }

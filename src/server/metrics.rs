@@ -1,5 +1,6 @@
 //! A node's state as Prometheus metrics, in base units.
 
+#[cfg(test)]
 mod counts;
 mod requests;
 
@@ -7,9 +8,9 @@ use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge, GaugeVec, Opts};
 use starling_core::wire::client::{NodeSettings, Status};
+use starling_core::wire::count::Count;
 use starling_transport::validity::Lifetime;
 
-use self::counts::COUNTS;
 pub(super) use self::requests::{Operation, RequestMetrics};
 use super::program_version;
 
@@ -19,9 +20,7 @@ pub(super) fn of_status(
     settings: &NodeSettings,
     certificate: Lifetime,
 ) -> Vec<MetricFamily> {
-    let count = |name: &str| {
-        status.counts.iter().find(|(known, _)| known == name).map_or(0.0, |(_, count)| *count as f64)
-    };
+    let count = |count| status.count(count).unwrap_or(0) as f64;
     let derived = [
         (
             "certificate_remaining_seconds",
@@ -33,14 +32,18 @@ pub(super) fn of_status(
             "The node's clock minus node time, on which a majority of the clocks agree.",
             status.clock_offset_ms as f64 / 1e3,
         ),
-        ("log_sync_seconds_total", "Time spent writing and syncing the log.", count("log_sync_micros") / 1e6),
+        (
+            "log_sync_seconds_total",
+            "Time spent writing and syncing the log.",
+            count(Count::LogSyncMicros) / 1e6,
+        ),
         ("members_unreachable", "Members that this node cannot reach.", status.unreachable.len() as f64),
-        ("ready", "1 if /ready returns 200.", count("ready")),
+        ("ready", "1 if /ready returns 200.", count(Count::Ready)),
         ("reload_errors", "Changed files that could not be reloaded.", settings.reload_errors.len() as f64),
         (
             "repair_rate_ratio",
             "Fraction of the configured repair rate currently allowed.",
-            count("repair_rate_per_mille") / 1e3,
+            count(Count::RepairRatePerMille) / 1e3,
         ),
         ("requests_in_flight", "Client requests in flight.", f64::from(status.requests)),
         (
@@ -57,10 +60,10 @@ pub(super) fn of_status(
         .const_label("version", program_version());
     let process = [
         (info, 1.0),
-        (Opts::new("process_cpu_seconds_total", "CPU time of the process."), count("cpu_micros") / 1e6),
-        (Opts::new("process_resident_memory_bytes", "Resident memory."), count("memory_bytes")),
+        (Opts::new("process_cpu_seconds_total", "CPU time of the process."), count(Count::CpuMicros) / 1e6),
+        (Opts::new("process_resident_memory_bytes", "Resident memory."), count(Count::MemoryBytes)),
     ];
-    let own = COUNTS.iter().map(|(source, name, help)| (*name, *help, count(source))).chain(derived);
+    let own = Count::metrics().map(|(source, name, help)| (name, help, count(source))).chain(derived);
     let own = own.map(|(name, help, value)| (Opts::new(name, help).namespace("starling"), value));
     own.chain(process).flat_map(|(about, value)| sample(about, value).expect("the names are valid")).collect()
 }

@@ -53,6 +53,7 @@ use starling_core::causality::{Change, RecordHash, Refusal};
 use starling_core::id::Lsn;
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
+use starling_core::wire::count::Count;
 use starling_protocol::storage::engine::Engine;
 use starling_protocol::storage::log::Group;
 use starling_protocol::storage::op::{CorruptionKind, DiskReply, DiskRequest, MetaKey, Ticket};
@@ -404,19 +405,19 @@ impl Disk {
 
     /// The disk's metrics: sizes in bytes, and counts since the process started.
     #[must_use]
-    pub fn counts(&self) -> [(&'static str, u64); 11] {
+    pub fn counts(&self) -> [(Count, u64); 11] {
         [
-            ("cached_record_bytes", self.engine.cached_bytes()),
-            ("disk_bytes", disk_usage(&self.directory.path).unwrap_or_default()),
-            ("disk_compactions", self.compaction.count),
-            ("disk_damaged_records", self.suspect_slots.corrupt()),
-            ("disk_free_bytes", self.space.free_bytes()),
-            ("disk_free_floor_bytes", self.options.free_space_floor),
-            ("disk_refuses_writes", u64::from(self.space.is_below_floor())),
-            ("disk_scrub_passes", self.scrub.passes),
-            ("disk_scrubbed_bytes", self.scrub.bytes),
-            ("live_bytes", self.store_size.live),
-            ("memtable_bytes", self.engine.unflushed_bytes()),
+            (Count::CachedRecordBytes, self.engine.cached_bytes()),
+            (Count::DiskBytes, disk_usage(&self.directory.path).unwrap_or_default()),
+            (Count::DiskCompactions, self.compaction.count),
+            (Count::DiskDamagedRecords, self.suspect_slots.corrupt()),
+            (Count::DiskFreeBytes, self.space.free_bytes()),
+            (Count::DiskFreeFloorBytes, self.options.free_space_floor),
+            (Count::DiskRefusesWrites, u64::from(self.space.is_below_floor())),
+            (Count::DiskScrubPasses, self.scrub.passes),
+            (Count::DiskScrubbedBytes, self.scrub.bytes),
+            (Count::LiveBytes, self.store_size.live),
+            (Count::MemtableBytes, self.engine.unflushed_bytes()),
         ]
     }
 

@@ -199,8 +199,8 @@ fn only_updates_are_refused_below_the_free_space_floor() {
     let meta = vec![(MetaKey::Start, Some(Bytes::from_static(b"start")))];
     disk.submit(Ticket(0), DiskRequest::Meta { entries: meta }, &mut Vec::new()).unwrap();
     wait_until(&mut disk, |disk| disk.durable() == Lsn(1));
-    let refuses = |disk: &Disk| disk.counts().contains(&("disk_refuses_writes", 1));
-    assert!(refuses(&disk) && disk.counts().contains(&("disk_free_floor_bytes", u64::MAX)));
+    let refuses = |disk: &Disk| disk.counts().contains(&(Count::DiskRefusesWrites, 1));
+    assert!(refuses(&disk) && disk.counts().contains(&(Count::DiskFreeFloorBytes, u64::MAX)));
 
     // There is space again.
     disk.options.free_space_floor = 0;

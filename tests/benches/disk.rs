@@ -18,6 +18,7 @@ use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
 use starling::protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 use starling::protocol::time::{Timestamp, WallTime};
+use starling::protocol::wire::count::Count;
 use starling::server::disk::{Disk, DiskOptions};
 
 /// The allocator of the `starling` binary.
@@ -106,7 +107,7 @@ fn measure(phase: &str, disk: &mut Disk, count: u64, mut request: impl FnMut(u64
         }
     }
     let (seconds, (cpu, written)) = (started.elapsed().as_secs_f64(), resource_usage());
-    let (_, disk_bytes) = disk.counts().into_iter().find(|(name, _)| *name == "disk_bytes").unwrap();
+    let (_, disk_bytes) = disk.counts().into_iter().find(|(count, _)| *count == Count::DiskBytes).unwrap();
     println!(
         "| {phase} | {:.0} | {:.1} | {:.0} | {} | {} |",
         count as f64 / seconds,

@@ -25,6 +25,7 @@ use starling::protocol::ring::slot::Slot;
 use starling::protocol::rng::Rng;
 use starling::protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
 use starling::protocol::time::{Timestamp, WallTime};
+use starling::protocol::wire::count::Count;
 use starling::server::disk::{Disk, DiskOptions};
 
 fn main() {
@@ -154,8 +155,8 @@ impl Churn {
         }
     }
 
-    fn count(&self, wanted: &str) -> u64 {
-        self.disk.counts().iter().find(|(name, _)| *name == wanted).unwrap().1
+    fn count(&self, wanted: Count) -> u64 {
+        self.disk.counts().iter().find(|(count, _)| *count == wanted).unwrap().1
     }
 
     fn print_row(&mut self, what: &str, live: u64, updates: u64, begun: Instant) {
@@ -168,12 +169,12 @@ impl Churn {
         println!(
             "{what:<20} {:>7.1} {:>7.1} {:>7.1} {:>7.1} {:>7.1} {:>6.2} {:>4} {:>9.0} {:>8} {:>8} {:>6}",
             mib(live),
-            mib(self.count("live_bytes")),
+            mib(self.count(Count::LiveBytes)),
             mib(log),
             mib(all - log),
             mib(self.peak.max(all)),
-            (all - log) as f64 / self.count("live_bytes").max(1) as f64,
-            self.count("disk_compactions"),
+            (all - log) as f64 / self.count(Count::LiveBytes).max(1) as f64,
+            self.count(Count::DiskCompactions),
             updates as f64 / seconds,
             at(500),
             at(990),

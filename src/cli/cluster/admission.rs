@@ -3,10 +3,11 @@
 use futures_lite::future::block_on;
 use starling_client::{Client, Health, MemberView, Phase, Stage, Status, Topology};
 use starling_core::wire::client::RingRequest;
+use starling_core::wire::count::Count;
 use starling_core::wire::ring::RingWait;
 
 use super::ring_change::ask;
-use super::status::{ask_nodes, counter};
+use super::status::ask_nodes;
 
 /// A cluster in which no node is being admitted, or is about to be.
 pub(crate) struct Settled {
@@ -35,7 +36,7 @@ pub(crate) fn check_settled(client: &Client) -> Result<Settled, String> {
     let answers = ask_nodes(client, newcomers.iter().map(|member| member.entry.name.clone()).collect());
     // A node that does not answer, for example from behind NAT, probably joins automatically.
     let asks = |answer: &Result<Status, _>| {
-        answer.as_ref().map_or(true, |status| counter(status, "ring_awaiting_admission") == Some(1))
+        answer.as_ref().map_or(true, |status| status.count(Count::RingAwaitingAdmission) == Some(1))
     };
     let asking = answers.iter().filter(|(_, answer)| asks(answer)).count();
     if asking > usize::from(members(&topology).len() == 1)

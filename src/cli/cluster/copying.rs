@@ -1,6 +1,8 @@
 //! The progress of the data transfer during a ring change.
 
-use super::status::{Answers, counter};
+use starling_core::wire::count::Count;
+
+use super::status::Answers;
 use crate::output::{self, duration_text};
 
 /// How much all nodes together have copied for the current ring change.
@@ -21,12 +23,12 @@ impl CopyProgress {
     pub(crate) fn of(answers: &Answers) -> CopyProgress {
         let mut all = CopyProgress::default();
         for status in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
-            let count = |name| counter(status, name).unwrap_or(0);
-            all.slots += count("ring_slots_gained");
-            all.slots_copied += count("ring_slots_copied");
-            all.bytes_copied += count("ring_bytes_copied");
-            all.is_paused |= count("ring_copying_paused") > 0;
-            all.millis = all.millis.max(count("ring_copying_ms"));
+            let count = |count| status.count(count).unwrap_or(0);
+            all.slots += count(Count::RingSlotsGained);
+            all.slots_copied += count(Count::RingSlotsCopied);
+            all.bytes_copied += count(Count::RingBytesCopied);
+            all.is_paused |= count(Count::RingCopyingPaused) > 0;
+            all.millis = all.millis.max(count(Count::RingCopyingMs));
         }
         all
     }

@@ -3,8 +3,9 @@
 
 use futures_lite::future::block_on;
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
+use starling_core::wire::count::Count;
 
-use super::status::{Answers, ask_nodes, counter, is_well, state};
+use super::status::{Answers, ask_nodes, is_well, state};
 use crate::output::node_names::natural_order;
 
 /// The members that own slots, sorted by name.
@@ -137,7 +138,7 @@ impl ReplicaStates {
             // A node also reports that it is not ready while it cannot reach a majority. In that case, report
             // only the unreachable nodes, since they are the cause.
             let has_majority = 2 * status.unreachable.len() < self.0.len();
-            (has_majority && counter(status, "ready") == Some(0))
+            (has_majority && status.count(Count::Ready) == Some(0))
                 .then(|| format!("{name} is still checking its data"))
         }
     }
@@ -145,18 +146,18 @@ impl ReplicaStates {
     /// Describes a ring change or anti-entropy work that must finish before the replicas are in sync.
     /// Nodes report only how many peers they wait for, so one is discounted for each node in `ignored`.
     pub(crate) fn pending_work(&self, ignored: &[NodeId]) -> Option<String> {
-        if let Some(status) = self.statuses().find(|status| counter(status, "ring_copying_paused") > Some(0))
+        if let Some(status) = self.statuses().find(|status| status.count(Count::RingCopyingPaused) > Some(0))
         {
             return Some(format!("the ring change is waiting for disk space on {}", status.name));
         }
-        if self.statuses().any(|status| counter(status, "ring_changing") > Some(0)) {
+        if self.statuses().any(|status| status.count(Count::RingChanging) > Some(0)) {
             return Some("the ring is changing".to_owned());
         }
         // The number of dirty slots (slots whose replicas may differ) is a poor signal, because under write
         // load some keys differ at any given moment. It is used only for 0.1.0 nodes, which report nothing
         // better.
         let pending =
-            |status: &Status| counter(status, "exchange_peers_pending").unwrap_or(status.dirty.len() as u64);
+            |status: &Status| status.count(Count::ExchangePeersPending).unwrap_or(status.dirty.len() as u64);
         let mut others = self.statuses().filter(|status| !ignored.contains(&status.node));
         let behind = others.find(|status| pending(status) > ignored.len() as u64)?;
         Some(format!("{} is still comparing its data with other replicas", behind.name))

@@ -6,10 +6,11 @@ use starling_core::id::NodeId;
 use starling_core::ring::entry::Name;
 use starling_core::ring::version::RingStage;
 use starling_core::wire::client::{Problem, RingAnswer, RingRequest};
+use starling_core::wire::count::Count;
 use starling_core::wire::ring::RingWait;
 
 use super::copying::CopyProgress;
-use super::status::{Answers, counter, space_wait_note};
+use super::status::{Answers, space_wait_note, total};
 use crate::output::node_names::NodeNames;
 use crate::requests::session::ask_problem;
 
@@ -35,16 +36,14 @@ pub(crate) fn ask(
 
 /// Describes the current stage of a change, and how much of it is left.
 pub(crate) fn progress_text(statuses: &Answers, answer: &RingAnswer) -> String {
-    let sum = |name: &str| -> u64 {
-        statuses.iter().filter_map(|(_, status)| counter(status.as_ref().ok()?, name)).sum()
-    };
+    let sum = |count| total(statuses, count);
     match answer.ring.stage() {
         stage @ (RingStage::Preparing { .. } | RingStage::Joint { .. }) => {
             let copying = CopyProgress::of(statuses);
             match (copying.text().filter(|_| !copying.is_complete()), stage) {
                 (Some(text), _) => text,
                 (None, RingStage::Joint { .. }) => {
-                    format!("comparing: {} slots left", sum("slots_synchronising"))
+                    format!("comparing: {} slots left", sum(Count::SlotsSynchronising))
                 }
                 (None, _) => "preparing: the new replicas are adopting the new ring".to_owned(),
             }
@@ -52,8 +51,8 @@ pub(crate) fn progress_text(statuses: &Answers, answer: &RingAnswer) -> String {
         RingStage::Stable if !answer.ring.handing_over().is_empty() => {
             format!(
                 "handing over: {} slots left to compare, {} records to send",
-                sum("hint_slots_to_scan"),
-                sum("hints")
+                sum(Count::HintSlotsToScan),
+                sum(Count::Hints)
             )
         }
         RingStage::Stable => "waiting for the change to begin".to_owned(),
@@ -84,7 +83,7 @@ pub(crate) fn wait_text(client: &Client, statuses: &Answers, wait: Option<&RingW
 /// Every release after 0.1.0 reports whether the ring is changing.
 fn runs_first_release(statuses: &Answers, node: NodeId) -> bool {
     let mut statuses = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    statuses.any(|status| status.node == node && counter(status, "ring_changing").is_none())
+    statuses.any(|status| status.node == node && status.count(Count::RingChanging).is_none())
 }
 
 /// Describes the ring change in progress: its stage, which nodes join or leave, how much has been copied, and

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_lite::future::block_on;
 use starling_client::{Client, Name, Problem, Status};
 use starling_core::ring::disk_space::DiskSpace;
+use starling_core::wire::count::Count;
 
 use crate::args::connection::ConnectionArgs;
 use crate::args::connector::Connector;
@@ -48,7 +49,7 @@ pub(crate) fn ask_reachable(client: &Client) -> Answers {
 
 /// A short description of the node's state, such as `serving`.
 pub(crate) fn state(status: &Status) -> String {
-    let state = match (&status.waiting_for, counter(status, "slots_refilling")) {
+    let state = match (&status.waiting_for, status.count(Count::SlotsRefilling)) {
         (Some(waiting), _) => waiting.clone(),
         (None, Some(slots @ 1..)) => format!("refilling {slots} slots"),
         (None, _) if has_lost_ring_vote(status) => "restoring its ring vote".to_owned(),
@@ -60,61 +61,61 @@ pub(crate) fn state(status: &Status) -> String {
 
 /// A note that a ring change or this node's admission waits for space on its disk.
 pub(crate) fn space_wait_note(status: &Status) -> Option<String> {
-    let free = counter(status, "disk_free_bytes")? >> 20;
-    if counter(status, "ring_copying_paused") > Some(0) {
+    let free = status.count(Count::DiskFreeBytes)? >> 20;
+    if status.count(Count::RingCopyingPaused) > Some(0) {
         return Some(format!("has paused copying: only {free} MiB of disk space are free"));
     }
-    let needed = counter(status, "ring_join_needs_bytes").filter(|bytes| *bytes > 0)?.div_ceil(1 << 20);
+    let needed = status.count(Count::RingJoinNeedsBytes).filter(|bytes| *bytes > 0)?.div_ceil(1 << 20);
     Some(format!("cannot join: it needs about {needed} MiB of free disk space, but has {free} MiB"))
 }
 
 /// The node's disk; `None` if the node does not report it.
 pub(crate) fn disk_space(status: &Status) -> Option<DiskSpace> {
     Some(DiskSpace {
-        free_bytes: counter(status, "disk_free_bytes")?,
-        floor_bytes: counter(status, "disk_free_floor_bytes")?,
+        free_bytes: status.count(Count::DiskFreeBytes)?,
+        floor_bytes: status.count(Count::DiskFreeFloorBytes)?,
         data_bytes: data_bytes(status),
     })
 }
 
 /// The size of the node's records, including those that it has not flushed yet.
 pub(crate) fn data_bytes(status: &Status) -> u64 {
-    ["live_bytes", "memtable_bytes"].into_iter().filter_map(|name| counter(status, name)).sum()
+    [Count::LiveBytes, Count::MemtableBytes].into_iter().filter_map(|count| status.count(count)).sum()
 }
 
 /// A note that the node refuses writes because its disk is nearly full; `None` if it accepts writes.
 pub(crate) fn disk_full_note(status: &Status) -> Option<String> {
-    counter(status, "disk_refuses_writes").filter(|refuses| *refuses > 0)?;
-    if counter(status, "disk_free_bytes") > counter(status, "disk_free_floor_bytes") {
+    status.count(Count::DiskRefusesWrites).filter(|refuses| *refuses > 0)?;
+    if status.count(Count::DiskFreeBytes) > status.count(Count::DiskFreeFloorBytes) {
         return Some("refuses writes: its file system has almost no free inodes".to_owned());
     }
-    let mebibytes = |name| counter(status, name).unwrap_or(0) >> 20;
+    let mebibytes = |count| status.count(count).unwrap_or(0) >> 20;
     Some(format!(
         "refuses writes: {} MiB of disk free, below the minimum of {} MiB",
-        mebibytes("disk_free_bytes"),
-        mebibytes("disk_free_floor_bytes")
+        mebibytes(Count::DiskFreeBytes),
+        mebibytes(Count::DiskFreeFloorBytes)
     ))
 }
 
 fn slow_disk_note(status: &Status) -> Option<String> {
     let micros =
-        counter(status, "log_sync_latest_micros").filter(|_| counter(status, "disk_slow") == Some(1))?;
+        status.count(Count::LogSyncLatestMicros).filter(|_| status.count(Count::DiskSlow) == Some(1))?;
     Some(format!("slow disk: a sync takes {}", duration_text(micros / 1_000)))
 }
 
 fn has_lost_ring_vote(status: &Status) -> bool {
-    counter(status, "ring_vote_lost") > Some(0)
+    status.count(Count::RingVoteLost) > Some(0)
 }
 
 pub(crate) fn is_well(status: &Status) -> bool {
-    let is_rebuilding = counter(status, "slots_refilling").is_some_and(|slots| slots > 0);
+    let is_rebuilding = status.count(Count::SlotsRefilling).is_some_and(|slots| slots > 0);
     let is_recovering = is_rebuilding || has_lost_ring_vote(status);
     status.waiting_for.is_none()
         && !is_recovering
         && disk_full_note(status).or_else(|| slow_disk_note(status)).is_none()
 }
 
-/// Looks up a metric by name.
-pub(crate) fn counter(status: &Status, name: &str) -> Option<u64> {
-    status.counts.iter().find(|(known, _)| known == name).map(|(_, count)| *count)
+/// The sum of a count over the nodes that report it.
+pub(crate) fn total(answers: &Answers, count: Count) -> u64 {
+    answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.count(count)).sum()
 }

@@ -14,6 +14,7 @@ use serde::Serialize;
 use starling_client::Client;
 use starling_core::units;
 use starling_core::wire::client::Level;
+use starling_core::wire::count::Count;
 use starling_text::to_line;
 
 use self::keys::{Distribution, KeyPicker};
@@ -244,7 +245,7 @@ fn nodes_cpu(client: &Client) -> Vec<(String, u64)> {
     let answers = status::ask_nodes(client, names);
     let cpu = answers
         .into_iter()
-        .filter_map(|(name, answer)| Some((name.to_string(), status::counter(&answer.ok()?, "cpu_micros")?)));
+        .filter_map(|(name, answer)| Some((name.to_string(), answer.ok()?.count(Count::CpuMicros)?)));
     cpu.collect()
 }
 

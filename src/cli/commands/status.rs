@@ -13,6 +13,7 @@ use serde::Serialize;
 use starling_client::Client;
 use starling_core::ring::entry::Name;
 use starling_core::wire::client::{Problem, Status};
+use starling_core::wire::count::Count;
 use starling_http::json::StatusJson;
 use starling_text::{parse_wait, to_line};
 
@@ -24,7 +25,7 @@ use crate::cluster::admission::check_settled;
 use crate::cluster::copying::CopyProgress;
 use crate::cluster::replicas::{REACHED_ONLY_BY_PEERS, ReplicaStates, is_reached_only_by_peers};
 use crate::cluster::ring_change::change_text;
-use crate::cluster::status::{Answers, ask_nodes, connector, counter, is_well, state};
+use crate::cluster::status::{Answers, ask_nodes, connector, is_well, state, total};
 use crate::cluster::wait::wait_until_caught_up;
 use crate::failure::{CommandResult, Failure};
 use crate::output::{self, Columns, coloured, duration_text};
@@ -171,13 +172,14 @@ pub(crate) fn render(answers: &[(Name, Result<Status, Problem>)], json: bool) ->
                 coloured(state(status), is_well(status)),
                 duration_text(status.uptime_ms).into(),
                 status.slots_owned.to_string().into(),
-                counter(status, "keys").map(|keys| keys.to_string()).unwrap_or_default().into(),
+                status.count(Count::Keys).map(|keys| keys.to_string()).unwrap_or_default().into(),
                 status.requests.to_string().into(),
-                counter(status, "memory_bytes")
+                status
+                    .count(Count::MemoryBytes)
                     .map(|b| format!("{} MiB", b >> 20))
                     .unwrap_or_default()
                     .into(),
-                counter(status, "cpu_micros").map(|us| duration_text(us / 1_000)).unwrap_or_default().into(),
+                status.count(Count::CpuMicros).map(|us| duration_text(us / 1_000)).unwrap_or_default().into(),
                 format!("{:+} ms", status.clock_offset_ms).into(),
                 status.address.map(|address| address.to_string()).unwrap_or_default().into(),
             ]),
@@ -211,18 +213,17 @@ fn certificates_line(answers: &Answers) -> Option<String> {
 
 /// The days until a node's certificate expires, if fewer than 30.
 fn days_until_expiry(status: &Status) -> Option<u64> {
-    counter(status, "certificate_days_left").filter(|days| *days < 30)
+    status.count(Count::CertificateDaysLeft).filter(|days| *days < 30)
 }
 
 /// Reports how many sampled `r=one` reads were stale, or `None` if no reads were sampled.
 fn staleness_line(answers: &Answers) -> Option<String> {
-    let sum =
-        |name| answers.iter().filter_map(|(_, answer)| counter(answer.as_ref().ok()?, name)).sum::<u64>();
-    let (compared, stale) = (sum("staleness_reads_compared"), sum("staleness_reads_stale"));
+    let sum = |count| total(answers, count);
+    let (compared, stale) = (sum(Count::StalenessReadsCompared), sum(Count::StalenessReadsStale));
     let percent = 100.0 * stale as f64 / compared.max(1) as f64;
     let line =
         format!("staleness: {stale} of {compared} sampled reads with r=one were stale ({percent:.1} %)");
-    match sum("staleness_reads_unanswered") {
+    match sum(Count::StalenessReadsUnanswered) {
         0 => (compared > 0).then_some(line),
         unanswered => Some(format!("{line}; {unanswered} more samples got no majority response")),
     }

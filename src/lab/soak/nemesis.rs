@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::rng::Rng;
 use starling_core::wire::client::Status;
+use starling_core::wire::count::Count;
 
 use super::super::cluster::{Lab, NodeReport};
 use super::super::process::State;
@@ -191,11 +192,9 @@ impl Nemesis {
     /// Finds a node that is still rebuilding after a wipe, or does not respond.
     fn rebuilding(&mut self) -> Option<String> {
         let is_rebuilt = |status: &Status| {
-            let has_no_slot_left = |(name, count): &(String, u64)| name == "slots_refilling" && *count == 0;
-            let cannot_vote = |(name, count): &(String, u64)| name == "ring_vote_lost" && *count > 0;
             status.waiting_for.is_none()
-                && status.counts.iter().any(has_no_slot_left)
-                && !status.counts.iter().any(cannot_vote)
+                && status.count(Count::SlotsRefilling) == Some(0)
+                && status.count(Count::RingVoteLost).unwrap_or(0) == 0
         };
         let is_there =
             |report: &NodeReport| report.state != State::Left && !self.abandoned.contains(&report.name);

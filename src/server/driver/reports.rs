@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use prometheus::proto::MetricFamily;
 use starling_core::id::NodeId;
 use starling_core::wire::client::{NodeRelease, NodeSettings, ReleaseInfo, Releases, Status};
+use starling_core::wire::count::Count;
 use starling_store::{Disk, SyncTimes};
 
 use super::disk_health::SLOW_SYNC;
@@ -39,28 +40,28 @@ impl Driver {
         let syncs = state.sync_times();
         let mut counts = vec![
             (
-                "certificate_days_left",
+                Count::CertificateDaysLeft,
                 u64::try_from(self.peers.endpoint().lifetime().days_left()).unwrap_or(0),
             ),
-            ("disk_slow", u64::from(syncs.latest >= SLOW_SYNC)),
-            ("log_sync_latest_micros", syncs.latest.as_micros() as u64),
-            ("log_sync_micros", syncs.total.as_micros() as u64),
-            ("log_syncs", syncs.count),
-            ("peer_links", self.peers.links() as u64),
-            ("ready", u64::from(state.why_unready().is_none())),
+            (Count::DiskSlow, u64::from(syncs.latest >= SLOW_SYNC)),
+            (Count::LogSyncLatestMicros, syncs.latest.as_micros() as u64),
+            (Count::LogSyncMicros, syncs.total.as_micros() as u64),
+            (Count::LogSyncs, syncs.count),
+            (Count::PeerLinks, self.peers.links() as u64),
+            (Count::Ready, u64::from(state.why_unready().is_none())),
         ];
-        counts.extend(process_status::cpu_micros().map(|micros| ("cpu_micros", micros)));
-        counts.extend(process_status::resident_bytes().map(|bytes| ("memory_bytes", bytes)));
+        counts.extend(process_status::cpu_micros().map(|micros| (Count::CpuMicros, micros)));
+        counts.extend(process_status::resident_bytes().map(|bytes| (Count::MemoryBytes, bytes)));
         if let Some(disk) = &state.disk {
             counts.extend([
-                ("keys", disk.sums().records()),
-                ("log_position", disk.durable().0),
-                ("untrusted_slots", disk.untrusted_slots().len() as u64),
+                (Count::Keys, disk.sums().records()),
+                (Count::LogPosition, disk.durable().0),
+                (Count::UntrustedSlots, disk.untrusted_slots().len() as u64),
             ]);
             counts.extend(disk.counts());
             status.add_dirty(disk.untrusted_slots().iter().copied());
         }
-        status.counts.extend(counts.into_iter().map(|(name, count)| (name.to_owned(), count)));
+        status.counts.extend(counts.into_iter().map(|(count, value)| (count.name().to_owned(), value)));
         status.counts.sort();
     }
 

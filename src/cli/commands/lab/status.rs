@@ -1,6 +1,7 @@
 //! Formats the nodes for the lab's `status` command, as a table or as JSON lines.
 
 use serde::Serialize;
+use starling_core::wire::count::Count;
 use starling_lab::cluster::NodeReport;
 use starling_lab::process::State;
 use starling_scenario::zones::Zones;
@@ -38,16 +39,16 @@ pub(super) fn reports_table(reports: &[NodeReport]) -> String {
         let state = note_of(report).unwrap_or_else(|| "serving".to_owned());
         let status = report.status.as_ref().ok();
         let number = |number: Option<String>| number.unwrap_or_default().into();
-        let counted = |name| status.and_then(|status| status::counter(status, name));
+        let counted = |count| status.and_then(|status| status.count(count));
         columns.row([
             report.name.as_str().into(),
             process.into(),
             coloured(state, serving),
             number(status.map(|status| duration_text(status.uptime_ms))),
             number(status.map(|status| status.slots_owned.to_string())),
-            number(counted("keys").map(|keys| keys.to_string())),
-            number(counted("memory_bytes").map(|bytes| format!("{} MiB", bytes >> 20))),
-            number(counted("cpu_micros").map(|micros| duration_text(micros / 1_000))),
+            number(counted(Count::Keys).map(|keys| keys.to_string())),
+            number(counted(Count::MemoryBytes).map(|bytes| format!("{} MiB", bytes >> 20))),
+            number(counted(Count::CpuMicros).map(|micros| duration_text(micros / 1_000))),
             report.address.to_string().into(),
             report.faults.join("; ").into(),
         ]);
@@ -68,7 +69,7 @@ pub(super) fn reports_json(reports: Vec<NodeReport>, zones: &Zones, client_fault
             pid,
             serving: status.as_ref().is_some_and(|status| status.waiting_for.is_none()),
             slots_owned: status.as_ref().map(|status| status.slots_owned),
-            keys: status.as_ref().and_then(|status| status::counter(status, "keys")),
+            keys: status.as_ref().and_then(|status| status.count(Count::Keys)),
             faults: report.faults,
             client_faults: client_faults.to_vec(),
             note,

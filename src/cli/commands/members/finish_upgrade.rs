@@ -4,10 +4,11 @@ use futures_lite::future::block_on;
 use starling_core::causality::RecordFormat;
 use starling_core::ring::edit::RingEdit;
 use starling_core::wire::client::{RingAnswer, RingRequest};
+use starling_core::wire::count::Count;
 
 use super::leader::{ask_leader, follow};
 use crate::args::connection::ConnectionArgs;
-use crate::cluster::status::{ask_reachable, counter};
+use crate::cluster::status::ask_reachable;
 use crate::failure::{CommandResult, Failure};
 use crate::output;
 use crate::requests::session::Session;
@@ -48,7 +49,7 @@ impl FinishUpgradeArgs {
                     format!("{name} is not responding, so its release is unknown: start it, or remove it")
                 }
                 // Earlier releases do not report this metric.
-                Some(status) if counter(status, "upgrade_unfinished").is_none() => {
+                Some(status) if status.count(Count::UpgradeUnfinished).is_none() => {
                     format!("{name} runs a release before 0.5.0: upgrade it first")
                 }
                 Some(_) => continue,

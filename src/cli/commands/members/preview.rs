@@ -11,8 +11,9 @@ use starling_core::ring::placement::Ring;
 use starling_core::ring::slot::{SLOTS, Slot};
 use starling_core::ring::version::{VersionedRing, enough_replicas};
 use starling_core::wire::client::Topology;
+use starling_core::wire::count::Count;
 
-use crate::cluster::status::{Answers, counter, data_bytes, disk_space};
+use crate::cluster::status::{Answers, data_bytes, disk_space, total};
 use crate::output::Columns;
 use crate::output::node_names::NodeNames;
 
@@ -41,8 +42,6 @@ impl Preview {
     ) -> Preview {
         let members = next.next_members().unwrap_or(next.members()).as_slice();
         let answered = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
-        let sum =
-            |name: &str| answered.clone().filter_map(|status| counter(status, name)).sum::<u64>() as f64;
         let slots = answered.clone().map(|status| f64::from(status.slots_owned)).sum::<f64>().max(1.0);
         let bytes =
             answered.clone().filter(|status| status.slots_owned > 0).map(data_bytes).sum::<u64>() as f64;
@@ -53,7 +52,7 @@ impl Preview {
             before: Ring::build(ring.members().as_slice(), ring.replicas(topology.replicas)),
             after: Ring::build(members, next.next_replicas(topology.replicas)),
             given_up: next.given_up().to_vec(),
-            per_slot: (sum("keys") / slots, bytes / slots),
+            per_slot: (total(statuses, Count::Keys) as f64 / slots, bytes / slots),
             disks: answered.filter_map(|status| Some((status.node, disk_space(status)?))).collect(),
             hosts: entries.filter_map(|entry| Some((entry.id, entry.addresses.first()?.ip()))).collect(),
             down: members.iter().map(|member| member.node).filter(|node| !is_up(*node)).collect(),

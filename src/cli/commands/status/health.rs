@@ -7,10 +7,11 @@ use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::RingView;
 use starling_core::wire::client::{Status, Topology};
+use starling_core::wire::count::Count;
 
 use super::zones::ZoneReport;
 use crate::cluster::copying::CopyProgress;
-use crate::cluster::status::{Answers, counter, disk_full_note};
+use crate::cluster::status::{Answers, disk_full_note};
 use crate::output::{self, duration_text};
 
 /// The health of a cluster.
@@ -72,21 +73,21 @@ pub(super) struct RepairWork {
 impl RepairWork {
     fn of(statuses: &[&Status]) -> RepairWork {
         let mut all = RepairWork::default();
-        let at = |status: &Status, name: &str| counter(status, name).unwrap_or(0);
+        let at = |status: &Status, count| status.count(count).unwrap_or(0);
         for status in statuses {
-            all.hints += at(status, "hints");
-            all.hint_bytes += at(status, "hint_bytes");
-            all.to_rebuild += at(status, "slots_refilling");
-            all.to_synchronise += at(status, "slots_synchronising");
-            all.is_ring_changing |= at(status, "ring_changing") > 0;
-            all.to_collect += at(status, "slots_to_reap");
-            all.tombstones_blocked += at(status, "tombstones_blocked");
+            all.hints += at(status, Count::Hints);
+            all.hint_bytes += at(status, Count::HintBytes);
+            all.to_rebuild += at(status, Count::SlotsRefilling);
+            all.to_synchronise += at(status, Count::SlotsSynchronising);
+            all.is_ring_changing |= at(status, Count::RingChanging) > 0;
+            all.to_collect += at(status, Count::SlotsToReap);
+            all.tombstones_blocked += at(status, Count::TombstonesBlocked);
         }
-        for status in statuses.iter().filter(|status| at(status, "repair_debt_keys") > 0) {
-            all.backlog_keys += at(status, "repair_debt_keys");
-            all.backlog_bytes += at(status, "repair_debt_bytes");
-            all.keys_per_second += at(status, "repair_keys_per_second");
-            all.bytes_per_second += at(status, "repair_bytes_per_second");
+        for status in statuses.iter().filter(|status| at(status, Count::RepairDebtKeys) > 0) {
+            all.backlog_keys += at(status, Count::RepairDebtKeys);
+            all.backlog_bytes += at(status, Count::RepairDebtBytes);
+            all.keys_per_second += at(status, Count::RepairKeysPerSecond);
+            all.bytes_per_second += at(status, Count::RepairBytesPerSecond);
         }
         all
     }

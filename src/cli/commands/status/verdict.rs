@@ -4,12 +4,13 @@ use std::fmt;
 
 use serde::Serialize;
 use starling_core::config::CLOCK_SKEW_MAX;
+use starling_core::wire::count::Count;
 
 use super::days_until_expiry;
 use super::health::SlotCounts;
 use super::settings::SettingsReport;
 use crate::cluster::replicas::ReplicaStates;
-use crate::cluster::status::{Answers, counter};
+use crate::cluster::status::Answers;
 
 /// The state of the cluster in a word, and the reason.
 #[derive(Debug, Serialize)]
@@ -31,13 +32,13 @@ impl Verdict {
                 problems
                     .push(format!("the clock of {} is off by {} ms", status.name, status.clock_offset_ms));
             }
-            if counter(status, "time_unknown") == Some(1) && status.waiting_for.is_none() {
+            if status.count(Count::TimeUnknown) == Some(1) && status.waiting_for.is_none() {
                 problems.push(format!(
                     "{} cannot serve values with a TTL: it has not heard a majority of clocks that agree",
                     status.name
                 ));
             }
-            if counter(status, "time_disputes") > Some(0) {
+            if status.count(Count::TimeDisputes) > Some(0) {
                 problems.push(format!(
                     "{} disagrees with other nodes about the time, and may refuse values with a TTL: correct the clocks",
                     status.name
@@ -55,7 +56,7 @@ impl Verdict {
             replicas.0.iter().filter(|replica| replica.status.is_some() || replica.is_reached_only_by_peers);
         let up = format!("{} of {} nodes up", up.count(), replicas.0.len());
         let summary = match &problems[..] {
-            [] if replicas.statuses().all(|status| counter(status, "upgrade_unfinished") == Some(1)) => {
+            [] if replicas.statuses().all(|status| status.count(Count::UpgradeUnfinished) == Some(1)) => {
                 format!("{up}; once you will not roll back, run `starling members finish-upgrade`")
             }
             [] => up,
