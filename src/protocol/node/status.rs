@@ -206,7 +206,6 @@ impl Node {
             (Count::StalenessReadsUnanswered, self.reads.staleness.unanswered),
             (Count::Writes, self.counts.writes),
         ];
-        let counts = counts.map(|(count, value)| (count.name(), value));
         let unsynchronised = self.antientropy.unsynchronised();
         let copying = self.synchronisation.counts(now.monotonic, unsynchronised, antientropy.bytes_received);
         let mut status = Status {
@@ -220,7 +219,11 @@ impl Node {
             slots_owned,
             requests: u32::try_from(self.coordinator.len()).unwrap_or(u32::MAX),
             clock_offset_ms: self.membership.clock().offset(),
-            counts: counts.into_iter().chain(copying).map(|(name, count)| (name.to_owned(), count)).collect(),
+            counts: counts
+                .into_iter()
+                .chain(copying)
+                .map(|(count, n)| (count.name().to_owned(), n))
+                .collect(),
             dirty: Vec::new(),
             unreachable: self.unreachable_members(),
         };

@@ -11,6 +11,7 @@ use starling_core::ring::slot_set::SlotSet;
 use starling_core::ring::version::RingVersion;
 use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
+use starling_core::wire::count::Count;
 
 use crate::storage::op::MetaKey;
 
@@ -122,7 +123,7 @@ impl Synchronisation {
 
     /// The copying progress, as named counters for the node's status.
     #[must_use]
-    pub fn counts(&self, now: Moment, unsynchronised: &SlotSet, received: u64) -> [(&'static str, u64); 4] {
+    pub fn counts(&self, now: Moment, unsynchronised: &SlotSet, received: u64) -> [(Count, u64); 4] {
         let (slots, copied, bytes, since) = self.copying.as_ref().map_or((0, 0, 0, now), |copying| {
             let mut copied = copying.slots.clone();
             if !copying.is_complete {
@@ -132,10 +133,10 @@ impl Synchronisation {
             (copying.slots.len(), copied.len(), bytes, copying.began)
         });
         [
-            ("ring_bytes_copied", bytes),
-            ("ring_copying_ms", u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX)),
-            ("ring_slots_copied", copied as u64),
-            ("ring_slots_gained", slots as u64),
+            (Count::RingBytesCopied, bytes),
+            (Count::RingCopyingMs, u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX)),
+            (Count::RingSlotsCopied, copied as u64),
+            (Count::RingSlotsGained, slots as u64),
         ]
     }
 

@@ -7,7 +7,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/me
 const INTRODUCTION: &str = "\
 # Metrics
 
-<!-- Generated from src/server/metrics/counts.rs by `STARLING_BLESS=1 cargo test --lib metrics`. -->
+<!-- Generated from src/core/wire/count.rs by `STARLING_BLESS=1 cargo test --lib metrics`. -->
 
 Each node reports these values in the `counts` of [its status](../operations/status-fields.md), and
 [to Prometheus](../operations/monitoring.md). Metrics that end in `_total` accumulate from the start of the process.
