@@ -86,12 +86,8 @@ impl Node {
                         offers::on_compared((from, request), &is_authoritative, &is_equal, lsn, &mut env);
                     }
                     Some(DiskPurpose::Probe { from, request, is_readable }) => {
-                        self.wait_for_sync(
-                            now,
-                            lsn,
-                            insert::replica::probed(from, request, &is_readable, &is_equal),
-                            out,
-                        );
+                        let reply = insert::replica::probed(from, request, &is_readable, &is_equal);
+                        self.wait_for_sync(now, lsn, reply, out);
                     }
                     Some(DiskPurpose::FetchUnlessEqual(from, fetch)) => {
                         replica::on_fetch_compared(from, fetch, is_equal[..] == [true], lsn, &mut env);
@@ -334,23 +330,15 @@ impl Node {
             SyncWaiter::Insert { to, request, reply } if to == self.id() => {
                 self.notify_operation(now, request, Event::Insert { from: to, reply }, out);
             }
-            SyncWaiter::Insert { to, request, reply } => {
-                if let Some((_, mut env)) = self.replication(now, out) {
-                    insert::replica::send(to, request, reply, &mut env);
-                }
-            }
             SyncWaiter::KeyPage { to, request, page } if to == self.id() => {
                 self.notify_operation(now, request, Event::KeysListed { from: to, page }, out);
-            }
-            SyncWaiter::KeyPage { to, request, page } => {
-                if let Some((_, mut env)) = self.replication(now, out) {
-                    key_pages::send(to, request, page, &mut env);
-                }
             }
             SyncWaiter::Stored { .. }
             | SyncWaiter::Fetched { .. }
             | SyncWaiter::Equal { .. }
-            | SyncWaiter::Compared { .. } => {
+            | SyncWaiter::Compared { .. }
+            | SyncWaiter::Insert { .. }
+            | SyncWaiter::KeyPage { .. } => {
                 if let Some((_, mut env)) = self.replication(now, out) {
                     replica::on_durable(waiter, &mut env);
                 }

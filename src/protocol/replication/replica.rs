@@ -11,6 +11,8 @@ use starling_core::ring::entry::Entry;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::wire::digest_read::{Equal, FetchUnlessEqual};
+use starling_core::wire::insert::InsertMessage;
+use starling_core::wire::keys::KeysMessage;
 use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use starling_core::wire::ring::RingMessage;
 
@@ -106,9 +108,7 @@ pub fn on_replicated(
             SyncWaiter::Fetched { to: from, request, reply, wants_time: false }
         });
         for waiter in [Some(stored), fetched].into_iter().flatten() {
-            if let Some(waiter) = env.node.disk.wait(lsn, waiter) {
-                on_durable(waiter, env);
-            }
+            reply_when_durable(lsn, waiter, env);
         }
     }
 }
@@ -132,11 +132,7 @@ fn send_register(
     // The proposer compares node times when it gets the promises, so a vote need not carry one.
     let wants_time = !record.is_settled();
     let reply = env.node.slots.reply(slot, Some(record));
-    if let Some(waiter) =
-        env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time })
-    {
-        on_durable(waiter, env);
-    }
+    reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time }, env);
 }
 
 /// Handles a coordinator's read, provided that the slot is
@@ -181,10 +177,7 @@ pub fn on_fetch_compared(
     let Reply { raised, committed, .. } = env.node.slots.reply(Slot::of_key(&key), None);
     let reply = EqualReply { hash: known, raised, committed, time: None };
     planted!(DigestConfirmedBeforeDurable => let lsn = Lsn(0));
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Equal { to: from, request, reply, wants_time })
-    {
-        on_durable(waiter, env);
-    }
+    reply_when_durable(lsn, SyncWaiter::Equal { to: from, request, reply, wants_time }, env);
 }
 
 /// Handles the record that the disk has read. The reply waits until this version of the record is durable, so
@@ -207,36 +200,43 @@ pub fn on_read(
         }
     };
     let reply = env.node.slots.reply(slot, record);
-    if let Some(waiter) =
-        env.node.disk.wait(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: true })
-    {
-        on_durable(waiter, env);
+    reply_when_durable(lsn, SyncWaiter::Fetched { to: from, request, reply, wants_time: true }, env);
+}
+
+/// Sends a reply as soon as the log is synced up to `lsn`.
+pub(super) fn reply_when_durable(lsn: Lsn, reply: SyncWaiter, env: &mut ReplicationEnv<'_>) {
+    if let Some(reply) = env.node.disk.wait(lsn, reply) {
+        on_durable(reply, env);
     }
 }
 
 /// Sends a reply that was waiting for the log to be synced.
 pub fn on_durable(waiter: SyncWaiter, env: &mut ReplicationEnv<'_>) {
     let (progress, time) = (env.node.log_progress, env.node.time().if_known());
-    match waiter {
+    let (to, message) = match waiter {
         SyncWaiter::Stored { to, request, entry, wants_time } => {
-            env.node.send(
-                to,
-                PeerMessage::Stored { request, entry, progress, time: time.filter(|_| wants_time) },
-            );
+            (to, PeerMessage::Stored { request, entry, progress, time: time.filter(|_| wants_time) })
         }
         SyncWaiter::Fetched { to, request, reply: Reply { record, raised, committed, .. }, wants_time } => {
             let time = time.filter(|_| wants_time);
-            env.node.send(to, PeerMessage::Fetched { request, raised, committed, progress, record, time });
+            (to, PeerMessage::Fetched { request, raised, committed, progress, record, time })
         }
         SyncWaiter::Equal { to, request, reply: EqualReply { hash, raised, committed, .. }, wants_time } => {
             let time = time.filter(|_| wants_time);
-            env.node.send(to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time }));
+            (to, PeerMessage::Equal(Equal { request, hash, raised, committed, progress, time }))
         }
         SyncWaiter::Compared { to, request, answers } => {
-            env.node.send(to, PeerMessage::Ring(RingMessage::Compared { request, answers, progress }));
+            (to, PeerMessage::Ring(RingMessage::Compared { request, answers, progress }))
         }
-        _ => {}
-    }
+        SyncWaiter::Insert { to, request, reply } => {
+            (to, PeerMessage::Insert(InsertMessage::Reply { request, progress, reply }))
+        }
+        SyncWaiter::KeyPage { to, request, page } => {
+            (to, PeerMessage::Keys(KeysMessage::Page { request, page, progress }))
+        }
+        _ => return,
+    };
+    env.node.send(to, message);
 }
 
 /// Refuses a request if this node is not a replica of the slot, if the two nodes disagree about its

@@ -274,15 +274,9 @@ impl Harness {
                 SyncWaiter::Insert { to: OWN, request, reply } => self.with_env(|coordinator, env| {
                     coordinator.handle(request, Event::Insert { from: OWN, reply }, env);
                 }),
-                SyncWaiter::Insert { to, request, reply } => {
-                    self.with_env(|_, env| insert::replica::send(to, request, reply, env))
-                }
                 SyncWaiter::KeyPage { to: OWN, request, page } => self.with_env(|coordinator, env| {
                     coordinator.handle(request, Event::KeysListed { from: OWN, page }, env);
                 }),
-                SyncWaiter::KeyPage { to, request, page } => {
-                    self.with_env(|_, env| key_pages::send(to, request, page, env))
-                }
                 SyncWaiter::DirectRead(pending, found) => {
                     self.with_env(|_, env| direct_read::on_durable(pending, found, env))
                 }

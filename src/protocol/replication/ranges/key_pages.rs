@@ -4,8 +4,8 @@ use starling_core::config::CLOCK_SKEW_MAX;
 use starling_core::id::{NodeId, RequestId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
-use starling_core::wire::keys::{KeyPage, KeyRange, KeysMessage};
-use starling_core::wire::peer::{PeerMessage, PeerRefusal};
+use starling_core::wire::keys::{KeyPage, KeyRange};
+use starling_core::wire::peer::PeerRefusal;
 
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::replication::env::ReplicationEnv;
@@ -58,10 +58,4 @@ pub fn on_read(
     // Skip hints, and leftovers from slots that this node no longer owns.
     page.keys.retain(|(key, _)| env.node.slots.of_key(key).is_replica(env.node.id));
     Ok(SyncWaiter::KeyPage { to: from, request, page })
-}
-
-/// Sends a page, which must be durable, to a remote coordinator.
-pub fn send(to: NodeId, request: RequestId, page: KeyPage, env: &mut ReplicationEnv<'_>) {
-    let progress = env.node.log_progress;
-    env.node.send(to, PeerMessage::Keys(KeysMessage::Page { request, page, progress }));
 }

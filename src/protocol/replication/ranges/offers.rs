@@ -5,7 +5,7 @@ use starling_core::wire::ring::{OfferAnswer, OfferedRecord};
 
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::replication::env::ReplicationEnv;
-use crate::replication::replica::{check_request, on_durable};
+use crate::replication::replica::{check_request, reply_when_durable};
 use crate::slots::table::SlotStatus;
 use crate::storage::op::DiskRequest;
 
@@ -38,7 +38,5 @@ pub fn on_compared(
         (true, false) => OfferAnswer::Lacking,
     };
     let answers = is_authoritative.iter().zip(is_equal).map(answer).collect();
-    if let Some(waiter) = env.node.disk.wait(lsn, SyncWaiter::Compared { to: from, request, answers }) {
-        on_durable(waiter, env);
-    }
+    reply_when_durable(lsn, SyncWaiter::Compared { to: from, request, answers }, env);
 }

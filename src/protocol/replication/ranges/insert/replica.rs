@@ -5,13 +5,12 @@ use starling_core::causality::RecordHash;
 use starling_core::id::{Actor, NodeId, RequestId};
 use starling_core::ring::view::SlotDigest;
 use starling_core::time::Timestamp;
-use starling_core::wire::insert::{InsertMessage, InsertReply, InsertedRecord};
-use starling_core::wire::peer::PeerMessage;
+use starling_core::wire::insert::{InsertReply, InsertedRecord};
 
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::local_node::RecordAtEpoch;
 use crate::replication::env::ReplicationEnv;
-use crate::replication::replica::{admit_record, check_request};
+use crate::replication::replica::{admit_record, check_request, on_durable};
 use crate::storage::op::DiskRequest;
 
 /// Handles a probe, which asks which of the keys are absent here. The coordinator may be this node.
@@ -59,13 +58,7 @@ pub fn on_replicate(
         }
     }
     if unmerged == 0 {
-        return send(from, request, InsertReply::Stored(stored), env);
+        return on_durable(SyncWaiter::Insert { to: from, request, reply: InsertReply::Stored(stored) }, env);
     }
     env.writes.insert_acks.add(number, (from, request), actor, stored, unmerged);
-}
-
-/// Sends a reply. The data that it depends on must already be durable.
-pub fn send(to: NodeId, request: RequestId, reply: InsertReply, env: &mut ReplicationEnv<'_>) {
-    let progress = env.node.log_progress;
-    env.node.send(to, PeerMessage::Insert(InsertMessage::Reply { request, progress, reply }));
 }
