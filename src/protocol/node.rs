@@ -14,6 +14,31 @@
 //! | `start` | loading persisted state, and the first outputs |
 //! | `status` | responses to `status` and `topology` |
 
+/// Borrows a node's fields as a [`LocalNode`](crate::local_node::LocalNode), or returns `None` if it has no ring. A
+/// method would borrow the other fields too.
+macro_rules! local_node {
+    ($node:ident, $now:ident, $out:ident) => {
+        crate::local_node::LocalNode {
+            id: $node.membership.own().id,
+            actor: $node.writes.dots.actor(),
+            now: $now,
+            log_progress: $node.membership.runs().progress(),
+            requests_max: $node.config.replication.requests_max,
+            slots: crate::local_node::LocalSlots {
+                view: $node.view.as_ref()?,
+                statuses: $node.recovery.slots(),
+                gc_epochs: &$node.gc_table,
+                gained: $node.synchronisation.gained(),
+                format: $node.ring.record_format(),
+            },
+            peers: &$node.membership,
+            disk: &mut $node.disk_tracker,
+            reports: &mut $node.reports,
+            out: $out,
+        }
+    };
+}
+
 mod antientropy;
 mod disk;
 mod gc;
@@ -47,7 +72,7 @@ use crate::gc::Collector;
 use crate::hints::HintedHandoff;
 use crate::hints::store::HintStore;
 use crate::input::Input;
-use crate::local_node::{LocalNode, LocalSlots, PeerReports};
+use crate::local_node::PeerReports;
 use crate::membership::NodeTime;
 use crate::membership::{Membership, ReportedTime};
 use crate::output::{Notice, Output};
@@ -391,26 +416,8 @@ impl Node {
         now: Now,
         out: &'a mut Vec<Output>,
     ) -> Option<(&'a mut Coordinator, ReplicationEnv<'a>)> {
-        let node = LocalNode {
-            id: self.membership.own().id,
-            actor: self.writes.dots.actor(),
-            now,
-            log_progress: self.membership.runs().progress(),
-            requests_max: self.config.replication.requests_max,
-            slots: LocalSlots {
-                view: self.view.as_ref()?,
-                statuses: self.recovery.slots(),
-                gc_epochs: &self.gc_table,
-                gained: self.synchronisation.gained(),
-                format: self.ring.record_format(),
-            },
-            peers: &self.membership,
-            disk: &mut self.disk_tracker,
-            reports: &mut self.reports,
-            out,
-        };
         let env = ReplicationEnv {
-            node,
+            node: local_node!(self, now, out),
             directory: self.membership.runs().directory(),
             config: &self.config.replication,
             limits: &self.config.limits,

@@ -8,7 +8,7 @@ use super::{Node, RunState};
 use crate::hints::env::HintsEnv;
 use crate::hints::store::{self, IncomingHint};
 use crate::hints::{comparison, replay, scan};
-use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
+use crate::local_node::RecordAtEpoch;
 use crate::output::Output;
 use crate::replication::operation::Event;
 
@@ -77,26 +77,8 @@ impl Node {
         now: Now,
         out: &'a mut Vec<Output>,
     ) -> Option<HintsEnv<'a>> {
-        let node = LocalNode {
-            id: self.membership.own().id,
-            actor: self.writes.dots.actor(),
-            now,
-            log_progress: self.membership.runs().progress(),
-            requests_max: self.config.replication.requests_max,
-            slots: LocalSlots {
-                view: self.view.as_ref()?,
-                statuses: self.recovery.slots(),
-                gc_epochs: &self.gc_table,
-                gained: self.synchronisation.gained(),
-                format: self.ring.record_format(),
-            },
-            peers: &self.membership,
-            disk: &mut self.disk_tracker,
-            reports: &mut self.reports,
-            out,
-        };
         Some(HintsEnv {
-            node,
+            node: local_node!(self, now, out),
             config: &self.config.hints,
             repair_budget: self.antientropy.budget_mut(),
             store: &mut self.handoff.store,

@@ -19,7 +19,8 @@ use crate::hints::replay;
 use crate::hints::store::is_replay;
 use crate::local_node::RecordAtEpoch;
 use crate::output::{Destination, Output};
-use crate::replication::env::Origin;
+use crate::replication::coordinator::Coordinator;
+use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::operation::Event;
 use crate::replication::ranges::{insert, key_pages, watch};
 use crate::replication::reads::direct_read;
@@ -57,26 +58,21 @@ impl Node {
             PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt } => {
                 self.counts.replicated += 1;
                 self.antientropy.budget_mut().on_requests(now.monotonic, 1);
-                match self.replication_if_running(now, out) {
-                    Some((_, mut env)) => {
-                        let record = RecordAtEpoch { record, epoch };
-                        let request =
-                            pins::unless_contested(from, request, attempt, &record.record, &mut env);
-                        replica::on_replicate(from, request, digest, actor, &key, record, &mut env);
-                    }
-                    None => self.refuse(from, request, out),
-                }
+                self.serve(now, (from, request), out, |_, env| {
+                    let record = RecordAtEpoch { record, epoch };
+                    let request = pins::unless_contested(from, request, attempt, &record.record, env);
+                    replica::on_replicate(from, request, digest, actor, &key, record, env);
+                })
             }
             PeerMessage::Fetch { request, digest, key, known, wants_time, attempt } => {
                 self.counts.fetched += 1;
                 self.antientropy.budget_mut().on_requests(now.monotonic, 1);
-                attempt.into_iter().for_each(|attempt| self.writes.keyed_reads.add(attempt, now.monotonic));
-                match self.replication_if_running(now, out) {
-                    Some((_, mut env)) => {
-                        replica::on_fetch(from, request, digest, &key, known, wants_time, &mut env)
-                    }
-                    None => self.refuse(from, request, out),
+                if let Some(attempt) = attempt {
+                    self.writes.keyed_reads.add(attempt, now.monotonic);
                 }
+                self.serve(now, (from, request), out, |_, env| {
+                    replica::on_fetch(from, request, digest, &key, known, wants_time, env)
+                })
             }
             PeerMessage::Forward { request, deadline_ms, ask: operation } => {
                 let time_left = self.pause_detector.time_left(now.monotonic, deadline_ms);
@@ -87,17 +83,9 @@ impl Node {
                     // refusal would wrongly tell the sender that nothing was applied.
                     return;
                 }
-                match self.replication_if_running(now, out) {
-                    Some((coordinator, mut env)) => {
-                        coordinator.start(
-                            Origin::Peer { node: from, request },
-                            operation,
-                            time_left,
-                            &mut env,
-                        );
-                    }
-                    None => self.refuse(from, request, out),
-                }
+                self.serve(now, (from, request), out, |coordinator, env| {
+                    coordinator.start(Origin::Peer { node: from, request }, operation, time_left, env);
+                })
             }
             // A replica answers a replayed hint with `Fetched` if the key has become a register on that
             // replica. A register never accepts plain values, so the hint counts as delivered.
@@ -144,19 +132,15 @@ impl Node {
 
     fn on_insert_message(&mut self, now: Now, from: NodeId, message: InsertMessage, out: &mut Vec<Output>) {
         match message {
-            InsertMessage::Probe { request, keys } => match self.replication_if_running(now, out) {
-                Some((_, mut env)) => insert::replica::on_probe(from, request, keys, &mut env),
-                None => self.refuse(from, request, out),
-            },
+            InsertMessage::Probe { request, keys } => self.serve(now, (from, request), out, |_, env| {
+                insert::replica::on_probe(from, request, keys, env)
+            }),
             InsertMessage::Replicate { request, actor, records } => {
                 self.counts.replicated += records.len() as u64;
                 self.antientropy.budget_mut().on_requests(now.monotonic, records.len() as u64);
-                match self.replication_if_running(now, out) {
-                    Some((_, mut env)) => {
-                        insert::replica::on_replicate(from, request, actor, records, &mut env)
-                    }
-                    None => self.refuse(from, request, out),
-                }
+                self.serve(now, (from, request), out, |_, env| {
+                    insert::replica::on_replicate(from, request, actor, records, env)
+                })
             }
             InsertMessage::Reply { request, reply, .. } => {
                 self.notify_operation(now, request, Event::Insert { from, reply }, out);
@@ -167,12 +151,11 @@ impl Node {
     fn on_keys_message(&mut self, now: Now, from: NodeId, message: KeysMessage, out: &mut Vec<Output>) {
         match message {
             KeysMessage::Ask { request, digest, range, keys_max } => {
-                let Some((_, mut env)) = self.replication_if_running(now, out) else {
-                    return self.refuse(from, request, out);
-                };
-                if let Err(reason) = key_pages::read(from, request, digest, range, keys_max, &mut env) {
-                    env.node.send(from, PeerMessage::Refused { request, reason });
-                }
+                self.serve(now, (from, request), out, |_, env| {
+                    if let Err(reason) = key_pages::read(from, request, digest, range, keys_max, env) {
+                        env.node.send(from, PeerMessage::Refused { request, reason });
+                    }
+                })
             }
             KeysMessage::Page { request, page, .. } => {
                 self.notify_operation(now, request, Event::KeysListed { from, page }, out);
@@ -286,6 +269,20 @@ impl Node {
     ) {
         if let Some((coordinator, mut env)) = self.replication(now, out) {
             coordinator.handle(request, event, &mut env);
+        }
+    }
+
+    /// Handles a peer's request, or refuses it if the node is not serving.
+    fn serve(
+        &mut self,
+        now: Now,
+        (from, request): (NodeId, RequestId),
+        out: &mut Vec<Output>,
+        handle: impl FnOnce(&mut Coordinator, &mut ReplicationEnv<'_>),
+    ) {
+        match self.replication_if_running(now, out) {
+            Some((coordinator, mut env)) => handle(coordinator, &mut env),
+            None => self.refuse(from, request, out),
         }
     }
 
