@@ -169,6 +169,18 @@ pub enum Applied {
     Refused(Refusal),
 }
 
+impl Applied {
+    /// The stored record after the change.
+    pub fn into_record(self) -> Result<Record, Refusal> {
+        match self {
+            Applied::Changed { record, .. }
+            | Applied::Unchanged { record }
+            | Applied::Adopted { record, .. } => Ok(record),
+            Applied::Refused(refusal) => Err(refusal),
+        }
+    }
+}
+
 impl Record {
     /// The record's causal context: all the writes that it has seen.
     #[must_use]

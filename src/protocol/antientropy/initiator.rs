@@ -517,11 +517,7 @@ impl Initiator {
         env: &mut AntiEntropyEnv<'_>,
     ) -> Option<SessionResult> {
         let (key, theirs) = self.merges.remove(&token)?;
-        if let Applied::Changed { record, .. }
-        | Applied::Adopted { record, .. }
-        | Applied::Unchanged { record } = applied
-            && record != theirs
-        {
+        if applied.into_record().is_ok_and(|record| record != theirs) {
             self.push.push_back(key);
         }
         match self.step {

@@ -384,11 +384,9 @@ pub fn on_stored(purpose: DiskPurpose, lsn: Lsn, applied: Applied, env: &mut Hin
     let DiskPurpose::Hint { from, request, target, key, bytes } = purpose else { return };
     let hint_key = (Slot::of_key(&key), key);
     env.store.release(hint_key.0, target, bytes);
-    let record = match applied {
-        Applied::Changed { record, .. } | Applied::Adopted { record, .. } | Applied::Unchanged { record } => {
-            record
-        }
-        Applied::Refused(refusal) => {
+    let record = match applied.into_record() {
+        Ok(record) => record,
+        Err(refusal) => {
             let reason = match refusal {
                 Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
                 Refusal::Overloaded => PeerRefusal::Overloaded,

@@ -44,18 +44,7 @@ pub(super) fn shown(
 
 /// Builds the response to a failed read.
 pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
-    ReadAnswer {
-        available: false,
-        values: Vec::new(),
-        deleted: false,
-        context: None,
-        replies: Vec::new(),
-        problem: Some(problem),
-        expires: None,
-        others_expire: Vec::new(),
-        revision: None,
-        fields: Vec::new(),
-    }
+    ReadAnswer { available: false, problem: Some(problem), ..ReadAnswer::default() }
 }
 
 /// The response to a write that was not committed.

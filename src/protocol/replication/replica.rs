@@ -69,11 +69,9 @@ pub fn on_replicated(
     applied: Applied,
     env: &mut ReplicationEnv<'_>,
 ) {
-    let record = match applied {
-        Applied::Changed { record, .. } | Applied::Adopted { record, .. } | Applied::Unchanged { record } => {
-            record
-        }
-        Applied::Refused(refusal) => {
+    let record = match applied.into_record() {
+        Ok(record) => record,
+        Err(refusal) => {
             let reason = match refusal {
                 Refusal::DiskFull { .. } | Refusal::OutOfInodes(_) => PeerRefusal::DiskFull,
                 Refusal::Overloaded => PeerRefusal::Overloaded,

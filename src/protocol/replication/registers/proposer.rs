@@ -415,15 +415,13 @@ impl RegisterProposer {
 
     /// Handles the local disk's result of merging this phase's record.
     fn on_applied(&mut self, applied: Applied, env: &mut ReplicationEnv<'_>) -> Step {
-        let record = match applied {
-            Applied::Changed { record, .. }
-            | Applied::Unchanged { record }
-            | Applied::Adopted { record, .. } => record,
-            Applied::Refused(Refusal::Collected) => {
+        let record = match applied.into_record() {
+            Ok(record) => record,
+            Err(Refusal::Collected) => {
                 self.restart_soon(env);
                 return Step::Pending;
             }
-            Applied::Refused(_) => return self.decline(env.node.id, env),
+            Err(_) => return self.decline(env.node.id, env),
         };
         self.unsynced.push_back(env.node.slots.reply(Slot::of_key(&self.key), Some(record)));
         Step::Pending

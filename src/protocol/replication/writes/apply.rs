@@ -89,11 +89,8 @@ pub(crate) fn wait(event: &Event, attempt: &Attempt, env: &ReplicationEnv<'_>) -
 
 /// The local record with the write, and the write's dot: `issued`, or that of an earlier attempt.
 pub(crate) fn result(applied: Applied, issued: Dot) -> Result<(Record, Dot), Refusal> {
-    match applied {
-        Applied::Changed { record, .. } | Applied::Unchanged { record } => Ok((record, issued)),
-        Applied::Adopted { record, dot, .. } => Ok((record, dot)),
-        Applied::Refused(refusal) => Err(refusal),
-    }
+    let dot = if let Applied::Adopted { dot, .. } = applied { dot } else { issued };
+    Ok((applied.into_record()?, dot))
 }
 
 /// The failure of a write that the local disk has refused.
