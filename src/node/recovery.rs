@@ -241,9 +241,8 @@ fn first_free(path: impl Fn(u32) -> PathBuf) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::id::{ClusterId, Incarnation, Place};
+    use starling_core::id::{ClusterId, Incarnation};
     use starling_core::ring::entry::Phase;
-    use starling_core::ring::member::{Weight, Zone};
     use starling_core::ring::replicas::Replicas;
     use starling_core::time::WallTime;
     use starling_core::wire::client::{Health, MemberView};
@@ -256,16 +255,10 @@ mod tests {
 
     fn member(number: u64, incarnation: u64, reachable: bool) -> MemberView {
         let entry = Entry {
-            id: NodeId(number),
-            place: Place(number),
             name: name(number),
-            addresses: Vec::new(),
-            zone: Zone::default(),
-            weight: Weight::default(),
             incarnation: Incarnation(incarnation),
-            version: 0,
-            amnesia: 0,
             phase: Phase { generation: 1, stage: Stage::Active },
+            ..starling_protocol::membership::testing::active_entry(NodeId(number))
         };
         MemberView { entry, health: Health::Alive, reachable }
     }

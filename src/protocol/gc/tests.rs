@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 
 use starling_core::causality::{Change, Dot, OPERATION_LIFETIME, OperationId, Put, PutKind, RecordAge};
 use starling_core::consensus::Ballot;
-use starling_core::id::{ClusterId, Incarnation, Lsn, Place};
-use starling_core::ring::entry::{Entry, Name, Phase, Stage};
-use starling_core::ring::member::{Weight, Zone};
+use starling_core::id::{ClusterId, Lsn};
+use starling_core::ring::entry::Entry;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Timestamp;
 
 use super::*;
+use crate::membership::testing::active_entry;
 use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
@@ -91,21 +91,7 @@ struct ReplicaGroup {
 }
 
 fn view() -> RingView {
-    let entries: Vec<Entry> = (1..=3)
-        .map(|id| Entry {
-            id: NodeId(id),
-            place: Place(id),
-            name: Name::new(format!("n{id}")).unwrap(),
-            addresses: Vec::new(),
-            zone: Zone::default(),
-            weight: Weight::default(),
-            incarnation: Incarnation(1),
-            version: 0,
-            amnesia: 0,
-            phase: Phase { generation: 0, stage: Stage::Active },
-        })
-        .collect();
-    RingView::build(ClusterId(1), Replicas::default(), &entries).unwrap()
+    RingView::build(ClusterId(1), Replicas::default(), &[1, 2, 3].map(|id| active_entry(NodeId(id)))).unwrap()
 }
 
 impl ReplicaGroup {

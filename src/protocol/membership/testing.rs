@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "test support")]
 
 use starling_core::id::{Incarnation, NodeId, Place};
-use starling_core::ring::entry::{Entry, Name, Phase};
+use starling_core::ring::entry::{Entry, Name, Phase, Stage};
 use starling_core::ring::member::{Weight, Zone};
 use starling_core::wire::client::Health;
 use starling_core::wire::gossip::MemberUpdate;
@@ -30,6 +30,11 @@ pub fn entry_at(id: NodeId) -> Entry {
 
 pub fn entry(id: u64) -> Entry {
     entry_at(NodeId(id))
+}
+
+/// The entry of a member of the ring, without addresses.
+pub fn active_entry(id: NodeId) -> Entry {
+    Entry { addresses: Vec::new(), phase: Phase { generation: 0, stage: Stage::Active }, ..entry_at(id) }
 }
 
 pub fn update_at(id: NodeId, health: Health) -> MemberUpdate {

@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_core::causality::{ClusterSecret, Keyring, Record, RecordFormat, Refusal};
 use starling_core::config::{AntiEntropyConfig, HintConfig, Limits, ReplicationConfig};
-use starling_core::id::{Actor, ClusterId, Incarnation, Lsn, NodeId, Place, RequestId, SessionId};
+use starling_core::id::{Actor, ClusterId, Lsn, NodeId, RequestId, SessionId};
 use starling_core::ring::disk_space::DiskSpace;
-use starling_core::ring::entry::{Entry, Name, Phase, Stage};
-use starling_core::ring::member::{RingMember, Weight, Zone};
+use starling_core::ring::entry::Entry;
+use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::slot::Slot;
 use starling_core::ring::slot_set::SlotSet;
@@ -42,6 +42,7 @@ use crate::hints::holders::HintHolders;
 use crate::hints::store::{self, HintStore, IncomingHint};
 use crate::hints::{comparison, replay, scan};
 use crate::local_node::{LocalNode, LocalSlots, PeerReports, RecordAtEpoch};
+pub(super) use crate::membership::testing::active_entry as entry;
 use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::output::{Notice, Output};
 use crate::peers::Peers;
@@ -117,22 +118,6 @@ impl Peers for TestPeers {
         let source = if is_known { TimeSource::Majority } else { TimeSource::Unverified };
         let source = if self.awaits_first_pings { TimeSource::FirstPings } else { source };
         NodeTime { now, source, is_settled: is_known && self.clock_offset == 0 }
-    }
-}
-
-/// The gossip entry of a member.
-pub(super) fn entry(id: NodeId) -> Entry {
-    Entry {
-        id,
-        place: Place(id.0),
-        name: Name::new(format!("n{}", id.0)).unwrap(),
-        addresses: Vec::new(),
-        zone: Zone::default(),
-        weight: Weight::default(),
-        incarnation: Incarnation(1),
-        version: 0,
-        amnesia: 0,
-        phase: Phase { generation: 0, stage: Stage::Active },
     }
 }
 

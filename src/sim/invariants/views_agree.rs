@@ -113,25 +113,14 @@ pub fn check_healed(views: &[View]) -> Option<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::id::{Incarnation, Place};
-    use starling_core::ring::entry::{Name, Phase, Stage};
-    use starling_core::ring::member::{Weight, Zone};
+    use starling_core::id::Incarnation;
+    use starling_core::ring::entry::{Phase, Stage};
+    use starling_protocol::membership::testing::active_entry;
 
     use super::*;
 
     fn entry(id: u64) -> Entry {
-        Entry {
-            id: NodeId(id),
-            place: Place(id),
-            name: Name::new(format!("n{id}")).unwrap(),
-            addresses: Vec::new(),
-            zone: Zone::default(),
-            weight: Weight::default(),
-            incarnation: Incarnation(1),
-            version: 0,
-            amnesia: 0,
-            phase: Phase { generation: 1, stage: Stage::Active },
-        }
+        Entry { phase: Phase { generation: 1, stage: Stage::Active }, ..active_entry(NodeId(id)) }
     }
 
     fn views() -> [View; 2] {

@@ -2,9 +2,8 @@
 //! copy. They cover both the starting node and the member that it asks.
 
 use starling_core::causality::ClusterSecret;
-use starling_core::id::{Incarnation, Place};
-use starling_core::ring::entry::{Entry, Phase};
-use starling_core::ring::member::{Weight, Zone};
+use starling_core::id::Incarnation;
+use starling_core::ring::entry::Entry;
 use starling_core::ring::replicas::Replicas;
 use starling_core::ring::version::RingMembers;
 use starling_core::ring::view::SlotDigest;
@@ -20,16 +19,9 @@ const CLUSTER: ClusterId = ClusterId(7);
 
 fn entry(id: NodeId, name: &str) -> Entry {
     Entry {
-        id,
-        place: Place(id.0),
         name: Name::new(name).unwrap(),
         addresses: vec![([127, 0, 0, 1], id.0 as u16).into()],
-        zone: Zone::default(),
-        weight: Weight::default(),
-        incarnation: Incarnation(1),
-        version: 0,
-        amnesia: 0,
-        phase: Phase::default(),
+        ..crate::membership::testing::entry_at(id)
     }
 }
 
