@@ -36,7 +36,6 @@ pub struct Backup {
     pub summary: Summary,
 }
 
-/// The options of a backup.
 pub struct BackupOptions {
     /// The backup directory, which is created if it does not exist.
     pub dir: PathBuf,

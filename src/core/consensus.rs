@@ -126,12 +126,7 @@ pub enum Response<V> {
         ballot: Ballot,
     },
     /// The reply to either request if the voter has promised a higher ballot.
-    Rejected {
-        /// The ballot of the request.
-        ballot: Ballot,
-        /// The ballot that the voter has promised.
-        promised: Ballot,
-    },
+    Rejected { ballot: Ballot, promised: Ballot },
 }
 
 /// A value proposed at a ballot.

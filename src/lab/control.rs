@@ -32,7 +32,6 @@ const PATH_BYTES_MAX: usize = 100;
 /// A command for the lab.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlRequest {
-    /// The command line.
     pub line: String,
     /// Whether to reply in JSON.
     pub json: bool,
@@ -175,7 +174,6 @@ fn silent(dir: &Path, silence: Duration) -> String {
     }
 }
 
-/// Reads a request.
 pub fn read_request(stream: &UnixStream) -> std::io::Result<ControlRequest> {
     read_line(stream)
 }
@@ -185,7 +183,6 @@ pub fn write_keep_alive(stream: &mut UnixStream) -> std::io::Result<()> {
     stream.write_all(b"\n")
 }
 
-/// Writes the reply.
 pub fn write_reply(stream: &mut UnixStream, reply: &ControlReply) -> std::io::Result<()> {
     write_line(stream, reply)
 }

@@ -205,7 +205,6 @@ impl NodeProcess {
         self.directory.join("lost-its-disk")
     }
 
-    /// Starts the process.
     pub fn start(&mut self, record: &LabRecord, supervisor: &mut Supervisor) -> Result<(), LabError> {
         let failed =
             |error: std::io::Error| LabError::Process(format!("cannot start {}: {error}", self.name));

@@ -54,7 +54,6 @@ pub enum LabError {
     /// An I/O error on a file or directory.
     #[error("{}: {error}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
         /// The cause.
         error: io::Error,

@@ -60,7 +60,6 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts a supervisor.
     pub fn start() -> Result<Supervisor, LabError> {
         let failed = |error: std::io::Error| {
             LabError::Process(format!("cannot start the lab-guardian process: {error}"))

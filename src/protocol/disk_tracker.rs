@@ -29,9 +29,7 @@ pub enum DiskPurpose {
     OwnRead(RequestId, Slot),
     /// A coordinator sent a record to merge.
     Replicate {
-        /// The coordinator.
         from: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
         /// The actor named in the request. The acknowledgement includes this actor's entry in the merged
         /// record's context.
@@ -43,9 +41,7 @@ pub enum DiskPurpose {
     },
     /// A coordinator asked for a record.
     Fetch {
-        /// The coordinator.
         from: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
         /// The slot of the key.
         slot: Slot,
@@ -56,18 +52,14 @@ pub enum DiskPurpose {
     DirectRead(PendingDirectRead),
     /// A former replica asked whether this node already has some of its leftover records.
     Offer {
-        /// The former replica.
         from: NodeId,
-        /// Its request id.
         request: RequestId,
         /// For each record, whether this node can give a definite answer. If not, it replies `Unknown`.
         is_authoritative: Vec<bool>,
     },
     /// The coordinator of a bulk insert, which may be this node, asks which keys are absent.
     Probe {
-        /// The coordinator.
         from: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
         /// For each key, whether this node's reply counts towards the quorum.
         is_readable: Vec<bool>,
@@ -81,19 +73,9 @@ pub enum DiskPurpose {
         place: usize,
     },
     /// A coordinator, which may be this node, is listing keys.
-    ListKeys {
-        /// The coordinator.
-        from: NodeId,
-        /// The coordinator's request id.
-        request: RequestId,
-    },
+    ListKeys { from: NodeId, request: RequestId },
     /// A coordinator, which may be this node, is reading the change history for a watch.
-    History {
-        /// The coordinator.
-        from: NodeId,
-        /// The coordinator's request id.
-        request: RequestId,
-    },
+    History { from: NodeId, request: RequestId },
     /// Read repair of the local replica. Nothing waits for it.
     Repair,
     /// An anti-entropy request, with the caller's token.
@@ -121,13 +103,10 @@ pub enum DiskPurpose {
     RemoveHintHolders,
     /// A coordinator sent a hint for an unreachable replica.
     Hint {
-        /// The coordinator.
         from: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
         /// The replica that the hint is for.
         target: NodeId,
-        /// The key.
         key: Bytes,
         /// The bytes that the [hint store](crate::hints::store::HintStore) has reserved for the hint.
         bytes: u64,
@@ -160,7 +139,6 @@ pub struct Reply {
 /// A [`Reply`] that carries only a hash, because the coordinator already has the same record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EqualReply {
-    /// The record's hash.
     pub hash: RecordHash,
     /// As in [`Reply`].
     pub raised: GcEpoch,
@@ -177,7 +155,6 @@ pub struct PendingDirectRead {
     pub session: SessionId,
     /// The client's request id.
     pub id: u64,
-    /// The key.
     pub key: Bytes,
     /// The key's slot.
     pub slot: Slot,
@@ -199,9 +176,7 @@ pub enum SyncWaiter {
     OwnRead(RequestId, Reply),
     /// A coordinator waits for a `Stored`.
     Stored {
-        /// The coordinator.
         to: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
         /// The merged record's context entry for the actor named in the request.
         entry: Timestamp,
@@ -210,22 +185,16 @@ pub enum SyncWaiter {
     },
     /// A coordinator waits for a `Fetched`.
     Fetched {
-        /// The coordinator.
         to: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
-        /// The reply.
         reply: Reply,
         /// Whether the coordinator may need the node time.
         wants_time: bool,
     },
     /// A coordinator waits for an `Equal`.
     Equal {
-        /// The coordinator.
         to: NodeId,
-        /// The coordinator's request id.
         request: RequestId,
-        /// The reply.
         reply: EqualReply,
         /// Whether the coordinator has asked for the node time.
         wants_time: bool,
@@ -234,30 +203,15 @@ pub enum SyncWaiter {
     DirectRead(PendingDirectRead, HashedRecord),
     /// A former replica waits for a `Compared`.
     Compared {
-        /// The former replica.
         to: NodeId,
-        /// Its request id.
         request: RequestId,
         /// The result for each offered record.
         answers: Vec<OfferAnswer>,
     },
     /// The coordinator of a bulk insert, which may be this node, waits for a reply.
-    Insert {
-        /// The coordinator.
-        to: NodeId,
-        /// The coordinator's request id.
-        request: RequestId,
-        /// The reply.
-        reply: InsertReply,
-    },
+    Insert { to: NodeId, request: RequestId, reply: InsertReply },
     /// A coordinator, which may be this node, waits for a page of keys.
-    KeyPage {
-        /// The coordinator.
-        to: NodeId,
-        /// The coordinator's request id.
-        request: RequestId,
-        page: KeyPage,
-    },
+    KeyPage { to: NodeId, request: RequestId, page: KeyPage },
     /// The node may use its new incarnation and actor; see [`DiskPurpose::Start`].
     Start(Actor),
     /// Resumes membership; see [`DiskPurpose::Membership`].
@@ -275,12 +229,7 @@ pub enum SyncWaiter {
     /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::AddHintHolder`].
     AddHintHolder(Slot, NodeId, RequestId),
     /// A coordinator waits for a `Hinted`.
-    Hinted {
-        /// The coordinator.
-        to: NodeId,
-        /// The coordinator's request id.
-        request: RequestId,
-    },
+    Hinted { to: NodeId, request: RequestId },
     /// A hint was removed; see [`DiskPurpose::RemoveHint`].
     RemoveHint(Bytes),
 }

@@ -82,7 +82,6 @@ pub struct GcEnv<'a> {
     pub node_time: WallTime,
     /// Whether `node_time` is known, rather than just the local clock.
     pub knows_time: bool,
-    /// This node.
     pub own: NodeId,
     /// The replicas of every slot.
     pub view: &'a RingView,

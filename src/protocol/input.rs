@@ -25,7 +25,6 @@ pub enum Input {
     Client {
         /// The connection to respond on.
         session: SessionId,
-        /// The client's request id.
         id: u64,
         /// How long the client waits, in milliseconds.
         deadline_ms: u32,
@@ -41,7 +40,6 @@ pub enum Input {
     Addresses {
         /// This node's addresses, in order of preference.
         own: Vec<SocketAddr>,
-        /// The seeds' addresses.
         seeds: Vec<SocketAddr>,
     },
     /// Proposes the next ring version. Has no effect if it does not follow from the current version, or if

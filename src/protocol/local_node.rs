@@ -109,7 +109,6 @@ pub struct PeerReports {
 
 /// The node's state, borrowed for the duration of one input.
 pub struct LocalNode<'a> {
-    /// The node's id.
     pub id: NodeId,
     /// The writer id in the dots that this node issues.
     pub actor: Actor,

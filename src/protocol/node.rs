@@ -260,7 +260,6 @@ impl Node {
             .min(self.ring_change_deadline())
     }
 
-    /// The id of the node.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.membership.own().id

@@ -18,7 +18,6 @@ use crate::storage::op::{CorruptionKind, DiskRequest, Ticket};
 pub enum Destination {
     /// A known node. The driver uses an open connection, or connects to any of the node's addresses.
     Node {
-        /// The id of the node.
         id: NodeId,
         /// The first address in the node's gossip entry, if known.
         address: Option<SocketAddr>,
@@ -65,7 +64,6 @@ pub enum Notice {
     DeletesExpired(Bytes, OperationId),
     /// Gossip reports a change in a member's health.
     Health {
-        /// The member.
         member: NodeId,
         /// Its new health.
         health: starling_core::wire::client::Health,
@@ -78,7 +76,6 @@ pub enum Notice {
     CorruptionFound {
         /// The number of affected slots.
         slots: usize,
-        /// The kind of corruption.
         why: CorruptionKind,
     },
     /// A new ring version has taken effect.
@@ -112,7 +109,6 @@ pub enum Notice {
     Denied {
         /// The member that detected it.
         by: NodeId,
-        /// The boot record that the member remembers.
         remembers: BootRecord,
         /// The state that this node reported.
         claim: BootClaim,

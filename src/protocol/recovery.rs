@@ -70,7 +70,6 @@ pub enum Event {
     CorruptionFound {
         /// The affected slots.
         slots: Vec<Slot>,
-        /// The kind of corruption.
         why: CorruptionKind,
     },
     /// The disk has applied [`Effect::DropCorrupt`] in memory and added it to the next log group.
@@ -218,7 +217,6 @@ impl Recovery {
         self.restart_check.is_ring_confirmed(membership)
     }
 
-    /// Handles an event.
     pub fn handle(&mut self, now: Moment, event: Event, env: &RecoveryEnv<'_>, out: &mut Vec<Effect>) {
         match event {
             Event::CorruptionFound { slots, why } => {

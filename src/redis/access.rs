@@ -13,7 +13,6 @@ pub type Authenticator = Box<dyn Fn(&str) -> Option<Access> + Send + Sync>;
 
 /// A token's permissions.
 pub struct Access {
-    /// The token's name.
     pub name: String,
     pub role: Role,
     /// Applies to stored keys, which include the gateway's prefix, so a token means the same here as over

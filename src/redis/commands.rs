@@ -141,7 +141,6 @@ impl Command {
         matches!(self.name, "auth" | "hello")
     }
 
-    /// The arguments that name keys.
     pub(crate) fn key_names<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
         let (skipped, stride, count) = match self.kind {
             Kind::Key(_) => (0, 1, 1),

@@ -68,7 +68,6 @@ pub enum StepStart {
     Then,
 }
 
-/// The action of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepAction {
     /// A node or network command, as at the lab's prompt.

@@ -132,7 +132,6 @@ impl HostNames {
         self.machine.is_some()
     }
 
-    /// The addresses of the seeds.
     pub(super) fn seed_addresses(&self) -> Vec<SocketAddr> {
         distinct(self.seeds.iter().flat_map(|name| &name.addresses).copied())
     }

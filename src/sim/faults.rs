@@ -68,21 +68,18 @@ pub struct Swarm {
 pub enum Fault {
     /// See [`FaultKind::Crash`].
     Crash {
-        /// The host.
         host: usize,
         /// How long it is down.
         down: Duration,
     },
     /// See [`FaultKind::Stop`].
     Stop {
-        /// The host.
         host: usize,
         /// How long it is down.
         down: Duration,
     },
     /// See [`FaultKind::Pause`].
     Pause {
-        /// The host.
         host: usize,
         /// How long.
         span: Duration,
@@ -104,10 +101,7 @@ pub enum Fault {
         span: Duration,
     },
     /// The one wrong clock is set to a new offset from the others.
-    WrongClock {
-        /// The offset.
-        off_ms: i64,
-    },
+    WrongClock { off_ms: i64 },
     /// See [`FaultKind::VmPause`].
     VmPause {
         /// How long.
@@ -122,14 +116,12 @@ pub enum Fault {
     },
     /// A wall clock jumps.
     Jump {
-        /// The host.
         host: usize,
         /// By how much.
         by_ms: i64,
     },
     /// A disk becomes slower.
     SlowDisk {
-        /// The host.
         host: usize,
         /// The extra latency, in thousandths of the normal latency.
         slowness: u64,
@@ -137,13 +129,9 @@ pub enum Fault {
         span: Duration,
     },
     /// See [`FaultKind::SyncError`].
-    SyncError {
-        /// The host.
-        host: usize,
-    },
+    SyncError { host: usize },
     /// See [`FaultKind::FullDisk`].
     FullDisk {
-        /// The host.
         host: usize,
         /// How long.
         span: Duration,
@@ -156,20 +144,11 @@ pub enum Fault {
     /// See [`FaultKind::Schedules`].
     Schedule,
     /// See [`FaultKind::Rot`].
-    Rot {
-        /// The host.
-        host: usize,
-    },
+    Rot { host: usize },
     /// See [`FaultKind::Clone`].
-    Clone {
-        /// The host.
-        host: usize,
-    },
+    Clone { host: usize },
     /// See [`FaultKind::Ring`].
-    Ring {
-        /// The host.
-        host: usize,
-    },
+    Ring { host: usize },
 }
 
 impl Swarm {

@@ -47,7 +47,6 @@ pub struct Frame {
     pub at_us: u64,
     /// The number of scenario steps that have started. The final checks count as a step.
     pub step: usize,
-    /// The cluster.
     pub snapshot: Snapshot,
 }
 

@@ -23,7 +23,6 @@ pub use super::trace::{Line, Topic};
 /// The report of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The options of the run.
     pub options: Options,
     /// The number of nodes.
     pub nodes: usize,

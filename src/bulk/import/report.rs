@@ -84,7 +84,6 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Reports a malformed record.
     pub(super) fn report_malformed(&mut self, malformed: &MalformedRecord) {
         self.summary.malformed += 1;
         let MalformedRecord { line, column, fault } = malformed;

@@ -63,9 +63,7 @@ impl fmt::Debug for OperationId {
 /// Records that one attempt of an operation was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OperationMark {
-    /// The operation.
     pub operation: OperationId,
-    /// The dot of this attempt.
     pub dot: Dot,
 }
 

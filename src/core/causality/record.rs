@@ -149,10 +149,7 @@ pub enum Applied {
         amnesia: bool,
     },
     /// The change had no effect.
-    Unchanged {
-        /// The record.
-        record: Record,
-    },
+    Unchanged { record: Record },
     /// The record already contains an earlier attempt of the same operation, which may since have been
     /// superseded.
     Adopted {

@@ -20,17 +20,13 @@ pub enum RingEdit {
     },
     /// Removes a member.
     Remove {
-        /// The member to remove.
         node: NodeId,
         /// Whether the member is permanently lost. If not, it hands off its data first.
         is_lost: bool,
     },
     /// Removes a lost member and accepts the loss of any data that only it held. Needed when so many members
     /// are lost that the change could not otherwise complete.
-    GiveUp {
-        /// The lost member.
-        node: NodeId,
-    },
+    GiveUp { node: NodeId },
     /// Replaces a member with a new node, which takes over its slots.
     Replace {
         /// The member that leaves.
@@ -42,7 +38,6 @@ pub enum RingEdit {
     },
     /// Changes a member's zone or weight.
     Set {
-        /// The member to change.
         node: NodeId,
         /// The new zone, or `None` to keep the current one.
         zone: Option<Zone>,

@@ -113,7 +113,6 @@ impl Ring {
         self.lists.of(slot)
     }
 
-    /// The replicas of a key.
     #[must_use]
     pub fn replicas_of_key(&self, key: &[u8]) -> &[NodeId] {
         self.replicas_of(Slot::of_key(key))

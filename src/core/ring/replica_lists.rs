@@ -36,7 +36,6 @@ impl ReplicaLists {
         ReplicaLists { length, lists, numbers }
     }
 
-    /// The replicas of a slot.
     #[inline]
     pub(super) fn of(&self, slot: Slot) -> &[NodeId] {
         &self.lists[self.number_of(slot) * self.length..][..self.length]

@@ -42,7 +42,6 @@ impl SharedSlots {
         })
     }
 
-    /// The shared slots.
     #[must_use]
     pub fn slots(&self) -> &SlotSet {
         &self.slots

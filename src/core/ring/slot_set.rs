@@ -25,7 +25,6 @@ impl SlotSet {
         SlotSet { words: vec![0; WORDS].into(), len: 0 }
     }
 
-    /// The set of all slots.
     #[must_use]
     pub fn all() -> SlotSet {
         SlotSet { words: vec![u64::MAX; WORDS].into(), len: usize::from(SLOTS) }

@@ -240,7 +240,6 @@ impl RingView {
             && self.0.replica_bytes.iter().all(|(node, bytes)| bytes.ends_with(&amnesia(*node).to_le_bytes()))
     }
 
-    /// The version of the ring.
     #[must_use]
     pub fn version(&self) -> RingVersion {
         self.0.version
@@ -358,7 +357,6 @@ impl RingView {
         })
     }
 
-    /// The id of the cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.0.cluster

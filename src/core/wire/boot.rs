@@ -34,7 +34,6 @@ pub struct BootRecord {
     /// The incarnation that created the data directory: the node's first start or its latest recovery. It is
     /// needed because log positions restart at zero after a recovery.
     pub directory: Incarnation,
-    /// The incarnation of this run.
     pub incarnation: Incarnation,
     /// A random id for this run. It tells a copy from its original, since both continue from the same incarnation.
     pub nonce: u64,

@@ -49,7 +49,6 @@ const TRUSTED_FRACTION: usize = 16;
 pub struct FrameTooLong {
     /// The announced payload length.
     pub bytes: usize,
-    /// The reader's limit.
     pub max: usize,
 }
 

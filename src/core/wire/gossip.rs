@@ -148,7 +148,6 @@ pub enum Body {
     BootClaim(BootClaim),
     /// Reply to `BootClaim`.
     Known {
-        /// The nonce of the claim.
         nonce: u64,
         /// `None` if the claim is consistent with the boot record that the sender remembers for the claiming
         /// node. If the claim does not come after that record, this is the record.
@@ -156,10 +155,7 @@ pub enum Body {
     },
     /// Asks for the receiver's boot claim. The sender has received a log position from a run of the receiver,
     /// but has not seen that run's claim.
-    Unknown {
-        /// The nonce of that run.
-        nonce: u64,
-    },
+    Unknown { nonce: u64 },
     /// A hash of the sender's whole member table.
     Digest {
         /// If the hashes match, the round ends.

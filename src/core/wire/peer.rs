@@ -193,7 +193,6 @@ pub enum PeerMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyedAttempt {
     pub operation: OperationId,
-    /// The coordinator's actor.
     pub coordinator: Actor,
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A node's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSettings {
@@ -15,6 +14,5 @@ pub struct NodeSettings {
     pub pending_restart: Vec<String>,
     /// Errors that prevented changed files from being reloaded.
     pub reload_errors: Vec<String>,
-    /// The node's HTTP/1.1 URLs.
     pub http_urls: Vec<String>,
 }

@@ -106,7 +106,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The kind of this fault.
     #[must_use]
     pub fn kind(&self) -> FaultKind {
         match self {

@@ -105,13 +105,11 @@ impl Counts {
 /// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest<'a> {
-    /// The key.
     pub key: &'a str,
     /// How many replicas must reply.
     pub r: Level,
     /// Whether the values must be on a majority before they are returned.
     pub atomic: bool,
-    /// The deadline.
     pub deadline: Duration,
     /// Whether failing to complete within the deadline is a liveness violation.
     pub must_succeed: bool,
@@ -120,7 +118,6 @@ pub struct ReadRequest<'a> {
 /// The parameters of a write.
 #[derive(Clone, Debug)]
 pub struct WriteRequest<'a> {
-    /// The key.
     pub key: &'a str,
     /// The size of the value; `None` for a delete.
     pub value_size: Option<usize>,
@@ -128,7 +125,6 @@ pub struct WriteRequest<'a> {
     pub basis: Basis,
     /// How many replicas must acknowledge it.
     pub w: Level,
-    /// The deadline.
     pub deadline: Duration,
 }
 

@@ -69,7 +69,6 @@ struct ActiveFault {
 /// How many faults were injected.
 #[derive(Clone, Debug, Default)]
 pub struct FaultCounts {
-    /// Faults by kind.
     pub by_kind: BTreeMap<FaultKind, u64>,
     /// Nodes that were killed again while they started.
     pub killed_while_starting: u64,

@@ -41,7 +41,6 @@ pub enum Effect {
     Merge {
         /// Returned with the result.
         token: Token,
-        /// The record's key.
         key: Bytes,
         /// The record as received.
         record: Record,

@@ -93,7 +93,6 @@ pub(super) struct Context<'a> {
     /// The subset of `wanted` that this node has lost. The other wanted slots are being moved by a ring
     /// change, and are copied only from their old replicas.
     pub(super) rebuildable: &'a SlotSet,
-    /// The other sources.
     pub(super) others: &'a BTreeMap<NodeId, Box<RebuildSource>>,
     /// The average size of the pages that had records.
     pub(super) page_bytes: u64,

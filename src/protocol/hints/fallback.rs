@@ -50,7 +50,6 @@ enum State {
 
 /// A write to be stored as a hint.
 pub struct HintedWrite<'a> {
-    /// The write's request id.
     pub request: RequestId,
     pub key: &'a Bytes,
     /// The record after the write.

@@ -48,7 +48,6 @@ pub struct HintHolders {
     /// Whether the stored suspects include some that have been cleared.
     has_unsaved_suspects: bool,
     next_save_at: Moment,
-    /// The request id of the latest poll.
     last_poll: RequestId,
     /// Replies to polls up to this id are ignored. They were sent before the last restart, or before the
     /// current suspects were added.

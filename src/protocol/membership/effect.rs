@@ -20,7 +20,6 @@ pub enum Effect {
     Send {
         /// The receiver.
         to: Destination,
-        /// The message.
         message: Gossip,
     },
     /// Write these metadata entries atomically (`None` removes a key), then call `Membership::persisted`.
@@ -41,7 +40,6 @@ pub enum Effect {
     /// A member remembers a boot record that proves this run stale: the process was started from an old copy
     /// of its data directory, or alongside another process with the same identity. It must exit.
     Denied {
-        /// The member that remembers the record.
         by: NodeId,
         /// The remembered record.
         remembers: BootRecord,

@@ -17,7 +17,6 @@ pub enum RecoverError {
     Version {
         /// Which part of the state.
         what: &'static str,
-        /// The version found.
         found: u8,
     },
     /// An entry is corrupt.

@@ -20,7 +20,6 @@ use crate::storage::op::MetaKey;
 pub struct Recovered {
     /// The cluster that the node belongs to.
     pub cluster: Option<Cluster>,
-    /// The node's bootstrap vote.
     pub bootstrap_vote: BootstrapVote,
     /// The member table, including this node's entry.
     pub members: Vec<MemberUpdate>,

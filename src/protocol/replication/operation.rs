@@ -23,14 +23,12 @@ use crate::disk_tracker::{EqualReply, Reply};
 pub enum Event {
     /// A replica, which may be this node, replied to a read.
     Fetched {
-        /// The replica.
         from: NodeId,
         /// The replica's record and GC epochs.
         reply: Reply,
     },
     /// Another replica confirmed that its record matches the hash sent with the read.
     Equal {
-        /// The replica.
         from: NodeId,
         /// The matching hash and the replica's GC epochs.
         reply: EqualReply,
@@ -39,7 +37,6 @@ pub enum Event {
     AwaitsSync(Option<Record>),
     /// A replica has stored the record durably.
     Stored {
-        /// The replica.
         from: NodeId,
         /// The replica's version-vector entry for the actor named in the request; see
         /// [`accepts_ack`](super::state::dot_issuer::DotIssuer::accepts_ack).
@@ -48,12 +45,7 @@ pub enum Event {
         time: Option<WallTime>,
     },
     /// A peer or the local disk refused a request.
-    Refused {
-        /// The node that refused.
-        from: NodeId,
-        /// The reason.
-        reason: PeerRefusal,
-    },
+    Refused { from: NodeId, reason: PeerRefusal },
     /// The local disk applied or refused the change.
     Applied(Applied),
     /// The local write is durable.
@@ -64,7 +56,6 @@ pub enum Event {
     Hinted(NodeId),
     /// A replica responded to a request that this node forwarded.
     Forwarded {
-        /// The replica.
         from: NodeId,
         /// The response for the client.
         answer: Answer,
@@ -77,26 +68,14 @@ pub enum Event {
         wait: GcWait,
     },
     /// A replica, which may be this node, returned a page of keys.
-    KeysListed {
-        /// The replica.
-        from: NodeId,
-        /// The page.
-        page: KeyPage,
-    },
+    KeysListed { from: NodeId, page: KeyPage },
     /// A replica, which may be this node, replied to a bulk insert message.
-    Insert {
-        /// The replica.
-        from: NodeId,
-        /// The reply.
-        reply: InsertReply,
-    },
+    Insert { from: NodeId, reply: InsertReply },
     /// A member, which may be this node, replied to a query of its change history.
     History {
-        /// The member.
         from: NodeId,
         /// The incarnation in which its data directory was created.
         directory: Incarnation,
-        /// The reply.
         reply: HistoryReply,
     },
     /// The slot digest (the hash of the slot's configuration) has changed since the operation started. Either
@@ -184,7 +163,6 @@ impl Progress {
 
 /// An operation that a node coordinates.
 pub(crate) trait Operation: Debug + Send {
-    /// Handles an event.
     fn handle(&mut self, event: Event, env: &mut ReplicationEnv<'_>) -> Progress;
     /// When the operation next needs an [`Event::Deadline`].
     fn due(&self) -> Moment;

@@ -52,7 +52,6 @@ const REST_MAX: Duration = Duration::from_secs(60);
 pub struct LeaderEnv<'a> {
     /// The current monotonic time.
     pub now: Moment,
-    /// This node's id.
     pub own: NodeId,
     /// The ring version in effect.
     pub ring: &'a VersionedRing,

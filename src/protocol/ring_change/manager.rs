@@ -30,7 +30,6 @@ pub struct RingEnv<'a> {
     /// Whether this node may vote and propose; see
     /// [`Node::is_ring_confirmed`](crate::node::Node::is_ring_confirmed).
     pub is_confirmed: bool,
-    /// This node's disk.
     pub disk: DiskSpace,
 }
 

@@ -225,7 +225,6 @@ impl SlotTable {
         Some(Some(bytes.into()))
     }
 
-    /// The state of a slot.
     #[must_use]
     pub fn state(&self, slot: Slot) -> SlotState {
         let stages = [

@@ -12,7 +12,6 @@ use super::store::{Replacement, Store, StoreError};
 pub struct FlushBatch {
     /// The records to replace in the store.
     pub records: Vec<Replacement>,
-    /// The entries to write to the key index.
     pub states: Vec<(Bytes, IndexState)>,
     /// How many of the memtable's pending index updates this batch completes: `states`, and the removals among them.
     pub(super) index_updates: usize,

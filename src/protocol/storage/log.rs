@@ -84,12 +84,7 @@ pub enum Entry {
         value: StoredValue,
     },
     /// Removes a key's record, for example in tombstone GC.
-    Removed {
-        slot: Slot,
-        key: Bytes,
-        /// The hash of the removed record.
-        old: RecordHash,
-    },
+    Removed { slot: Slot, key: Bytes, old: RecordHash },
     /// Atomically replaces metadata entries. `None` removes an entry.
     Meta(Vec<(MetaKey, Option<Bytes>)>),
     /// A snapshot of all state that is not in the store, which lets older segments be freed.
@@ -260,11 +255,7 @@ pub enum Untrusted {
     },
     /// A group has a valid checksum but malformed contents, or an unknown version.
     #[error("the log has data in an unknown format in segment {generation} at byte {offset}")]
-    Unreadable {
-        generation: u64,
-        /// The byte offset in the segment.
-        offset: u64,
-    },
+    Unreadable { generation: u64, offset: u64 },
     /// The store contains entries from beyond the end of the log.
     #[error("the log ends at entry {end}, but the store has been flushed up to entry {flushed}",
         end = end.0, flushed = flushed.0)]

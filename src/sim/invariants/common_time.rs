@@ -29,7 +29,6 @@ pub struct NodeTimes {
     pub node: String,
     /// Its zone, as a number.
     pub zone: usize,
-    /// Its wall clock.
     pub wall: WallTime,
     /// The node time that it reports to clients.
     pub client_time: WallTime,

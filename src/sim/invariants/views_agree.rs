@@ -12,9 +12,7 @@ use starling_protocol::node::Node;
 /// The view of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// The name of the node.
     pub name: String,
-    /// The version of its ring.
     pub version: Option<RingVersion>,
     /// The member entries that the ring is computed from, sorted by id.
     pub ring_members: Vec<Entry>,

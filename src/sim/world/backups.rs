@@ -60,7 +60,6 @@ pub(super) struct Backups {
     nonces: BTreeMap<usize, u64>,
 }
 
-/// A copy of a disk.
 struct DiskCopy {
     disk: Disk,
     /// How far the copy had got: the incarnation that created its directory, its latest incarnation, and its

@@ -165,7 +165,6 @@ impl Event {
     }
 }
 
-/// The end of a fault.
 pub(super) enum FaultEnd {
     Cut(Vec<(usize, usize)>),
     Clog((usize, usize)),

@@ -17,7 +17,6 @@ use crate::time::WallTime;
 /// When a value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Expiry {
-    /// The dot of the value.
     pub(super) dot: Dot,
     /// The expiry time, in node time.
     pub(super) at: WallTime,

@@ -19,7 +19,6 @@ const PROBED_MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// sled stores positions in segment headers XORed with this mask.
 const POSITION_MASK: u64 = 0x7FFF_FFFF_FFFF_FFFF;
 
-/// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentHeader {
     /// All zeros: the segment was never used, or was cleared by sled.
