@@ -11,6 +11,7 @@ mod program;
 
 mod deploy;
 mod documents;
+mod modules;
 mod serialised_names;
 mod tidy;
 mod tiers;
