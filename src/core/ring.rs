@@ -1,7 +1,7 @@
 //! The ring: which nodes store which keys.
 //!
 //! Keys are not assigned to nodes directly. Each key hashes to one of 16,384 fixed *slots*, and each slot is
-//! assigned to N nodes, its *replicas* (called `replicas` in the code). This is the Fixed Partitions pattern:
+//! assigned to N nodes, its *replicas*. This is the Fixed Partitions pattern:
 //! when membership changes, whole slots move between nodes, but no key ever changes its slot. The assignment
 //! is a pure function of the member list, so nodes only have to agree on that list.
 //!

@@ -13,10 +13,19 @@
 //!  client ◀──Written──── as soon as W replicas have it on disk
 //! ```
 //!
-//! Each kind of operation is a state machine in its own module: `put`, `conditional_put`, `insert`, `get`,
-//! `listing`, `watch`, `forward` and `explain`. The [`coordinator`] tracks the operations in flight, and
-//! [`replica`] serves requests from other coordinators. In a [`direct_read`], the client acts as the
-//! coordinator.
+//! Each module uses only those listed after it:
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `coordinator` | starts operations, and delivers events to the ones in flight |
+//! | `counters`, `maps`, `registers`, `ranges` | the operations that Dynamo does not have |
+//! | `routing` | admits a request, or forwards it to a replica |
+//! | `put`, `get` | quorum writes and reads |
+//! | `replicate`, `writes`, `reads`, `retries` | their steps |
+//! | `replica` | serves the requests of other coordinators |
+//! | `round` | sends, resends and gives up |
+//! | `operation`, `request`, `answer` | the events, requests and responses of all operations |
+//! | `env`, `state`, `time`, `quorum` | the state that operations borrow, clock checks, and counting replies |
 
 mod answer;
 pub mod coordinator;

@@ -252,6 +252,15 @@ fn the_architecture_lists_all_modules() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
+#[test]
+fn the_reading_order_is_short() {
+    let text = read("docs/contributing/architecture.md");
+    let section = text.split("\n## ").find(|section| section.starts_with("Reading order")).unwrap();
+    let files = Vec::from_iter(section.split("](../../").skip(1).filter_map(|link| link.split(')').next()));
+    let lines: usize = files.iter().map(|file| read(file).lines().count()).sum();
+    assert!((7..=12).contains(&files.len()) && lines <= 2_000, "{lines} lines in {files:#?}");
+}
+
 /// Every Rust example on these pages is an excerpt of a file that the tests compile or run.
 #[test]
 fn rust_examples_in_docs_are_excerpts_of_tested_files() {

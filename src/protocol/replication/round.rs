@@ -2,6 +2,9 @@
 //!
 //! Messages may be lost, so a round resends with exponential backoff. It does not wait for its operation's deadline
 //! during a partition: it gives up at the first resend at which too few replicas are reachable.
+//!
+//! Replies from before and after a ring change must not count together, so an operation then starts a new round, under
+//! a new request id.
 
 use std::cell::Cell;
 use std::time::Duration;
