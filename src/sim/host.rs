@@ -104,7 +104,7 @@ pub(super) struct Process {
     pub(super) node: Node,
     /// Whether the node has reported that its incarnation and actor are durable.
     pub(super) has_started: bool,
-    /// The next wake-up, in virtual time. Any later wake-ups in the event heap are stale.
+    /// The next wake-up, in virtual time. Any later wake-ups in the event queue are stale.
     pub(super) wakes_at: Moment,
     /// Whether an event to execute its disk requests is already queued.
     pub(super) disk_is_busy: bool,

@@ -10,7 +10,7 @@
 //!                     History ─▶ starling_check       Observer ─▶ crate::invariants
 //! ```
 //!
-//! A run has one thread, one seed, and one event heap ordered by (time, sequence number). The same seed gives
+//! A run has one thread, one seed, and one event queue ordered by (time, sequence number). The same seed gives
 //! the same trace hash (a hash of all events) on every machine.
 //!
 //! A run has two phases. In the *safety* phase, clients read and write while faults come and go. In the

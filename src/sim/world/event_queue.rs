@@ -1,7 +1,6 @@
 //! Virtual time, and the events of a run. Events are ordered by time, with ties broken by scheduling order.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,8 @@ use crate::platform::Connection;
 #[derive(Default)]
 pub(super) struct EventQueue {
     now: Moment,
-    heap: BinaryHeap<Reverse<QueuedEvent>>,
+    /// The future events, by time and sequence number.
+    events: BTreeMap<(Moment, u64), Event>,
     sequence: u64,
     /// The events of each paused host.
     held: BTreeMap<usize, Vec<Event>>,
@@ -31,7 +31,7 @@ impl EventQueue {
     /// Queues an event for `at`, or for now if that has passed.
     pub(super) fn push(&mut self, at: Moment, event: Event) {
         self.sequence += 1;
-        self.heap.push(Reverse(QueuedEvent { at: at.max(self.now), sequence: self.sequence, event }));
+        self.events.insert((at.max(self.now), self.sequence), event);
     }
 
     pub(super) fn push_after(&mut self, delay: Duration, event: Event) {
@@ -41,11 +41,11 @@ impl EventQueue {
     /// Advances the time to the next event and returns it. If none is due by `deadline`, advances to the
     /// deadline instead.
     pub(super) fn pop(&mut self, deadline: Moment) -> Option<Event> {
-        if self.heap.peek().is_none_or(|Reverse(next)| next.at > deadline) {
+        let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= deadline) else {
             self.now = self.now.max(deadline);
             return None;
-        }
-        let Reverse(QueuedEvent { at, event, .. }) = self.heap.pop()?;
+        };
+        let ((at, _), event) = next.remove_entry();
         self.now = at;
         Some(event)
     }
@@ -170,31 +170,4 @@ pub(super) enum FaultEnd {
     Clog((usize, usize)),
     SlowDisk { host: usize, slowness: u64 },
     FullDisk { host: usize },
-}
-
-/// An event in the heap.
-struct QueuedEvent {
-    at: Moment,
-    sequence: u64,
-    event: Event,
-}
-
-impl PartialEq for QueuedEvent {
-    fn eq(&self, other: &QueuedEvent) -> bool {
-        (self.at, self.sequence) == (other.at, other.sequence)
-    }
-}
-
-impl Eq for QueuedEvent {}
-
-impl PartialOrd for QueuedEvent {
-    fn partial_cmp(&self, other: &QueuedEvent) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for QueuedEvent {
-    fn cmp(&self, other: &QueuedEvent) -> std::cmp::Ordering {
-        (self.at, self.sequence).cmp(&(other.at, other.sequence))
-    }
 }
