@@ -178,13 +178,8 @@ mod tests {
             available: true,
             values: merged.as_ref().map(|record| shown(record.siblings().iter())).unwrap_or_default(),
             deleted: merged.as_ref().is_some_and(Record::is_tombstone),
-            context: None,
             replies: (1..=records.len() as u64).map(NodeId).collect(),
-            problem: None,
-            expires: None,
-            others_expire: Vec::new(),
-            revision: None,
-            fields: Vec::new(),
+            ..ReadAnswer::default()
         };
         (replies, answer, merged.map(|record| record.context().clone()))
     }

@@ -6,7 +6,7 @@ use starling_core::id::{Actor, RequestId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::ring::view::SlotDigest;
 use starling_core::rng::Rng;
-use starling_core::wire::client::{Level, Read, ReadAnswer};
+use starling_core::wire::client::{Level, Mutation, Read, ReadAnswer, Write};
 
 use super::*;
 use crate::clock::Clock;
@@ -29,6 +29,31 @@ fn fetch(request: RequestId) -> PeerMessage {
         attempt: None,
         wants_time: false,
     }
+}
+
+/// The second node's reply that it has no record.
+fn fetched_nothing(request: RequestId) -> Input {
+    let (raised, committed, progress) = Default::default();
+    let message = PeerMessage::Fetched { request, raised, committed, progress, record: None, time: None };
+    Input::Peer { from: NodeId(2), message }
+}
+
+/// The response to a read to which only the second node replied.
+fn answer(available: bool, shown: &Record) -> Answer {
+    let values = shown.siblings().to_vec();
+    Answer::Read(ReadAnswer { available, values, replies: vec![NodeId(2)], ..ReadAnswer::default() })
+}
+
+fn write_request(put: &Put) -> Request {
+    Request::Write(Write {
+        key: KEY,
+        mutation: Mutation::plain(put.value().cloned(), None),
+        operation: put.operation,
+        attempt: 1,
+        w: Level::Majority,
+        sloppy: false,
+        sent: None,
+    })
 }
 
 impl Scene {
@@ -61,17 +86,8 @@ impl Scene {
 
     /// Simulates a client write that the host's disk applies to `current`.
     fn writes(&mut self, host: usize, current: &Record, put: &Put) -> Record {
-        let write = starling_core::wire::client::Write {
-            key: KEY,
-            mutation: starling_core::wire::client::Mutation::plain(put.value().cloned(), None),
-            operation: put.operation,
-            attempt: 1,
-            w: Level::Majority,
-            sloppy: false,
-            sent: None,
-        };
         let (session, id) = (SessionId(1), put.operation.nonce);
-        self.happens(host, Input::Client { session, id, deadline_ms: 1, request: Request::Write(write) });
+        self.happens(host, Input::Client { session, id, deadline_ms: 1, request: write_request(put) });
         assert_eq!(self.dots.issued(host, put.dot), None);
         self.observer.issued(host, put.dot);
         let record = written(current, put);
@@ -197,16 +213,7 @@ fn reports_write_both_coordinated_and_forwarded() {
     let mut scene = Scene::new();
     let write = put(1, Some(1), 1, &[]);
     scene.writes(0, &Record::default(), &write);
-    let ask = starling_core::wire::client::Write {
-        key: KEY,
-        mutation: starling_core::wire::client::Mutation::plain(write.value().cloned(), None),
-        operation: write.operation,
-        attempt: 1,
-        w: Level::Majority,
-        sloppy: false,
-        sent: None,
-    };
-    let message = PeerMessage::Forward { request: RequestId(7), deadline_ms: 1, ask: Request::Write(ask) };
+    let message = PeerMessage::Forward { request: RequestId(7), deadline_ms: 1, ask: write_request(&write) };
     scene.observer.sent(0, NodeId(2), Moment(1), &message, None);
     assert_eq!(scene.reported(), [Invariant::RepairOnlyAdds]);
 }
@@ -249,14 +256,9 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
     let answer = ReadAnswer {
         available: true,
         values: shown.siblings().to_vec(),
-        deleted: false,
         context: Some(ContextToken::seal(own.merged(other).context(), &KEY, &secret)),
         replies: vec![NodeId(1), NodeId(2)],
-        problem: None,
-        expires: None,
-        others_expire: Vec::new(),
-        revision: None,
-        fields: Vec::new(),
+        ..ReadAnswer::default()
     };
     let origin = Origin::Client(session, id);
     scene.observer.answered(0, origin, Moment(2), &Answer::Read(answer), Some(&secret));
@@ -275,38 +277,13 @@ fn checks_reads_against_their_replies() {
 #[test]
 fn only_the_first_response_to_a_duplicated_read_is_checked() {
     let (mut scene, none) = (Scene::new(), Record::default());
-    let digest = SlotDigest(0);
     for request in [RequestId(5), RequestId(6)] {
         let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
         scene.happens(0, Input::Peer { from: NodeId(2), message });
-        let fetch =
-            PeerMessage::Fetch { request, digest, key: KEY, known: None, attempt: None, wants_time: false };
-        scene.observer.sent(0, NodeId(2), Moment(1), &fetch, None);
+        scene.observer.sent(0, NodeId(2), Moment(1), &fetch(request), None);
     }
-    let fetched = PeerMessage::Fetched {
-        request: RequestId(6),
-        raised: Default::default(),
-        committed: Default::default(),
-        progress: Default::default(),
-        record: None,
-        time: None,
-    };
-    scene.happens(0, Input::Peer { from: NodeId(2), message: fetched });
-    let answer = |available, of: &Record| {
-        Answer::Read(ReadAnswer {
-            available,
-            values: of.siblings().to_vec(),
-            deleted: false,
-            context: None,
-            replies: vec![NodeId(2)],
-            problem: None,
-            expires: None,
-            others_expire: Vec::new(),
-            revision: None,
-            fields: Vec::new(),
-        })
-    };
+    scene.happens(0, fetched_nothing(RequestId(6)));
     let origin = Origin::Node(NodeId(2), RequestId(9));
     scene.observer.answered(0, origin, Moment(2), &answer(true, &none), None);
     assert_eq!(scene.reported(), [], "the response belongs to the second read");
@@ -328,23 +305,9 @@ fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(5)), None);
     scene.happens(0, Input::Deadline);
     scene.observer.sent(0, NodeId(2), Moment(1), &fetch(RequestId(6)), None);
-    let (raised, committed, progress) = Default::default();
-    let fetched =
-        PeerMessage::Fetched { request: RequestId(6), raised, committed, progress, record: None, time: None };
-    scene.happens(0, Input::Peer { from: NodeId(2), message: fetched });
-    let answer = ReadAnswer {
-        available: true,
-        values: Vec::new(),
-        deleted: false,
-        context: None,
-        replies: vec![NodeId(2)],
-        problem: None,
-        expires: None,
-        others_expire: Vec::new(),
-        revision: None,
-        fields: Vec::new(),
-    };
-    scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &Answer::Read(answer), None);
+    scene.happens(0, fetched_nothing(RequestId(6)));
+    let answer = answer(true, &Record::default());
+    scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &answer, None);
     assert_eq!(scene.reported(), [], "the sixth request is the hedge of the read");
 }
 
@@ -365,8 +328,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
             scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(6)), None);
         }
         // No reply to the first request has arrived.
-        let answer =
-            Answer::Read(ReadAnswer { available: true, replies: vec![replica], ..ReadAnswer::default() });
+        let answer = answer(true, &Record::default());
         scene.observer.answered(0, Origin::Client(session, 1), Moment(2), &answer, None);
         assert_eq!(scene.reported(), reported);
     }
@@ -374,39 +336,15 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
 
 #[test]
 fn read_is_still_checked_after_its_duplicate_was_refused() {
-    let (mut scene, digest) = (Scene::new(), SlotDigest(0));
+    let (mut scene, none) = (Scene::new(), Record::default());
     let (from, request) = (NodeId(2), RequestId(9));
     let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
     let message = PeerMessage::Forward { request, deadline_ms: 1, ask };
-    let answer = |available| {
-        let (values, context, problem, expires, others_expire) = Default::default();
-        let replies = vec![from];
-        Answer::Read(ReadAnswer {
-            available,
-            values,
-            deleted: false,
-            context,
-            replies,
-            problem,
-            expires,
-            others_expire,
-            revision: None,
-            fields: Vec::new(),
-        })
-    };
     scene.happens(0, Input::Peer { from, message: message.clone() });
-    let fetch = PeerMessage::Fetch {
-        request: RequestId(5),
-        digest,
-        key: KEY,
-        known: None,
-        attempt: None,
-        wants_time: false,
-    };
-    scene.observer.sent(0, from, Moment(1), &fetch, None);
+    scene.observer.sent(0, from, Moment(1), &fetch(RequestId(5)), None);
     scene.happens(0, Input::Peer { from, message });
-    scene.observer.answered(0, Origin::Node(from, request), Moment(1), &answer(false), None);
+    scene.observer.answered(0, Origin::Node(from, request), Moment(1), &answer(false, &none), None);
     scene.happens(0, Input::Deadline);
-    scene.observer.answered(0, Origin::Node(from, request), Moment(2), &answer(true), None);
+    scene.observer.answered(0, Origin::Node(from, request), Moment(2), &answer(true, &none), None);
     assert_eq!(scene.reported(), [Invariant::ExactSiblings], "no reply has arrived");
 }
