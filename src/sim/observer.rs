@@ -173,7 +173,7 @@ impl Observer {
 
     /// A node is about to handle an input.
     pub(super) fn input(&mut self, host: usize, now: Moment, input: &Input, dots: &mut Dots) {
-        self.hosts[host].reads.begin(None);
+        self.hosts[host].reads.begin();
         if matches!(
             input,
             Input::Deadline
@@ -194,7 +194,7 @@ impl Observer {
                 if let Request::Insert(insert) = request {
                     self.insert_requested(host, (*session, *id), insert);
                 }
-                self.hosts[host].reads.asked_by_client(*session, *id, request, self.replica_count, now);
+                self.hosts[host].reads.asked(Origin::Client(*session, *id), request, self.replica_count, now);
             }
             Input::Peer { from, message: PeerMessage::Forward { request, ask, .. } } => {
                 if let Request::Write(write) = ask {
@@ -205,7 +205,7 @@ impl Observer {
                         write.operation,
                     );
                 }
-                self.hosts[host].reads.asked_by_node(*from, *request, ask, self.replica_count, now);
+                self.hosts[host].reads.asked(Origin::Node(*from, *request), ask, self.replica_count, now);
             }
             Input::Peer { from, message: PeerMessage::Fetched { request, record, raised, .. } } => {
                 let key = self.hosts[host].reads.fetched(*from, *request, record.as_ref(), *raised);

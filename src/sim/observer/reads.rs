@@ -69,8 +69,8 @@ impl Reads {
         Reads { own: Some(own), ..Reads::default() }
     }
 
-    /// The node handles a new input.
-    pub(super) fn begin(&mut self, read: Option<(Origin, &Bytes, usize, Moment)>) {
+    /// Called before each input.
+    pub(super) fn begin(&mut self) {
         if let Some(new_read) = self.beginning.take()
             && (new_read.ticket.is_some() || new_read.request.is_some())
         {
@@ -79,17 +79,6 @@ impl Reads {
         self.replied = None;
         self.may_ask_more = false;
         self.may_restart = false;
-        self.beginning = read.map(|(origin, key, needed, since)| ActiveRead {
-            origin,
-            key: key.clone(),
-            since,
-            ticket: None,
-            request: None,
-            write_backs: Vec::new(),
-            own_record: None,
-            is_unclear: false,
-            replies: Replies::new(needed),
-        });
     }
 
     /// Notes that the current input (a deadline, a refusal or a lost record) can make reads contact more
@@ -110,30 +99,20 @@ impl Reads {
         }
     }
 
-    pub(super) fn asked_by_client(
-        &mut self,
-        session: SessionId,
-        id: u64,
-        request: &Request,
-        replicas: usize,
-        now: Moment,
-    ) {
-        if let Request::Read(read) = request {
-            self.begin(Some((Origin::Client(session, id), &read.key, read.r.of(replicas), now)));
-        }
-    }
-
-    pub(super) fn asked_by_node(
-        &mut self,
-        node: NodeId,
-        request: RequestId,
-        ask: &Request,
-        replicas: usize,
-        now: Moment,
-    ) {
-        if let Request::Read(read) = ask {
-            self.begin(Some((Origin::Node(node, request), &read.key, read.r.of(replicas), now)));
-        }
+    /// The current input is a request, from a client or forwarded. Starts to follow it if it is a read.
+    pub(super) fn asked(&mut self, origin: Origin, request: &Request, replicas: usize, now: Moment) {
+        let Request::Read(read) = request else { return };
+        self.beginning = Some(ActiveRead {
+            origin,
+            key: read.key.clone(),
+            since: now,
+            ticket: None,
+            request: None,
+            write_backs: Vec::new(),
+            own_record: None,
+            is_unclear: false,
+            replies: Replies::new(read.r.of(replicas)),
+        });
     }
 
     /// The node reads from the local disk.
