@@ -26,6 +26,7 @@ const OVERDUE: Duration = Duration::from_millis(50);
 /// A client's connection, and its number for the request.
 pub(super) type ClientRequestId = (SessionId, u64);
 
+#[derive(Default)]
 pub(super) struct RequestTracker {
     pub(super) metrics: RequestMetrics,
     in_flight: HashMap<ClientRequestId, InFlight>,
@@ -55,20 +56,6 @@ impl InFlight {
 }
 
 impl RequestTracker {
-    pub(super) fn new() -> RequestTracker {
-        let (in_flight, checked_at, latencies, errors, hot_keys, large_keys, slow_log) = Default::default();
-        RequestTracker {
-            metrics: RequestMetrics::new(),
-            in_flight,
-            checked_at,
-            latencies,
-            errors,
-            hot_keys,
-            large_keys,
-            slow_log,
-        }
-    }
-
     pub(super) fn begin(&mut self, id: ClientRequestId, request: &Request, now: Moment) {
         let Some(operation) = Operation::of(request) else { return };
         let (key, bytes) = match request {

@@ -122,7 +122,7 @@ impl Driver {
             replies: Vec::new(),
             timer_deadline: Moment::NEVER,
             settings: NodeSettings::default(),
-            requests: RequestTracker::new(),
+            requests: RequestTracker::default(),
             tap: None,
         };
         let driver = Driver {

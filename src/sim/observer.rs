@@ -38,6 +38,7 @@ use super::invariants::repair_only_adds::{self, ExpectedWrites};
 use reads::Reads;
 
 /// Everything that was observed so far.
+#[derive(Default)]
 pub(super) struct Observer {
     replica_count: usize,
     /// Assigns each key a number. The other maps use these numbers, which are cheaper to look up.
@@ -132,16 +133,9 @@ impl Observer {
         let replicas_ever = if changes_ring { hosts.len() } else { replica_count };
         Observer {
             replica_count,
-            keys: BTreeMap::new(),
-            key_names: Vec::new(),
-            writes: BTreeMap::new(),
-            key_writes: Vec::new(),
             caps: hosts.iter().map(|host| Caps::of(&host.config, replicas_ever, changes_ring)).collect(),
             hosts: hosts.iter().map(|_| ObservedHost::default()).collect(),
-            duplicate_puts: BTreeMap::new(),
-            hint_removals: 0,
-            acks_checked: 0,
-            violations: Vec::new(),
+            ..Observer::default()
         }
     }
 

@@ -33,6 +33,7 @@ pub(super) enum About<'a> {
 }
 
 /// Hashes all events and records the requested lines.
+#[derive(Default)]
 pub(super) struct Trace {
     hasher: Xxh3,
     recording: Recording,
@@ -45,14 +46,7 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn new(recording: Recording) -> Trace {
-        Trace {
-            hasher: Xxh3::new(),
-            recording,
-            lines: Vec::new(),
-            scratch: Vec::new(),
-            fault: None,
-            reply_keys: traffic::ReplyKeys::default(),
-        }
+        Trace { recording, ..Trace::default() }
     }
 
     /// Adds an event to the hash: its kind, place and time.

@@ -78,8 +78,8 @@ pub(crate) struct RequestMetrics {
     series: [(IntCounter, IntCounter, Histogram); LABELS.len()],
 }
 
-impl RequestMetrics {
-    pub(crate) fn new() -> RequestMetrics {
+impl Default for RequestMetrics {
+    fn default() -> RequestMetrics {
         let counter = |name, help, labels| {
             IntCounterVec::new(Opts::new(name, help), labels).expect("the names are valid")
         };
@@ -102,7 +102,9 @@ impl RequestMetrics {
         });
         RequestMetrics { results, quorum_failures, durations, series }
     }
+}
 
+impl RequestMetrics {
     pub(crate) fn count(&self, operation: Operation, took: Duration, error: Option<Code>) {
         let (successes, quorum_failures, durations) = &self.series[operation as usize];
         durations.observe(took.as_secs_f64());

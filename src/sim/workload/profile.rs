@@ -8,7 +8,7 @@ use starling_core::rng::Rng;
 use super::crowded_slots;
 
 /// Client behaviour and node limits for one run, derived from the seed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Profile {
     pub(crate) keys: u32,
     /// The longest pause between two operations.
@@ -112,9 +112,6 @@ impl Profile {
             routed_per_mille: [0, 300, 1_000][rng.index(3)],
             odd_level_per_mille: [0, 100, 400][rng.index(3)],
             atomic_per_mille: [0, 200, 700][rng.index(3)],
-            sloppy_per_mille: 0,
-            keyed_per_mille: 0,
-            is_upgraded: false,
             weights: [
                 40,
                 rng.between(10, 40),
@@ -129,21 +126,7 @@ impl Profile {
             gc_rest: Duration::from_secs([10, 10, 62][rng.index(3)]),
             hint_bytes_max: HintConfig::default().bytes_max,
             core_deadline: CORE_DEADLINE,
-            page_keys: None,
-            lister: false,
-            expirer: false,
-            lessees: false,
-            clocks_agree: false,
-            adder: false,
-            swappers: false,
-            atomic_clients: false,
-            watcher: false,
-            inserter: false,
-            direct_reader: false,
-            sharers: false,
-            map_editors: false,
-            awaits_gc_rounds: false,
-            is_aimed: false,
+            ..Profile::default()
         };
         if rng.chance(150) {
             profile.limits.siblings_max = rng.between(2, 6) as usize;

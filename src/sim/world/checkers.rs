@@ -31,6 +31,7 @@ use crate::invariants::views_agree::{self, View};
 use crate::observer::{Observer, Origin};
 
 /// The state of the checkers.
+#[derive(Default)]
 pub(super) struct Checkers {
     pub(super) observer: Observer,
     pub(super) dots: Dots,
@@ -54,17 +55,7 @@ pub(super) struct Admission {
 
 impl Checkers {
     pub(super) fn new(observer: Observer) -> Checkers {
-        Checkers {
-            observer,
-            dots: Dots::default(),
-            starts: Starts::default(),
-            rings: RingHistory::default(),
-            pins: PinnedRetries::default(),
-            reported_times: ReportedTimes::default(),
-            first_ballots: BTreeMap::new(),
-            forward_counts: ForwardCounts::default(),
-            violations: Vec::new(),
-        }
+        Checkers { observer, ..Checkers::default() }
     }
 
     pub(super) fn report(&mut self, violations: impl IntoIterator<Item = Violation>) {

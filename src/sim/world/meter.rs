@@ -19,6 +19,7 @@ const PAYLOAD_MAX: u64 = 1_400;
 /// The counters of one phase of a measurement. The estimate assumes that messages never share a packet, that
 /// each is acknowledged in a packet of its own, and that every pair of nodes exchanges keep-alives. It leaves
 /// out TLS handshakes.
+#[derive(Default)]
 pub(super) struct Meter {
     began: Moment,
     hosts: Vec<HostCounts>,
@@ -39,14 +40,7 @@ struct HostCounts {
 
 impl Meter {
     pub(super) fn new(now: Moment, hosts: usize) -> Meter {
-        Meter {
-            began: now,
-            hosts: vec![HostCounts::default(); hosts],
-            peak_messages: 0,
-            messages_by_second: Vec::new(),
-            down_verdicts: 0,
-            buffer: Vec::new(),
-        }
+        Meter { began: now, hosts: vec![HostCounts::default(); hosts], ..Meter::default() }
     }
 
     pub(super) fn sent(&mut self, now: Moment, (from, to): (usize, usize), message: &PeerMessage) {
