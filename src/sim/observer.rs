@@ -52,9 +52,9 @@ pub(super) struct Observer {
     duplicate_puts: BTreeMap<Ticket, (usize, ExecutedWrite)>,
     caps: Vec<Caps>,
     /// The number of hint removals checked.
-    hint_removals: u64,
+    pub(super) hint_removals: u64,
     /// The number of nodes named in write responses whose disks were checked.
-    acks_checked: u64,
+    pub(super) acks_checked: u64,
     violations: Vec<Violation>,
 }
 
@@ -142,16 +142,6 @@ impl Observer {
     /// The limits on a host's queues and records.
     pub(super) fn caps(&self, host: usize) -> Caps {
         self.caps[host]
-    }
-
-    /// The number of hint removals checked.
-    pub(super) fn hint_removals(&self) -> u64 {
-        self.hint_removals
-    }
-
-    /// The number of nodes named in write responses whose disks were checked.
-    pub(super) fn acks_checked(&self) -> u64 {
-        self.acks_checked
     }
 
     /// The context of a machine's record of the key, and when that record last changed.
@@ -568,8 +558,7 @@ impl Observer {
             return;
         }
         self.key_writes[key].track_register(&before, &after);
-        let slot = self.key_names.get(key).map(|name| Slot::of_key(name));
-        let is_replica = slot.is_some_and(|slot| self.hosts[host].gc_status.contains(&slot));
+        let is_replica = self.hosts[host].gc_status.contains(&Slot::of_key(&self.key_names[key]));
         let is_back = || self.key_writes[key].check_return(&before, &after).filter(|_| is_replica);
         if let Some(evidence) = self.key_writes[key].check(&before, &after).or_else(is_back) {
             self.report_of(Invariant::HonestContexts, host, key, (since, now), &evidence);
@@ -577,8 +566,7 @@ impl Observer {
         if let Some(evidence) = self.caps[host].check_record(observation.record) {
             self.report_of(Invariant::Bounds, host, key, (since, now), &evidence);
         }
-        let violation = self.key(key).and_then(|name| dots.passed(&name, observation.record));
-        self.violations.extend(violation);
+        self.violations.extend(dots.passed(&self.key_names[key], observation.record));
     }
 
     fn synced(&mut self, host: usize, through: Lsn) {
@@ -601,10 +589,6 @@ impl Observer {
         self.key_writes.len() - 1
     }
 
-    fn key(&self, number: usize) -> Option<Bytes> {
-        self.key_names.get(number).cloned()
-    }
-
     fn report_of(
         &mut self,
         which: Invariant,
@@ -613,9 +597,7 @@ impl Observer {
         span: (Moment, Moment),
         evidence: &str,
     ) {
-        if let Some(key) = self.key(key) {
-            self.report(which, host, &key, span, evidence);
-        }
+        self.report(which, host, &self.key_names[key].clone(), span, evidence);
     }
 
     fn report(&mut self, which: Invariant, host: usize, key: &Bytes, span: (Moment, Moment), evidence: &str) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Change, Dot, OperationId, PutKind};
+use starling_core::causality::{Change, Dot, PutKind};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -126,11 +126,6 @@ impl Checkers {
         self.violations.extend(self.dots.issued(index, dot));
         self.observer.issued(index, dot);
         self.report(self.starts.check_action(index, NodeAction::Issue, is_durable));
-    }
-
-    /// A node starts to delete an expired value.
-    pub(super) fn deletes_expired(&mut self, index: usize, operation: OperationId) {
-        self.observer.started_write(index, operation);
     }
 
     /// Checks that a node which sends a message has reported its start, and returns whether it has. A node

@@ -93,7 +93,7 @@ pub(super) fn handle_notice(
             cluster.hosts.set_id(index, id);
         }
         Notice::Issued(dot) => cluster.checkers.issued(index, *dot, host.disk.start_is_durable()),
-        Notice::DeletesExpired(_, operation) => cluster.checkers.deletes_expired(index, *operation),
+        Notice::DeletesExpired(_, operation) => cluster.checkers.observer.started_write(index, *operation),
         Notice::Amnesia => cluster.counts.amnesia += 1,
         Notice::Stopped => stopped(cluster, backups, index),
         Notice::Serving => {

@@ -150,8 +150,8 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     let injected = cluster.fault_filter.injected;
     let seen = ObserverCounts {
         starts: counts.starts,
-        hint_removals: observer.hint_removals(),
-        named_nodes: observer.acks_checked(),
+        hint_removals: observer.hint_removals,
+        named_nodes: observer.acks_checked,
         zombies: injected.iter().filter(|fault| fault.kind == FaultKind::Zombie).count() as u64,
         has_awaited_gc_rounds,
     };
