@@ -56,13 +56,13 @@ mod world;
 
 use starling_check::invariants::Invariant;
 use starling_core::time::Moment;
-use starling_scenario::{Outcome as ScenarioOutcome, Scenario};
 
 use failure_trace::FailureTrace;
 pub use options::{Options, Recording};
 pub use report::Report;
 #[cfg(feature = "test-support")]
 pub use world::healthy_cluster::{Failure, HealthyCluster};
+pub use world::scenario::run_scenario;
 
 /// Runs one seed and checks it.
 ///
@@ -72,20 +72,6 @@ pub use world::healthy_cluster::{Failure, HealthyCluster};
 #[must_use]
 pub fn run(options: &Options) -> Report {
     with_failure_trace(run_checked(options))
-}
-
-/// Runs a scenario on a simulated cluster, calling `say` with each line of the report as it is produced.
-///
-/// The same scenario and seed give the same report on every machine. The seed determines ids, microsecond
-/// delays, and which messages a lossy link drops. If `recording` is enabled, the outcome also contains the
-/// nodes' trace.
-pub fn run_scenario(
-    scenario: &Scenario,
-    seed: u64,
-    recording: Recording,
-    say: &mut dyn FnMut(&str),
-) -> ScenarioOutcome {
-    world::scenario::simulate(scenario, seed, recording, say)
 }
 
 /// Runs a seed and checks it, without building a failure trace.

@@ -44,8 +44,12 @@ const UNLIMITED_BYTES: u64 = 1 << 50;
 /// The duration of a kill or pause: effectively for ever, until the scenario ends it.
 pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
-/// Runs a scenario on a new simulated cluster.
-pub(crate) fn simulate(
+/// Runs a scenario on a simulated cluster, calling `say` with each line of the report as it is produced.
+///
+/// The same scenario and seed give the same report on every machine. The seed determines ids, microsecond
+/// delays, and which messages a lossy link drops. If `recording` is enabled, the outcome also contains the
+/// nodes' trace.
+pub fn run_scenario(
     scenario: &Scenario,
     seed: u64,
     recording: Recording,
@@ -63,7 +67,7 @@ pub fn simulate_with_bug(scenario: &Scenario, seed: u64, bug: crate::planted::Pl
     SimTarget::new(scenario, &options).run(scenario, &mut |_| {})
 }
 
-/// Like [`simulate`], but also returns the recorder with its frames.
+/// Like [`run_scenario`], but also returns the recorder with its frames.
 pub(crate) fn record(scenario: &Scenario, seed: u64, recorder: Recorder) -> (Outcome, Recorder) {
     let mut target = SimTarget::new(scenario, &options(scenario, seed, Recording::Nothing));
     target.world.recorder = Some(recorder);
