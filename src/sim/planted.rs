@@ -370,6 +370,16 @@ impl BugInjector {
             .then_some(PeerMessage::Stored { request: *request, entry, progress, time: None })
     }
 
+    /// Whether the bug makes a node with this wall clock and limit drop a record that a peer sends.
+    fn refuses(&self, record: &Record, wall: WallTime, siblings_max: usize) -> bool {
+        let latest = Timestamp::at(wall.plus(CLOCK_SKEW_MAX));
+        match self.bug {
+            Some(Planted::LimitOnRepairs) => record.siblings().len() > siblings_max,
+            Some(Planted::FutureRefused) => record.siblings().iter().any(|sibling| sibling.dot.at > latest),
+            _ => false,
+        }
+    }
+
     /// Called when a message arrives at host `to`. Returns the sender and message to deliver, if any.
     pub(super) fn alter_arrival(
         &mut self,
@@ -379,7 +389,7 @@ impl BugInjector {
         from: NodeId,
         message: PeerMessage,
     ) -> Option<(NodeId, PeerMessage)> {
-        let (wall, limits) = (hosts[to].clock.now(now).wall, &hosts[to].config.limits);
+        let (wall, siblings_max) = (hosts[to].clock.now(now).wall, hosts[to].config.limits.siblings_max);
         match &message {
             PeerMessage::Gossip(Gossip {
                 cluster,
@@ -410,26 +420,13 @@ impl BugInjector {
                 let body = Body::BootClaim(BootClaim { is_confirmed: true, ..claim.clone() });
                 Some((from, PeerMessage::Gossip(Gossip::new(*cluster, body))))
             }
-            PeerMessage::Replicate { record, .. }
-                if self.is(Planted::LimitOnRepairs) && record.siblings().len() > limits.siblings_max =>
-            {
-                None
-            }
-            PeerMessage::Replicate { record, .. } if self.is(Planted::FutureRefused) => {
-                let latest = Timestamp::at(wall.plus(CLOCK_SKEW_MAX));
-                match record.siblings().iter().any(|sibling| sibling.dot.at > latest) {
-                    true => None,
-                    false => Some((from, message)),
-                }
-            }
+            PeerMessage::Replicate { record, .. } if self.refuses(record, wall, siblings_max) => None,
             PeerMessage::AntiEntropy(AntiEntropyMessage::Records { digest, items }) => {
-                let latest = Timestamp::at(wall.plus(CLOCK_SKEW_MAX));
-                let is_refused = |record: &Record| {
-                    self.is(Planted::LimitOnRepairs) && record.siblings().len() > limits.siblings_max
-                        || self.is(Planted::FutureRefused)
-                            && record.siblings().iter().any(|sibling| sibling.dot.at > latest)
-                };
-                let items = items.iter().filter(|item| !is_refused(&item.record)).cloned().collect();
+                let items = items
+                    .iter()
+                    .filter(|item| !self.refuses(&item.record, wall, siblings_max))
+                    .cloned()
+                    .collect();
                 Some((from, PeerMessage::AntiEntropy(AntiEntropyMessage::Records { digest: *digest, items })))
             }
             PeerMessage::Stored { request, .. }
