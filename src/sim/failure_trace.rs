@@ -169,23 +169,14 @@ impl Selection<'_> {
 
     /// Folds lines that are unrelated to the offending write.
     fn fold(&self, entries: Vec<Entry>) -> Vec<Entry> {
-        let mut kept: Vec<Entry> = Vec::new();
-        let mut away: Vec<Entry> = Vec::new();
         // If the violation names no write, the lines just before it are the best explanation.
         let last =
             entries.len().saturating_sub(if self.named.is_empty() { LINES_MAX * 2 / 3 } else { LAST_LINES });
-        for (index, one) in entries.into_iter().enumerate() {
+        fold_except(entries, |index, one| {
             let names_write =
                 self.named.first().is_some_and(|id| words(&one.line.text).any(|word| word == id.to_string()));
-            if one.mark.is_some() || one.line.topic == Topic::Fault || names_write || index >= last {
-                kept.extend(folded(&mut away));
-                kept.push(one);
-            } else {
-                away.push(one);
-            }
-        }
-        kept.extend(folded(&mut away));
-        kept
+            one.mark.is_some() || one.line.topic == Topic::Fault || names_write || index >= last
+        })
     }
 
     /// The most recent reads of the key, with their results.
@@ -236,6 +227,21 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric())
 }
 
+/// Folds each run of lines that `is_kept` rejects. It gets each line with its index.
+fn fold_except(entries: Vec<Entry>, is_kept: impl Fn(usize, &Entry) -> bool) -> Vec<Entry> {
+    let (mut kept, mut away) = (Vec::new(), Vec::new());
+    for (index, one) in entries.into_iter().enumerate() {
+        if is_kept(index, &one) {
+            kept.extend(folded(&mut away));
+            kept.push(one);
+        } else {
+            away.push(one);
+        }
+    }
+    kept.extend(folded(&mut away));
+    kept
+}
+
 /// Replaces the lines in `away` with a summary line. A single line is returned unchanged.
 fn folded(away: &mut Vec<Entry>) -> Option<Entry> {
     if away.len() < 2 {
@@ -269,18 +275,7 @@ fn shorten(entries: &mut Vec<Entry>) {
         let head = LINES_MAX / 3;
         // Marked lines are always shown.
         let middle: Vec<Entry> = entries.drain(head..=head + surplus).collect();
-        let mut kept = Vec::new();
-        let mut away = Vec::new();
-        for one in middle {
-            if one.mark.is_some() {
-                kept.extend(folded(&mut away));
-                kept.push(one);
-            } else {
-                away.push(one);
-            }
-        }
-        kept.extend(folded(&mut away));
-        entries.splice(head..head, kept);
+        entries.splice(head..head, fold_except(middle, |_, one| one.mark.is_some()));
     }
 }
 
