@@ -11,7 +11,7 @@ use starling_core::causality::{Record, Sibling};
 use starling_core::id::RequestId;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::AntiEntropyMessage;
-use starling_core::wire::client::{Answer, Mutation, Outcome, Request};
+use starling_core::wire::client::{self, Answer, Mutation, Outcome, Request};
 use starling_core::wire::gc::GcMessage;
 use starling_core::wire::insert::{InsertMessage, InsertReply, Insertion};
 use starling_core::wire::peer::PeerMessage;
@@ -308,46 +308,34 @@ fn show_antientropy_message(antientropy: &AntiEntropyMessage) -> String {
     }
 }
 
+fn show_write(write: &client::Write) -> String {
+    let word = |text: &Bytes| format!(" {}", show_key(text));
+    let (verb, arguments) = match &write.mutation {
+        Mutation::Put { value, .. }
+        | Mutation::PutIf { value, .. }
+        | Mutation::Once { value: Some(value), .. } => ("put", word(value)),
+        Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } => {
+            ("delete", String::new())
+        }
+        Mutation::Increment { by } => ("increment", format!(" {by}")),
+        Mutation::Map(edit) => ("map edit", edit.name().into_iter().chain(&edit.value).map(word).collect()),
+        Mutation::Replace(replace) => {
+            (if replace.is_fetch() { "fetch" } else { "replace" }, replace.value.iter().map(word).collect())
+        }
+    };
+    format!(
+        "{verb} {}{arguments} {}, w={}{}{}",
+        show_key(&write.key),
+        if write.mutation.context().is_some() { "with its context" } else { "blind" },
+        show_level(write.w),
+        if write.sloppy { ", sloppy" } else { "" },
+        if write.attempt > 1 { format!(", attempt {}", write.attempt) } else { String::new() },
+    )
+}
+
 pub(super) fn show_request(request: &Request) -> String {
     match request {
-        Request::Write(write) => format!(
-            "{} {}{} {}, w={}{}{}",
-            match write.mutation {
-                Mutation::Put { .. } | Mutation::PutIf { .. } | Mutation::Once { value: Some(_), .. } =>
-                    "put",
-                Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } =>
-                    "delete",
-                Mutation::Increment { .. } => "increment",
-                Mutation::Map(_) => "map edit",
-                Mutation::Replace(ref replace) =>
-                    if replace.is_fetch() {
-                        "fetch"
-                    } else {
-                        "replace"
-                    },
-            },
-            show_key(&write.key),
-            match &write.mutation {
-                Mutation::Put { value, .. }
-                | Mutation::PutIf { value, .. }
-                | Mutation::Once { value: Some(value), .. } => format!(" {}", show_key(value)),
-                Mutation::Delete { .. } | Mutation::DeleteIf { .. } | Mutation::Once { value: None, .. } =>
-                    String::new(),
-                Mutation::Increment { by } => format!(" {by}"),
-                Mutation::Map(edit) => edit
-                    .name()
-                    .into_iter()
-                    .chain(&edit.value)
-                    .map(|text| format!(" {}", show_key(text)))
-                    .collect(),
-                Mutation::Replace(replace) =>
-                    replace.value.iter().map(|value| format!(" {}", show_key(value))).collect(),
-            },
-            if write.mutation.context().is_some() { "with its context" } else { "blind" },
-            show_level(write.w),
-            if write.sloppy { ", sloppy" } else { "" },
-            if write.attempt > 1 { format!(", attempt {}", write.attempt) } else { String::new() },
-        ),
+        Request::Write(write) => show_write(write),
         Request::Read(read) => {
             let atomic = if read.atomic { ", atomic" } else { "" };
             format!("get {} r={}{atomic}", show_key(&read.key), show_level(read.r))
