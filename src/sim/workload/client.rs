@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_check::history::History;
+use starling_check::history::{Action, Ending, History, Operation};
 use starling_client::platform::{Platform, Settings};
 use starling_client::{Client, ConnectError, Deadlines, Put};
 use starling_core::ring::entry::Name;
@@ -110,6 +110,20 @@ impl SimClient {
 
     pub(super) fn history(&self) -> RefMut<'_, History> {
         self.run.history.borrow_mut()
+    }
+
+    /// An operation that this client starts now, with one attempt, and that may fail.
+    pub(super) fn operation(&self, key: &Bytes, action: Action) -> Operation {
+        Operation {
+            client: self.id(),
+            key: key.clone(),
+            action,
+            invoked: self.now(),
+            ended: Moment::NEVER,
+            ending: Ending::Open,
+            attempts: 1,
+            must_succeed_by: None,
+        }
     }
 
     pub(super) async fn sleep_until(&self, moment: Moment) {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_check::history::{Action, Ending, Operation, Seen};
-use starling_core::time::Moment;
 use starling_core::wire::client::{Level, ReadAnswer};
 
 use super::SimClient;
@@ -26,16 +25,7 @@ pub(super) async fn run(mut sim: SimClient) {
         let Some(key) = draw_key(&mut sim) else { continue };
         let atomic = sim.rng.chance(300);
         let index = sim.history().operations.len();
-        sim.history().operations.push(Operation {
-            client: sim.id(),
-            key: key.clone(),
-            action: Action::Read { r: Level::Majority, atomic },
-            invoked: sim.now(),
-            ended: Moment::NEVER,
-            ending: Ending::Open,
-            attempts: 1,
-            must_succeed_by: None,
-        });
+        sim.history().operations.push(sim.operation(&key, Action::Read { r: Level::Majority, atomic }));
         let seen = read(&mut sim, &key, atomic).await.map(|read| Seen::of(&read.values, read.deleted));
         let operation = &mut sim.history().operations[index];
         (operation.ended, operation.ending) = (sim.now(), seen.map_or(Ending::Unavailable, Ending::Answered));

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_check::history::{Action, Basis, Ending, Operation, WriteId};
-use starling_core::time::Moment;
+use starling_check::history::{Action, Basis, Ending, WriteId};
 use starling_core::wire::client::Level;
 use starling_core::wire::insert::Insertion;
 
@@ -54,15 +53,7 @@ fn begin(sim: &SimClient, key: Bytes, w: Level) -> (Bytes, Bytes) {
     let history = &mut *sim.history();
     let id = WriteId(FIRST_WRITE + history.inserts.len() as u64);
     history.inserts.push(history.operations.len());
-    history.operations.push(Operation {
-        client: sim.id(),
-        key: key.clone(),
-        action: Action::Write { id, deletes: false, basis: Basis::Shown(BTreeSet::new()), w, sloppy: false },
-        invoked: sim.now(),
-        ended: Moment::NEVER,
-        ending: Ending::Open,
-        attempts: 1,
-        must_succeed_by: None,
-    });
+    let action = Action::Write { id, deletes: false, basis: Basis::Shown(BTreeSet::new()), w, sloppy: false };
+    history.operations.push(sim.operation(&key, action));
     (key, id.to_value())
 }

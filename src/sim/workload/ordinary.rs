@@ -260,16 +260,8 @@ impl Ordinary {
     fn begin(&mut self, key: &Bytes, action: Action) -> usize {
         self.sim.platform.take_requests();
         let operations = &mut self.sim.history().operations;
-        operations.push(Operation {
-            client: self.sim.id(),
-            key: key.clone(),
-            action,
-            invoked: self.sim.now(),
-            ended: Moment::NEVER,
-            ending: Ending::Open,
-            attempts: 0,
-            must_succeed_by: self.must_succeed_by,
-        });
+        let must_succeed_by = self.must_succeed_by;
+        operations.push(Operation { attempts: 0, must_succeed_by, ..self.sim.operation(key, action) });
         *self.open.insert(operations.len() - 1)
     }
 
