@@ -35,7 +35,7 @@ use starling_core::time::Moment;
 pub(super) use self::client::{Plan, SimClient};
 pub(super) use self::profile::Profile;
 use self::tasks::Directed;
-pub(super) use self::tasks::{CoreWorkload, Task};
+pub(super) use self::tasks::Task;
 use super::platform::Executor;
 
 /// All clients, and the history of what they did and saw.

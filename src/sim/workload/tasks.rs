@@ -26,15 +26,6 @@ pub(super) struct Directed {
     task: Option<TaskId>,
 }
 
-/// The workload for the *core*: the majority of nodes that heals first while the rest keep their faults (see
-/// `world::core_phase`).
-pub(crate) struct CoreWorkload {
-    /// The hosts that coordinate its requests.
-    pub(crate) hosts: Vec<usize>,
-    /// Keys with a majority of healthy replicas.
-    pub(crate) keys: Vec<Bytes>,
-}
-
 /// An operation that a client has to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
@@ -89,14 +80,14 @@ impl Workload {
 
     /// Adds a client per key that reads, writes and reads again, with the nodes of the healed majority (the
     /// core) as coordinators. Each operation has its own deadline.
-    pub(crate) fn begin_core_phase(&mut self, part: CoreWorkload, hosts: &Hosts) {
+    pub(crate) fn begin_core_phase(&mut self, core: &[usize], keys: &[Bytes], hosts: &Hosts) {
         let deadline = self.profile.core_deadline;
-        for key in part.keys {
-            let mut plan = Plan::new(self.next_client(), part.hosts.clone(), self.profile.attempt, deadline);
+        for key in keys {
+            let mut plan = Plan::new(self.next_client(), core.to_vec(), self.profile.attempt, deadline);
             self.rng.shuffle(&mut plan.seeds);
-            plan.route = Route::Among(hosts.ids_of(&part.hosts));
+            plan.route = Route::Among(hosts.ids_of(core));
             let script = vec![Step::Read(Level::Majority), Step::Put, Step::Read(Level::Majority)];
-            self.require(plan, key, script, move |now| now + deadline);
+            self.require(plan, key.clone(), script, move |now| now + deadline);
         }
     }
 

@@ -29,7 +29,7 @@ use super::{RECOVERY_MAX, World, liveness};
 use crate::faults::FaultKind;
 use crate::host;
 use crate::hosts::Hosts;
-use crate::workload::{CoreWorkload, Workload};
+use crate::workload::Workload;
 
 /// The time that the core gets to detect unreachable nodes.
 const DETECTION: Duration = Duration::from_secs(10);
@@ -80,9 +80,7 @@ pub(super) fn run(world: &mut World) {
     world.run_for(DETECTION);
     let World { cluster, clients, .. } = world;
     let keys = keys_to_serve(cluster, &clients.workload, core);
-    clients
-        .workload
-        .begin_core_phase(CoreWorkload { hosts: core.to_vec(), keys: keys.clone() }, &cluster.hosts);
+    clients.workload.begin_core_phase(core, &keys, &cluster.hosts);
     world.flush_clients();
     let lost_majorities = run_and_follow_the_ring(world, core, &keys);
     let history = &mut *world.clients.workload.history();
