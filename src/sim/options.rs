@@ -92,24 +92,12 @@ impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let default = Options::new(self.seed);
         write!(f, "sim --seed {}", self.seed)?;
-        if let Some(nodes) = self.nodes {
-            write!(f, " --nodes {nodes}")?;
-        }
-        if let Some(zones) = self.zones {
-            write!(f, " --zones {zones}")?;
-        }
-        if let Some(clients) = self.clients {
-            write!(f, " --clients {clients}")?;
-        }
-        if let Some(keys) = self.keys {
-            write!(f, " --keys {keys}")?;
-        }
-        if let Some(rate) = self.rate {
-            write!(f, " --rate {rate}")?;
-        }
-        if let Some(replicas) = self.replicas {
-            write!(f, " --replicas {replicas}")?;
-        }
+        write_flag(f, "nodes", self.nodes)?;
+        write_flag(f, "zones", self.zones)?;
+        write_flag(f, "clients", self.clients)?;
+        write_flag(f, "keys", self.keys)?;
+        write_flag(f, "rate", self.rate)?;
+        write_flag(f, "replicas", self.replicas)?;
         if self.duration != default.duration {
             let (seconds, millis) = (self.duration.as_secs(), self.duration.subsec_millis());
             match (seconds % 60, millis) {
@@ -126,6 +114,11 @@ impl fmt::Display for Options {
         }
         Ok(())
     }
+}
+
+/// Writes a flag, if it has a value.
+fn write_flag(f: &mut fmt::Formatter<'_>, name: &str, value: Option<impl fmt::Display>) -> fmt::Result {
+    value.map_or(Ok(()), |value| write!(f, " --{name} {value}"))
 }
 
 /// Formats the value of a list option.
