@@ -226,10 +226,6 @@ fn traffic(history: &History, span: Duration) -> Vec<Traffic> {
     seconds.iter().map(|operations| Traffic::of(operations)).collect()
 }
 
-pub(super) fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

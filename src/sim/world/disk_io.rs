@@ -5,6 +5,7 @@ use starling_protocol::storage::op::{DiskReply, DiskRequest, Ticket};
 
 use super::cluster::Cluster;
 use super::event_queue::Event;
+use crate::clock::micros;
 
 /// Queues a request on a host's disk, and schedules its execution.
 pub(super) fn submit(cluster: &mut Cluster, index: usize, ticket: Ticket, request: DiskRequest) {
@@ -23,8 +24,7 @@ pub(super) fn submit(cluster: &mut Cluster, index: usize, ticket: Ticket, reques
 /// Writes the next log group, if there is one, and schedules its sync. Returns the end of the group.
 pub(super) fn write_log(cluster: &mut Cluster, index: usize) -> Option<Lsn> {
     let through = cluster.hosts[index].disk.write()?;
-    let longest = u64::try_from(cluster.swarm.sync_max.as_micros()).unwrap_or(u64::MAX);
-    let delay = cluster.random_micros((100, longest.max(100)));
+    let delay = cluster.random_micros((100, micros(cluster.swarm.sync_max).max(100)));
     let host = &cluster.hosts[index];
     cluster.queue.push_after(host.slowed(delay), Event::DiskSynced { host: index, boot: host.boot });
     Some(through)

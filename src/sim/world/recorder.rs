@@ -23,8 +23,9 @@ use starling_scenario::zones::Zones;
 
 use super::cluster::Cluster;
 use super::taps::Taps;
+use crate::clock::micros;
 use crate::host::{self, Host};
-use crate::replay::{Frame, Progress, ReplayOptions, micros};
+use crate::replay::{Frame, Progress, ReplayOptions};
 
 /// The virtual time between two snapshots.
 const INTERVAL: Duration = Duration::from_millis(200);
