@@ -106,8 +106,12 @@ pub(super) enum CrashOutcome {
 impl Disk {
     /// An empty disk that flushes the memtable after a sync with probability `flush_per_mille`.
     pub(super) fn new(flush_per_mille: u32, rng: &mut Rng) -> Disk {
+        Disk::empty(LogId(rng.bits()), flush_per_mille)
+    }
+
+    fn empty(log: LogId, flush_per_mille: u32) -> Disk {
         Disk {
-            log: LogId(rng.bits()),
+            log,
             segments: Vec::new(),
             free_buffers: Vec::new(),
             content: Content::Closed(MemoryStore::default()),
@@ -459,24 +463,14 @@ impl Disk {
             Content::Open(engine) => engine.store().clone(),
         };
         let mut copy = Disk {
-            log: self.log,
             segments: self.segments.clone(),
-            free_buffers: Vec::new(),
             content: Content::Closed(store),
-            queue: Vec::new(),
-            found_equal: BTreeMap::new(),
             writing: self.writing.clone(),
-            checkpoint: None,
             durable_start: self.durable_start.clone(),
             durable_boot_records: self.durable_boot_records.clone(),
-            suspect_slots: SuspectSlots::default(),
             is_rotten: self.is_rotten,
-            #[cfg(feature = "planted-bugs")]
-            sums: planted_faults::Sums::default(),
-            flush_per_mille: self.flush_per_mille,
-            is_full: false,
-            size: None,
             page_keys: self.page_keys,
+            ..Disk::empty(self.log, self.flush_per_mille)
         };
         if matches!(self.content, Content::Open(_)) {
             copy.crash(rng);
