@@ -50,7 +50,7 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, Item, QuestionId, Salt, SessionRefusal};
 
-use self::env::AntiEntropyEnv;
+use self::env::{AntiEntropyEnv, Resources};
 pub use self::env::{Counts, Effect, Token};
 use self::initiator::{Initiator, SessionResult};
 use self::rebuild::Rebuild;
@@ -79,8 +79,7 @@ const MERGES_MAX: usize = 512;
 pub struct AntiEntropy {
     own: NodeId,
     schedule: SessionSchedule,
-    budget: RepairBudget,
-    counts: Counts,
+    resources: Resources,
     initiator: Option<Initiator>,
     responder: Option<Responder>,
     /// Comparisons of multi-slot ranges that are waiting for the local slot checksums. They transfer no
@@ -90,8 +89,6 @@ pub struct AntiEntropy {
     rebuild_senders: RebuildSenders,
     /// Records that are waiting for the local disk to merge them.
     merges_in_flight: usize,
-    /// The last number used for a request to a peer or to the disk.
-    next: u64,
     next_reachability_check: Moment,
     rng: Rng,
 }
@@ -103,17 +100,19 @@ impl AntiEntropy {
         AntiEntropy {
             own,
             schedule: SessionSchedule::new(config.cycle),
-            budget: RepairBudget::new(config),
-            counts: Counts::default(),
+            // Start at a random number, so that a reply to a request from before a restart matches nothing in
+            // this run.
+            resources: Resources {
+                budget: RepairBudget::new(config),
+                counts: Counts::default(),
+                next: rng.bits(),
+            },
             initiator: None,
             responder: None,
             range_comparisons: BTreeMap::new(),
             rebuild: Rebuild::default(),
             rebuild_senders: RebuildSenders::default(),
             merges_in_flight: 0,
-            // Start at a random number, so that a reply to a request from before a restart matches nothing in
-            // this run.
-            next: rng.bits(),
             next_reachability_check: Moment::NEVER,
             rng,
         }
@@ -213,10 +212,12 @@ impl AntiEntropy {
             self.next_reachability_check = now + REACHABILITY_INTERVAL;
             self.schedule.update_reachability(now, &|node| peers.reachable_incarnation(node), &mut self.rng);
             for (node, slots) in self.schedule.take_nudges() {
-                self.env(now, out).send(node, AntiEntropyMessage::Nudge { slots });
+                self.resources.env(now, out).send(node, AntiEntropyMessage::Nudge { slots });
             }
         }
-        self.with_responder(now, out, |responder, env| responder.on_deadline(env));
+        if let Some(responder) = &mut self.responder {
+            responder.on_deadline(&mut self.resources.env(now, out));
+        }
         self.responder.take_if(|responder| responder.is_expired(now));
         if let Some(initiator) = &self.initiator {
             if !self.schedule.is_reachable(initiator.peer()) {
@@ -247,7 +248,8 @@ impl AntiEntropy {
         let Some(peer) = self.schedule.next(now) else { return };
         let Some((shared, missed)) = self.schedule.begin(peer) else { return };
         let salt = Salt(self.rng.bits());
-        let (initiator, end) = Initiator::begin(peer, shared, salt, missed, &mut self.env(now, out));
+        let (initiator, end) =
+            Initiator::begin(peer, shared, salt, missed, &mut self.resources.env(now, out));
         self.initiator = Some(initiator);
         if let Some(end) = end {
             self.end(now, end);
@@ -257,16 +259,11 @@ impl AntiEntropy {
     fn end(&mut self, now: Moment, end: SessionResult) {
         let Some(initiator) = self.initiator.take() else { return };
         if !matches!(end, SessionResult::Busy | SessionResult::Failed) {
-            self.counts.rounds += 1;
-            self.counts.rounds_equal += u64::from(end == SessionResult::Equal);
+            self.resources.counts.rounds += 1;
+            self.resources.counts.rounds_equal += u64::from(end == SessionResult::Equal);
         }
         let dirty = initiator.dirty().collect();
         self.schedule.end(now, initiator.peer(), end, initiator.progress.differing, dirty, &mut self.rng);
-    }
-
-    fn env<'a>(&'a mut self, now: Moment, out: &'a mut Vec<Effect>) -> AntiEntropyEnv<'a> {
-        let AntiEntropy { budget, counts, next, .. } = self;
-        AntiEntropyEnv { now, budget, counts, next, out }
     }
 
     fn with_initiator(
@@ -275,23 +272,11 @@ impl AntiEntropy {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut Initiator, &mut AntiEntropyEnv<'_>) -> Option<SessionResult>,
     ) {
-        let Some(mut initiator) = self.initiator.take() else { return };
-        let end = act(&mut initiator, &mut self.env(now, out));
-        self.initiator = Some(initiator);
-        if let Some(end) = end {
+        if let Some(initiator) = &mut self.initiator
+            && let Some(end) = act(initiator, &mut self.resources.env(now, out))
+        {
             self.end(now, end);
         }
-    }
-
-    fn with_responder(
-        &mut self,
-        now: Moment,
-        out: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Responder, &mut AntiEntropyEnv<'_>),
-    ) {
-        let Some(mut responder) = self.responder.take() else { return };
-        act(&mut responder, &mut self.env(now, out));
-        self.responder = Some(responder);
     }
 
     fn with_rebuild(
@@ -301,17 +286,15 @@ impl AntiEntropy {
         act: impl FnOnce(&mut Rebuild, &SessionSchedule, Salt, &mut AntiEntropyEnv<'_>),
     ) {
         let salt = if self.rebuild.slots_left() > 0 { Salt(self.rng.bits()) } else { Salt::default() };
-        let AntiEntropy { rebuild, schedule, budget, counts, next, .. } = self;
         let earlier = out.len();
-        act(rebuild, schedule, salt, &mut AntiEntropyEnv { now, budget, counts, next, out });
+        act(&mut self.rebuild, &self.schedule, salt, &mut self.resources.env(now, out));
         self.merges_in_flight +=
             out[earlier..].iter().filter(|effect| matches!(effect, Effect::Merge { .. })).count();
     }
 
     fn serve_pulls(&mut self, now: Moment, out: &mut Vec<Effect>) {
-        let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-        let env = &mut AntiEntropyEnv { now, budget, counts, next, out };
-        rebuild_senders.start_pulls(|slot| rebuild.slot_status(slot), env);
+        let env = &mut self.resources.env(now, out);
+        self.rebuild_senders.start_pulls(|slot| self.rebuild.slot_status(slot), env);
     }
 
     /// Handles a message from another replica.
@@ -326,7 +309,7 @@ impl AntiEntropy {
         if self.next_reachability_check == Moment::NEVER {
             return;
         }
-        self.counts.bytes_received += message.wire_bytes();
+        self.resources.counts.bytes_received += message.wire_bytes();
         match message {
             AntiEntropyMessage::Compare { id, digest, salt, ranges } => {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
@@ -344,7 +327,7 @@ impl AntiEntropy {
                 if self.is_busy_for(now, from) {
                     return self.refuse(now, from, id, SessionRefusal::Busy, out);
                 }
-                let env = &mut self.env(now, out);
+                let env = &mut self.resources.env(now, out);
                 self.responder = Some(Responder::match_offer(from, id, salt, shared, ranges, env));
             }
             AntiEntropyMessage::Records { digest, items } => self.on_records(now, from, digest, items, out),
@@ -362,15 +345,8 @@ impl AntiEntropy {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
-                let AntiEntropy { rebuild_senders, budget, counts, next, .. } = self;
-                rebuild_senders.compare_slots(
-                    from,
-                    id,
-                    salt,
-                    shared,
-                    slots,
-                    &mut AntiEntropyEnv { now, budget, counts, next, out },
-                );
+                let env = &mut self.resources.env(now, out);
+                self.rebuild_senders.compare_slots(from, id, salt, shared, slots, env);
             }
             AntiEntropyMessage::PullRecords { id, digest, salt, slot, after, held } => {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
@@ -380,7 +356,7 @@ impl AntiEntropy {
                     self.rebuild_senders.queue_pull(from, PullRequest { id, salt, slot, after, held });
                     self.serve_pulls(now, out);
                 } else {
-                    RebuildSenders::decline(from, id, &mut self.env(now, out));
+                    RebuildSenders::decline(from, id, &mut self.resources.env(now, out));
                 }
             }
             AntiEntropyMessage::SlotsCompared { id, differing, voteless: unreadable, closed, epochs: _ } => {
@@ -444,7 +420,7 @@ impl AntiEntropy {
         reason: SessionRefusal,
         out: &mut Vec<Effect>,
     ) {
-        self.env(now, out).send(to, AntiEntropyMessage::Refused { id, reason });
+        self.resources.env(now, out).send(to, AntiEntropyMessage::Refused { id, reason });
     }
 
     /// Whether this node is transferring records with a peer other than `initiator_node`, or is rebuilding
@@ -461,7 +437,7 @@ impl AntiEntropy {
 
     fn on_compare(&mut self, now: Moment, request: RangeComparison, out: &mut Vec<Effect>) {
         let spans_slots = request.ranges.iter().all(|(range, _)| range.spans_slots());
-        let env = &mut self.env(now, out);
+        let env = &mut self.resources.env(now, out);
         if spans_slots {
             if let Some(token) = request.ask(env) {
                 self.range_comparisons
@@ -480,7 +456,7 @@ impl AntiEntropy {
         if self.is_busy_for(now, request.initiator_node) {
             return self.refuse(now, request.initiator_node, request.id, SessionRefusal::Busy, out);
         }
-        self.responder = Responder::compare(request, &mut self.env(now, out));
+        self.responder = Responder::compare(request, &mut self.resources.env(now, out));
     }
 
     /// Merges records from another replica, whether or not they were requested. Records outside the shared
@@ -507,9 +483,9 @@ impl AntiEntropy {
             {
                 continue;
             }
-            self.counts.keys_received += 1;
+            self.resources.counts.keys_received += 1;
             self.merges_in_flight += 1;
-            let token = self.env(now, out).merge(key.clone(), record.clone(), epoch);
+            let token = self.resources.env(now, out).merge(key.clone(), record.clone(), epoch);
             if let Some(initiator) = self.initiator.as_mut().filter(|initiator| initiator.peer() == from) {
                 initiator.note_received(token, key, record, now);
             }
@@ -532,9 +508,8 @@ impl AntiEntropy {
 
     fn on_sums(&mut self, now: Moment, token: Token, sums: SlotSums, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
-            let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-            let env = &mut AntiEntropyEnv { now, budget, counts, next, out };
-            return rebuild_senders.on_sums(token, &sums, |slot| rebuild.slot_status(slot), env);
+            let env = &mut self.resources.env(now, out);
+            return self.rebuild_senders.on_sums(token, &sums, |slot| self.rebuild.slot_status(slot), env);
         }
         self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_sums(token, &sums, salt, env));
         if let Some(comparison) = self.range_comparisons.remove(&token) {
@@ -546,21 +521,23 @@ impl AntiEntropy {
                 return self.refuse(now, initiator_node, id, SessionRefusal::Busy, out);
             }
             return self
+                .resources
                 .env(now, out)
                 .send(initiator_node, AntiEntropyMessage::Compared { id, differing, left: Vec::new() });
         }
-        self.with_responder(now, out, |responder, env| responder.on_sums(token, &sums, env));
+        if let Some(responder) = &mut self.responder {
+            responder.on_sums(token, &sums, &mut self.resources.env(now, out));
+        }
         self.with_initiator(now, out, |initiator, env| initiator.on_sums(token, sums, env));
     }
 
     fn on_page(&mut self, now: Moment, token: Token, page: Option<Page>, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
-            let AntiEntropy { rebuild_senders, budget, counts, next, .. } = self;
-            rebuild_senders.on_page(token, page, &mut AntiEntropyEnv { now, budget, counts, next, out });
+            self.rebuild_senders.on_page(token, page, &mut self.resources.env(now, out));
         } else if self.rebuild.awaits(token) {
             self.with_rebuild(now, out, |rebuild, _, salt, env| rebuild.on_page(token, page, salt, env));
-        } else if self.responder.as_ref().is_some_and(|responder| responder.awaits(token)) {
-            self.with_responder(now, out, |responder, env| responder.on_page(token, page, env));
+        } else if let Some(responder) = self.responder.as_mut().filter(|responder| responder.awaits(token)) {
+            responder.on_page(token, page, &mut self.resources.env(now, out));
         } else {
             self.with_initiator(now, out, |initiator, env| initiator.on_page(token, page, env));
         }
@@ -568,11 +545,10 @@ impl AntiEntropy {
 
     fn on_read(&mut self, now: Moment, token: Token, found: Vec<(Bytes, Stored)>, out: &mut Vec<Effect>) {
         if self.rebuild_senders.awaits(token) {
-            let AntiEntropy { rebuild, rebuild_senders, budget, counts, next, .. } = self;
-            let env = &mut AntiEntropyEnv { now, budget, counts, next, out };
-            rebuild_senders.on_read(token, found, |slot| rebuild.slot_status(slot), env);
-        } else if self.responder.as_ref().is_some_and(|responder| responder.awaits(token)) {
-            self.with_responder(now, out, |responder, env| responder.on_read(token, found, env));
+            let env = &mut self.resources.env(now, out);
+            self.rebuild_senders.on_read(token, found, |slot| self.rebuild.slot_status(slot), env);
+        } else if let Some(responder) = self.responder.as_mut().filter(|responder| responder.awaits(token)) {
+            responder.on_read(token, found, &mut self.resources.env(now, out));
         } else {
             self.with_initiator(now, out, |initiator, env| initiator.on_read(token, found, env));
         }
@@ -588,7 +564,7 @@ impl AntiEntropy {
 
     /// The node's repair budget, for charging repair work outside of anti-entropy.
     pub fn budget_mut(&mut self) -> &mut RepairBudget {
-        &mut self.budget
+        &mut self.resources.budget
     }
 
     /// Until when a rebuild keeps sessions from starting.
@@ -601,7 +577,7 @@ impl AntiEntropy {
     /// Counters since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.counts
+        self.resources.counts
     }
 
     /// The number of slots that differed in the last session with each peer, counting only sessions that this
@@ -643,13 +619,13 @@ impl AntiEntropy {
     /// The budget shared by all repair work on this node.
     #[must_use]
     pub fn budget(&self) -> &RepairBudget {
-        &self.budget
+        &self.resources.budget
     }
 
     /// The current repair rate, in thousandths of the configured rate. It drops below 1,000 while repair
     /// slows down in favour of client requests.
     #[must_use]
     pub fn ease_per_mille(&self) -> u64 {
-        self.budget.ease_per_mille()
+        self.resources.budget.ease_per_mille()
     }
 }

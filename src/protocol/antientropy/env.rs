@@ -76,12 +76,28 @@ pub struct Counts {
     pub bytes_received: u64,
 }
 
+/// The state that all sessions and rebuilds share.
+#[derive(Debug)]
+pub(super) struct Resources {
+    pub(super) budget: RepairBudget,
+    pub(super) counts: Counts,
+    /// The last number used for a request to a peer or to the disk.
+    pub(super) next: u64,
+}
+
+impl Resources {
+    pub(super) fn env<'a>(&'a mut self, now: Moment, out: &'a mut Vec<Effect>) -> AntiEntropyEnv<'a> {
+        let Resources { budget, counts, next } = self;
+        AntiEntropyEnv { now, budget, counts, next, out }
+    }
+}
+
 /// The state that a session can use while handling one input.
 pub(super) struct AntiEntropyEnv<'a> {
     pub(super) now: Moment,
     pub(super) budget: &'a mut RepairBudget,
     pub(super) counts: &'a mut Counts,
-    pub(super) next: &'a mut u64,
+    next: &'a mut u64,
     pub(super) out: &'a mut Vec<Effect>,
 }
 
