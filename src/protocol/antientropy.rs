@@ -321,14 +321,10 @@ impl AntiEntropy {
                 let Some(shared) = self.shared_slots_agreed(now, from, id, digest, peers, out) else {
                     return;
                 };
-                if self.responder.as_ref().is_some_and(|responder| responder.is_answering(from, id)) {
-                    return;
+                if self.admit(now, from, id, out) {
+                    let env = &mut self.resources.env(now, out);
+                    self.responder = Some(Responder::match_offer(from, id, salt, shared, ranges, env));
                 }
-                if self.is_busy_for(now, from) {
-                    return self.refuse(now, from, id, SessionRefusal::Busy, out);
-                }
-                let env = &mut self.resources.env(now, out);
-                self.responder = Some(Responder::match_offer(from, id, salt, shared, ranges, env));
             }
             AntiEntropyMessage::Records { digest, items } => self.on_records(now, from, digest, items, out),
             AntiEntropyMessage::Compared { id, differing, left } => {
@@ -435,28 +431,28 @@ impl AntiEntropy {
             || self.initiator.as_ref().is_some_and(Initiator::is_transferring)
     }
 
+    /// Whether to start answering a request. Ignores a retransmission, and refuses the request if this node is busy.
+    fn admit(&mut self, now: Moment, from: NodeId, id: QuestionId, out: &mut Vec<Effect>) -> bool {
+        if self.responder.as_ref().is_some_and(|responder| responder.is_answering(from, id)) {
+            return false;
+        }
+        let is_busy = self.is_busy_for(now, from);
+        if is_busy {
+            self.refuse(now, from, id, SessionRefusal::Busy, out);
+        }
+        !is_busy
+    }
+
     fn on_compare(&mut self, now: Moment, request: RangeComparison, out: &mut Vec<Effect>) {
-        let spans_slots = request.ranges.iter().all(|(range, _)| range.spans_slots());
-        let env = &mut self.resources.env(now, out);
-        if spans_slots {
-            if let Some(token) = request.ask(env) {
-                self.range_comparisons
-                    .retain(|_, comparison| comparison.initiator_node != request.initiator_node);
+        let from = request.initiator_node;
+        if request.ranges.iter().all(|(range, _)| range.spans_slots()) {
+            if let Some(token) = request.ask(&mut self.resources.env(now, out)) {
+                self.range_comparisons.retain(|_, comparison| comparison.initiator_node != from);
                 self.range_comparisons.insert(token, request);
             }
-            return;
+        } else if self.admit(now, from, request.id, out) {
+            self.responder = Responder::compare(request, &mut self.resources.env(now, out));
         }
-        if self
-            .responder
-            .as_ref()
-            .is_some_and(|responder| responder.is_answering(request.initiator_node, request.id))
-        {
-            return;
-        }
-        if self.is_busy_for(now, request.initiator_node) {
-            return self.refuse(now, request.initiator_node, request.id, SessionRefusal::Busy, out);
-        }
-        self.responder = Responder::compare(request, &mut self.resources.env(now, out));
     }
 
     /// Merges records from another replica, whether or not they were requested. Records outside the shared
@@ -520,10 +516,8 @@ impl AntiEntropy {
             if !differing.is_empty() && self.is_busy_for(now, initiator_node) {
                 return self.refuse(now, initiator_node, id, SessionRefusal::Busy, out);
             }
-            return self
-                .resources
-                .env(now, out)
-                .send(initiator_node, AntiEntropyMessage::Compared { id, differing, left: Vec::new() });
+            let reply = AntiEntropyMessage::Compared { id, differing, left: Vec::new() };
+            return self.resources.env(now, out).send(initiator_node, reply);
         }
         if let Some(responder) = &mut self.responder {
             responder.on_sums(token, &sums, &mut self.resources.env(now, out));
