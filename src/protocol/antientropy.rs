@@ -176,7 +176,7 @@ impl AntiEntropy {
 
     /// Abandons all sessions, at shutdown.
     pub fn halt(&mut self) {
-        self.rebuild_senders.clear();
+        self.rebuild_senders = RebuildSenders::default();
         self.initiator = None;
         self.responder = None;
         self.range_comparisons.clear();
@@ -614,12 +614,5 @@ impl AntiEntropy {
     #[must_use]
     pub fn budget(&self) -> &RepairBudget {
         &self.resources.budget
-    }
-
-    /// The current repair rate, in thousandths of the configured rate. It drops below 1,000 while repair
-    /// slows down in favour of client requests.
-    #[must_use]
-    pub fn ease_per_mille(&self) -> u64 {
-        self.resources.budget.ease_per_mille()
     }
 }

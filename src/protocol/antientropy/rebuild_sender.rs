@@ -72,11 +72,6 @@ impl RebuildSender {
 }
 
 impl RebuildSenders {
-    /// Drops all replies in progress.
-    pub(super) fn clear(&mut self) {
-        *self = RebuildSenders::default();
-    }
-
     /// Whether one of the replies in progress is waiting for the disk request with this token.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.running.contains_key(&token)

@@ -110,14 +110,9 @@ impl SessionSchedule {
         changed
     }
 
-    /// The slots shared with a peer.
-    pub(super) fn shared(&self, node: NodeId) -> Option<&Arc<SharedSlots>> {
-        self.peers.get(&node).map(|peer| &peer.shared)
-    }
-
     /// The slots shared with a peer, provided its digest matches this node's.
     pub(super) fn shared_under(&self, digest: PairDigest, node: NodeId) -> Option<Arc<SharedSlots>> {
-        let shared = self.shared(node)?;
+        let shared = &self.peers.get(&node)?.shared;
         planted!(AnyDigestCopied => return Some(Arc::clone(shared)));
         (shared.digest() == digest).then(|| Arc::clone(shared))
     }
@@ -179,17 +174,14 @@ impl SessionSchedule {
     /// and so initiates the sessions. This node cannot start a session with such a peer, so it asks for one
     /// by sending the slots in a `Nudge`.
     pub(super) fn take_nudges(&mut self) -> Vec<(NodeId, Vec<Slot>)> {
-        let mut take_nudges = Vec::new();
+        let mut nudges = Vec::new();
         for (node, peer) in &mut self.peers {
             if !peer.is_initiator && peer.incarnation.is_some() && !peer.missed.is_empty() {
-                let slots: Vec<Slot> = peer.missed.iter().take(NUDGED_MAX).copied().collect();
-                slots.iter().for_each(|slot| {
-                    peer.missed.remove(slot);
-                });
-                take_nudges.push((*node, slots));
+                let slots = std::iter::from_fn(|| peer.missed.pop_first()).take(NUDGED_MAX);
+                nudges.push((*node, slots.collect()));
             }
         }
-        take_nudges
+        nudges
     }
 
     /// The most overdue peer.

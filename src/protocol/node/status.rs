@@ -186,7 +186,7 @@ impl Node {
             (Count::RepairDebtBytes, self.antientropy.backlog_bytes() + self.handoff.store.bytes_to_move()),
             (Count::RepairDebtKeys, self.antientropy.backlog_keys() + self.handoff.store.len() as u64),
             (Count::RepairKeysPerSecond, keys_per_second),
-            (Count::RepairRatePerMille, self.antientropy.ease_per_mille()),
+            (Count::RepairRatePerMille, budget.ease_per_mille()),
             (Count::RingAwaitingAdmission, u64::from(self.ring.awaits_admission(now.monotonic))),
             (
                 Count::RingChanging,
