@@ -31,17 +31,15 @@ use starling_core::wire::antientropy::{
 use super::batch_size::BatchSize;
 use super::env::{AntiEntropyEnv, Token};
 use super::listing::{Listing, ListingProgress, items};
+use super::request::{PendingRequest, Retries};
 use super::tree::{SlotSums, bucket_hashes, short_record_hash, slots_touched, split_bits};
 use crate::storage::op::{DiskRequest, Page, Stored};
 
 /// How long to wait for writes in flight: twice a coordinator's retransmission timeout.
 pub(super) const SETTLE_DELAY: Duration = Duration::from_millis(500);
 
-/// The delay before an unanswered request is resent; doubles each time.
-const RETRY_AFTER: Duration = Duration::from_millis(1_000);
-
-/// How many times a request is sent before the session fails.
-const ATTEMPTS_MAX: u32 = 4;
+/// The session fails if a request is still unanswered after these retries.
+const RETRIES: Retries = Retries { pause: Duration::from_secs(1), attempts: 4 };
 
 /// Hash ranges per message. This and the next limit are multiplied by [`BatchSize::factor`].
 pub(super) const RANGES_PER_MESSAGE: usize = 64;
@@ -143,18 +141,6 @@ enum Step {
     Merging,
 }
 
-/// A request to the peer, which is resent until a reply arrives.
-#[derive(Debug)]
-struct PendingRequest {
-    id: QuestionId,
-    message: AntiEntropyMessage,
-    /// When the request was first sent.
-    sent: Moment,
-    again_at: Moment,
-    pause: Duration,
-    attempts: u32,
-}
-
 impl Initiator {
     /// Starts a session. The slots in `missed` have undelivered writes and are compared first.
     pub(super) fn begin(
@@ -249,15 +235,7 @@ impl Initiator {
                 self.advance(env)
             }
             Step::AwaitingReply { request, .. } => {
-                if request.attempts >= ATTEMPTS_MAX {
-                    return Some(SessionResult::Failed);
-                }
-                request.attempts += 1;
-                request.pause *= 2;
-                request.again_at = env.now + request.pause;
-                let message = request.message.clone();
-                env.send(self.peer, message);
-                None
+                (!request.resend_if_due(env)).then_some(SessionResult::Failed)
             }
             _ => None,
         }
@@ -340,23 +318,10 @@ impl Initiator {
         let hashes = asked.iter().map(|range| (*range, sums.hash(*range, &self.shared, self.salt))).collect();
         let digest = self.shared.digest();
         let salt = self.salt;
-        self.send_request(sums, |id| AntiEntropyMessage::Compare { id, digest, salt, ranges: hashes }, env);
-        None
-    }
-
-    fn send_request(
-        &mut self,
-        sums: SlotSums,
-        message: impl FnOnce(QuestionId) -> AntiEntropyMessage,
-        env: &mut AntiEntropyEnv<'_>,
-    ) {
-        let id = QuestionId(env.number());
-        let message = message(id);
-        let again_at = env.now + RETRY_AFTER;
-        env.send(self.peer, message.clone());
-        let request =
-            PendingRequest { id, message, sent: env.now, again_at, pause: RETRY_AFTER, attempts: 1 };
+        let message = |id| AntiEntropyMessage::Compare { id, digest, salt, ranges: hashes };
+        let request = PendingRequest::ask(self.peer, RETRIES, message, env);
         self.step = Step::AwaitingReply { request, sums };
+        None
     }
 
     /// Handles the peer's reply to a comparison.
@@ -493,7 +458,8 @@ impl Initiator {
         }
         let (digest, salt) = (self.shared.digest(), self.salt);
         let message = |id| AntiEntropyMessage::Offer { id, digest, salt, ranges };
-        self.send_request(SlotSums::default(), message, env);
+        let request = PendingRequest::ask(self.peer, RETRIES, message, env);
+        self.step = Step::AwaitingReply { request, sums: SlotSums::default() };
     }
 
     /// Records that one of the peer's records was submitted to the local disk.
@@ -504,7 +470,7 @@ impl Initiator {
         self.merges.insert(token, (key, record));
         if let Step::AwaitingReply { request, .. } = &mut self.step {
             // The peer is still working on its reply, so postpone the retransmission.
-            request.again_at = request.again_at.max(now + request.pause);
+            request.postpone(now);
         }
     }
 

@@ -16,7 +16,7 @@ use starling_core::time::Moment;
 use starling_core::wire::antientropy::{AntiEntropyMessage, ContentHash, Item, QuestionId, Salt};
 
 use super::env::{AntiEntropyEnv, Token};
-use super::rebuild_request::PendingRequest;
+use super::request::{PendingRequest, Retries};
 
 /// The maximum number of local record hashes that one request lists, so that the source can skip those
 /// records. If this node holds more records than that, the source sends some of them unnecessarily.
@@ -139,7 +139,7 @@ impl Pulls {
         digest: PairDigest,
         env: &mut AntiEntropyEnv<'_>,
     ) {
-        let round_trip = self.round_trip();
+        let retries = Retries::of_rebuild(self.round_trip());
         let Some(pull) = self.pulls.get_mut(&slot) else { return };
         let reserved = if pull.held.is_empty() { self.last_first_copy } else { self.last_top_up };
         let (after, salt) = (pull.next.take(), pull.salt);
@@ -148,8 +148,7 @@ impl Pulls {
         let message = |id| AntiEntropyMessage::PullRecords { id, digest, salt, slot, after, held };
         // If pages were charged only on arrival, all requests would leave in one burst.
         env.budget.reserve(env.now, reserved.records, reserved.bytes);
-        pull.stage =
-            Stage::Asked { request: PendingRequest::ask(source, round_trip, message, env), reserved };
+        pull.stage = Stage::Asked { request: PendingRequest::ask(source, retries, message, env), reserved };
     }
 
     /// The slot that this request is for.

@@ -15,7 +15,7 @@ use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId, Salt};
 use super::env::{AntiEntropyEnv, Token};
 use super::listing::{Listing, ListingProgress};
 use super::rebuild_pulls::Pulls;
-use super::rebuild_request::PendingRequest;
+use super::request::{PendingRequest, Retries};
 use super::tree::{SlotSums, full_record_hash};
 use crate::storage::op::{DiskRequest, Page};
 
@@ -289,7 +289,8 @@ impl RebuildSource {
         let hashes = slots.iter().map(hash).collect();
         let digest = self.shared.digest();
         let message = |id| AntiEntropyMessage::CompareSlots { id, digest, salt, slots: hashes };
-        let request = PendingRequest::ask(context.node, self.pulls.round_trip(), message, env);
+        let retries = Retries::of_rebuild(self.pulls.round_trip());
+        let request = PendingRequest::ask(context.node, retries, message, env);
         self.step = Step::ComparingSlots { request, slots };
     }
 

@@ -1,4 +1,4 @@
-//! A rebuild's request to a source, which is resent until a reply arrives.
+//! A request to another replica, which is resent until a reply arrives.
 
 use std::time::Duration;
 
@@ -8,14 +8,22 @@ use starling_core::wire::antientropy::{AntiEntropyMessage, QuestionId};
 
 use super::env::AntiEntropyEnv;
 
-/// The delay before an unanswered request is resent, unless the source is far away. Doubles each time.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// When a request is resent.
+pub(super) struct Retries {
+    /// The delay before an unanswered request is resent. Doubles each time.
+    pub(super) pause: Duration,
+    /// How many times the request is sent before it is abandoned.
+    pub(super) attempts: u32,
+}
 
-/// The limit on that first delay, however long earlier replies took.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
-
-/// How many times a request is sent before it is abandoned.
-const ATTEMPTS_MAX: u32 = 5;
+impl Retries {
+    /// A rebuild waits longer for a source that is far away, but only up to a limit, however long earlier
+    /// replies took.
+    pub(super) fn of_rebuild(round_trip: Duration) -> Retries {
+        let pause = (round_trip * 2).clamp(Duration::from_millis(500), Duration::from_secs(1));
+        Retries { pause, attempts: 5 }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct PendingRequest {
@@ -24,22 +32,22 @@ pub(super) struct PendingRequest {
     pub(super) sent: Moment,
     pub(super) again_at: Moment,
     to: NodeId,
-    message: AntiEntropyMessage,
+    pub(super) message: AntiEntropyMessage,
     pause: Duration,
-    attempts: u32,
+    resends_left: u32,
 }
 
 impl PendingRequest {
     pub(super) fn ask(
         to: NodeId,
-        round_trip: Duration,
+        Retries { pause, attempts }: Retries,
         message: impl FnOnce(QuestionId) -> AntiEntropyMessage,
         env: &mut AntiEntropyEnv<'_>,
     ) -> PendingRequest {
         let id = QuestionId(env.number());
-        let (message, pause) = (message(id), (round_trip * 2).clamp(RETRY_AFTER, RETRY_AFTER_MAX));
+        let (message, resends_left) = (message(id), attempts - 1);
         env.send(to, message.clone());
-        PendingRequest { id, sent: env.now, again_at: env.now + pause, to, message, pause, attempts: 1 }
+        PendingRequest { id, sent: env.now, again_at: env.now + pause, to, message, pause, resends_left }
     }
 
     /// Restarts the timeout.
@@ -52,10 +60,10 @@ impl PendingRequest {
         if env.now < self.again_at {
             return true;
         }
-        if self.attempts >= ATTEMPTS_MAX {
+        if self.resends_left == 0 {
             return false;
         }
-        self.attempts += 1;
+        self.resends_left -= 1;
         self.pause *= 2;
         self.postpone(env.now);
         env.send(self.to, self.message.clone());
