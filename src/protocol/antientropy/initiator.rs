@@ -123,7 +123,7 @@ pub(super) struct Progress {
 
 #[derive(Debug)]
 enum Step {
-    /// Between two steps.
+    /// Before the first step.
     Idle,
     /// Waiting for the repair budget to allow the next step.
     Throttled { until: Moment },
@@ -259,7 +259,7 @@ impl Initiator {
         } else if !self.offers.is_empty() {
             self.offer(env);
         } else if !self.queue.is_empty() || !self.frontier.is_empty() {
-            return self.request_sums(env);
+            self.request_sums(env);
         } else if !self.suspects.is_empty() {
             self.step = Step::Settling { until: env.now + SETTLE_DELAY };
         } else {
@@ -269,7 +269,7 @@ impl Initiator {
     }
 
     /// Requests the local slot checksums (record count and sum of record hashes) for the next comparison.
-    fn request_sums(&mut self, env: &mut AntiEntropyEnv<'_>) -> Option<SessionResult> {
+    fn request_sums(&mut self, env: &mut AntiEntropyEnv<'_>) {
         let ranges: Vec<HashRange> = if self.queue.is_empty() {
             let at = self.frontier.len().saturating_sub(RANGES_PER_MESSAGE);
             self.frontier.split_off(at)
@@ -279,10 +279,9 @@ impl Initiator {
             self.queue.drain(..count).map(HashRange::of_slot).collect()
         };
         // `None` is impossible: the caller has checked that there are ranges left.
-        let (first, last) = slots_touched(ranges.iter().copied())?;
+        let Some((first, last)) = slots_touched(ranges.iter().copied()) else { return };
         let token = env.ask(DiskRequest::Sums { first, last });
         self.step = Step::ReadingSums { token, ranges };
-        None
     }
 
     /// Handles the local slot checksums by sending their hashes to the peer.
@@ -378,7 +377,6 @@ impl Initiator {
                 self.queue.push_front(range.slots().0);
             }
         }
-        self.step = Step::Idle;
         self.advance(env)
     }
 
@@ -403,7 +401,6 @@ impl Initiator {
                     self.prepare_offers(slot, &theirs, entries);
                 }
                 self.progress.repaired += 1;
-                self.step = Step::Idle;
                 self.advance(env)
             }
         }
@@ -524,7 +521,6 @@ impl Initiator {
             self.queue.push_front(slot);
         }
         self.offered.clear();
-        self.step = Step::Idle;
         self.advance(env)
     }
 
@@ -543,7 +539,6 @@ impl Initiator {
         let items = items(found);
         self.progress.moved += items.len() as u64;
         self.progress.bytes += env.send_records(self.peer, self.shared.digest(), items);
-        self.step = Step::Idle;
         self.advance(env)
     }
 
