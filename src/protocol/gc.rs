@@ -32,12 +32,13 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::causality::{
-    Applied, Change, Compact, Record, RecordFormat, RecordHash, START_ERROR_MAX, VersionVector,
+    Applied, Change, Compact, Record, RecordFormat, START_ERROR_MAX, VersionVector,
 };
 use starling_core::config::{CLOCK_SKEW_MAX, GcConfig};
 use starling_core::id::{Actor, GcEpoch, NodeId};
@@ -52,7 +53,7 @@ use self::round::{Round, Step};
 use self::sweep::Sweep;
 use crate::peers::Peers;
 use crate::slots::gc::GcTable;
-use crate::storage::op::{DiskReply, DiskRequest, Stored};
+use crate::storage::op::{DiskReply, DiskRequest};
 
 /// The maximum [weight](Round::weight) of all concurrent rounds, which bounds how long they can occupy the node.
 /// Running several lets them share a log sync. A round costs each replica two small messages and two syncs.
@@ -675,30 +676,11 @@ impl Collector {
                 self.answer(driver, GcMessage::Done { slot, epoch: state.committed }, env);
             }
         }
-        if let Some(participant) =
-            self.participants.remove_if(&slot, |participant| participant.epoch() <= state.raised)
+        if let Entry::Occupied(participant) = self.participants.entry(slot)
+            && participant.get().epoch() <= state.raised
         {
-            let (driver, agreed) = participant.agree(slot);
+            let (driver, agreed) = participant.remove().agree(slot);
             self.answer(driver, agreed, env);
         }
-    }
-}
-
-/// Removes an entry that meets a condition.
-trait RemoveIf<K, V> {
-    fn remove_if(&mut self, key: &K, condition: impl FnOnce(&V) -> bool) -> Option<V>;
-}
-
-impl<K: Ord, V> RemoveIf<K, V> for BTreeMap<K, V> {
-    fn remove_if(&mut self, key: &K, condition: impl FnOnce(&V) -> bool) -> Option<V> {
-        if self.get(key).is_some_and(condition) { self.remove(key) } else { None }
-    }
-}
-
-/// The hash by which rounds compare a stored record; `None` if the record is absent or corrupt.
-fn stored_hash(stored: &Stored, key: &Bytes) -> Option<RecordHash> {
-    match stored {
-        Stored::Present(record) => Some(record.hash(key)),
-        Stored::Absent | Stored::Lost => None,
     }
 }

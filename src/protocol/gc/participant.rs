@@ -1,11 +1,11 @@
 //! A replica's side of a GC round.
 
 use bytes::Bytes;
+use starling_core::causality::Record;
 use starling_core::id::{Actor, GcEpoch, NodeId};
 use starling_core::ring::slot::Slot;
 use starling_core::wire::gc::{CertifiedKey, GcMessage};
 
-use super::stored_hash;
 use crate::storage::op::Stored;
 
 /// This node's agreement to a round, until it is durable.
@@ -40,8 +40,9 @@ impl RoundParticipant {
     /// Compares the local records with the proposed ones. A record that was not read counts as different.
     pub(super) fn compare(&mut self, found: &[(Bytes, Stored)]) {
         for ((equal, (key, hash)), (read, stored)) in self.equal.iter_mut().zip(&self.keys).zip(found) {
-            let has_pins = matches!(stored, Stored::Present(record) if record.has_certified_pins(*hash));
-            *equal = read == key && (has_pins || stored_hash(stored, key) == Some(*hash));
+            let is_certified =
+                |record: &Record| record.has_certified_pins(*hash) || record.hash(key) == *hash;
+            *equal = read == key && matches!(stored, Stored::Present(record) if is_certified(record));
         }
     }
 

@@ -12,7 +12,7 @@ use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
 
 use super::reader::SlotReader;
-use super::{GcEnv, READ_BYTES, stored_hash};
+use super::{GcEnv, READ_BYTES};
 use crate::storage::op::{DiskRequest, DuePage, Stored};
 
 /// Keys per round, and per page of the slot.
@@ -221,7 +221,8 @@ impl Round {
     }
 
     fn consider(&mut self, key: Bytes, stored: &Stored, node_time: WallTime) {
-        let (Stored::Present(record), Some(hash)) = (stored, stored_hash(stored, &key)) else { return };
+        let Stored::Present(record) = stored else { return };
+        let hash = record.hash(&key);
         let wait = record.gone_from().map(|gone_from| {
             let wait = time_until_old_enough(record, self.min_age, self.started);
             planted!(CollectedBeforeExpiry => return wait);

@@ -19,7 +19,7 @@ use crate::membership::testing::active_entry;
 use crate::membership::{NodeTime, ReportedTime, TimeSource};
 use crate::storage::engine::Engine;
 use crate::storage::log::{LogId, Scanner};
-use crate::storage::op::{DiskRequest, Ticket};
+use crate::storage::op::{DiskRequest, Stored, Ticket};
 use crate::storage::store::MemoryStore;
 use starling_core::time::Now;
 
