@@ -370,10 +370,7 @@ impl Collector {
         let late: Vec<Slot> =
             self.rounds.iter().filter(|(_, round)| env.now >= round.due()).map(|(slot, _)| *slot).collect();
         for slot in late {
-            if let Some(round) = self.rounds.get_mut(&slot) {
-                let step = round.on_deadline(env.now);
-                self.step(slot, step, env);
-            }
+            self.with_round(slot, env, |round, env| round.on_deadline(env.now));
         }
         // The rate may rise in the meantime, so do not sleep through a long debt.
         self.available_at = env.available_at.min(env.now + RECHECK_AFTER);
@@ -419,22 +416,32 @@ impl Collector {
         if let Some(candidate) = self.candidates.get(&slot) {
             self.due.remove(&(candidate.due, slot));
         }
-        let round = Round::new(slot, view.read_set().to_vec(), view.digest, self.config.rest, env);
+        let round = Round::new(slot, self.config.rest, env);
         let step = round.read_next();
         self.rounds.insert(slot, round);
         self.step(slot, step, env);
     }
 
+    /// Passes an input to the slot's round, if there is one, and carries out the resulting step.
+    fn with_round(
+        &mut self,
+        slot: Slot,
+        env: &mut GcEnv<'_>,
+        act: impl FnOnce(&mut Round, &GcEnv<'_>) -> Step,
+    ) {
+        let Some(round) = self.rounds.get_mut(&slot) else { return };
+        let step = act(round, env);
+        self.step(slot, step, env);
+    }
+
     /// Carries out the next step of a round.
     fn step(&mut self, slot: Slot, step: Step, env: &mut GcEnv<'_>) {
-        if let Some(round) = self.rounds.get_mut(&slot) {
-            env.out.extend(round.take_unsettled().into_iter().map(|key| Effect::Settle { key }));
-        }
+        let Some(round) = self.rounds.get_mut(&slot) else { return };
+        env.out.extend(round.take_unsettled().into_iter().map(|key| Effect::Settle { key }));
         match step {
             Step::Wait => {}
             Step::Read(ask) => self.ask(RequestPurpose::Read(slot), ask, env.out),
             Step::Propose => {
-                let Some(round) = self.rounds.get_mut(&slot) else { return };
                 let newest = env.epochs.newest(slot).raised.0.max(round.highest_epoch().0);
                 self.counts.rounds += 1;
                 self.last_number += 1;
@@ -443,20 +450,10 @@ impl Collector {
             }
             Step::Commit(message) => {
                 self.counts.agreed += 1;
-                let Some(round) = self.rounds.get(&slot) else { return };
-                for node in round.unconfirmed() {
-                    if node != self.own {
-                        env.out.push(Effect::Send { to: node, message: message.clone() });
-                    }
-                }
+                round.send_commit(&message, env);
                 self.handle(self.own, message, env);
             }
-            Step::Resend(message) => {
-                let Some(round) = self.rounds.get(&slot) else { return };
-                for node in round.unconfirmed().filter(|node| *node != self.own) {
-                    env.out.push(Effect::Send { to: node, message: message.clone() });
-                }
-            }
+            Step::Resend(message) => round.send_commit(&message, env),
             // The slot may hold more than fits in one round, so start the next one immediately.
             Step::Done(Some(Duration::ZERO)) => {
                 self.rounds.remove(&slot);
@@ -567,14 +564,10 @@ impl Collector {
                 self.step(slot, step, env);
             }
             GcMessage::Declined { slot, epoch, proposal, why } => {
-                let Some(round) = self.rounds.get_mut(&slot) else { return };
-                let step = round.on_declined(from, (epoch, proposal), why);
-                self.step(slot, step, env);
+                self.with_round(slot, env, |round, _| round.on_declined(from, (epoch, proposal), why));
             }
             GcMessage::Done { slot, epoch } => {
-                let Some(round) = self.rounds.get_mut(&slot) else { return };
-                let step = round.on_done(from, epoch);
-                self.step(slot, step, env);
+                self.with_round(slot, env, |round, _| round.on_done(from, epoch));
             }
             // The node handles these status queries itself.
             GcMessage::Ask { .. } | GcMessage::Told { .. } => {}
@@ -633,14 +626,10 @@ impl Collector {
                 }
             }
             (RequestPurpose::Read(slot), DiskReply::DueListed { page, .. }) => {
-                let Some(round) = self.rounds.get_mut(&slot) else { return };
-                let step = round.on_page(page);
-                self.step(slot, step, env);
+                self.with_round(slot, env, |round, _| round.on_page(page));
             }
             (RequestPurpose::Read(slot), DiskReply::ReadMany { found, .. }) => {
-                let Some(round) = self.rounds.get_mut(&slot) else { return };
-                let step = round.on_read(found, env.node_time);
-                self.step(slot, step, env);
+                self.with_round(slot, env, |round, env| round.on_read(found, env.node_time));
             }
             (RequestPurpose::Backlog, reply) => self.backlog.on_reply(reply, self.config.rest, env),
             (RequestPurpose::Compare(slot), DiskReply::ReadMany { found, .. }) => {

@@ -12,7 +12,7 @@ use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::{CertifiedKey, GcCause, GcMessage, Obstacle};
 
 use super::reader::SlotReader;
-use super::{GcEnv, READ_BYTES};
+use super::{Effect, GcEnv, READ_BYTES};
 use crate::storage::op::{DiskRequest, DuePage, Stored};
 
 /// Keys per round, and per page of the slot.
@@ -122,18 +122,13 @@ pub(super) enum Step {
 }
 
 impl Round {
-    pub(super) fn new(
-        slot: Slot,
-        replicas: Vec<NodeId>,
-        digest: SlotDigest,
-        min_age: Duration,
-        env: &GcEnv<'_>,
-    ) -> Round {
+    pub(super) fn new(slot: Slot, min_age: Duration, env: &GcEnv<'_>) -> Round {
+        let view = env.view.slot(slot);
         let marks_before = env.node_time.minus(min_age);
         Round {
             slot,
-            replicas,
-            digest,
+            replicas: view.read_set().to_vec(),
+            digest: view.digest,
             min_age,
             started: env.node_time,
             expired_by: env.expired_by(slot),
@@ -180,13 +175,11 @@ impl Round {
         self.replicas.iter().copied().filter(move |node| *node != own)
     }
 
-    /// The replicas that have not confirmed the commit yet.
-    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let waiting = match &self.stage {
-            Stage::Committing { waiting, .. } => Some(waiting),
-            _ => None,
-        };
-        waiting.into_iter().flatten().copied()
+    /// Sends the commit to the other replicas that have not confirmed it yet.
+    pub(super) fn send_commit(&self, message: &GcMessage, env: &mut GcEnv<'_>) {
+        let Stage::Committing { waiting, .. } = &self.stage else { return };
+        let others = waiting.iter().filter(|node| **node != env.own);
+        env.out.extend(others.map(|to| Effect::Send { to: *to, message: message.clone() }));
     }
 
     /// Handles a page of the slot's due keys.
