@@ -18,7 +18,7 @@ use starling_core::wire::keys::KeyPage;
 use starling_core::wire::ring::OfferAnswer;
 
 use crate::output::Output;
-use crate::storage::op::{DiskRequest, HashedRecord, Ticket};
+use crate::storage::op::{DiskRequest, HashedRecord, MetaKey, Ticket};
 
 /// Why a disk request was made. Determines which handler receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,19 +80,10 @@ pub enum DiskPurpose {
     Repair,
     /// An anti-entropy request, with the caller's token.
     AntiEntropy(u64),
-    /// Persists the incarnation and actor, at startup or when the node replaces its actor.
-    Start(Actor),
-    /// A membership request, with the caller's token.
-    Membership(u64),
+    /// Writes metadata; see [`DiskTracker::persist`]. Boxed, because a waiter is much larger than a purpose.
+    Persist(Box<SyncWaiter>),
     /// A tombstone GC request, with the caller's token.
     Gc(u64),
-    /// A request from the consensus on ring versions, with the caller's token.
-    Ring(u64),
-    /// Persists which newly acquired slots have been synchronised. The number comes from
-    /// [`Synchronisation::finish`](crate::ring_change::Synchronisation::finish).
-    Synchronised(u64),
-    /// Persists the [slot table](crate::slots::table::SlotTable).
-    SlotTable,
     /// Drops the corrupt records of a slot, so that the slot can be rebuilt.
     DropCorrupt(Slot),
     /// Adds a node to a slot's durable [hint-holder list](crate::hints::holders::HintHolders). The
@@ -212,19 +203,20 @@ pub enum SyncWaiter {
     Insert { to: NodeId, request: RequestId, reply: InsertReply },
     /// A coordinator, which may be this node, waits for a page of keys.
     KeyPage { to: NodeId, request: RequestId, page: KeyPage },
-    /// The node may use its new incarnation and actor; see [`DiskPurpose::Start`].
+    /// The node may use its new incarnation and actor, at startup or when it replaces its actor.
     Start(Actor),
-    /// Resumes membership; see [`DiskPurpose::Membership`].
+    /// Resumes membership, with its token.
     Membership(u64),
     /// Resumes tombstone GC; see [`DiskPurpose::Gc`].
     Gc(u64),
-    /// Resumes the consensus on ring versions; see [`DiskPurpose::Ring`].
+    /// Resumes the consensus on ring versions, with its token.
     Ring(u64),
-    /// This node has done its part in a ring change; see [`DiskPurpose::Synchronised`].
+    /// This node has done its part in a ring change. The number comes from
+    /// [`Synchronisation::finish`](crate::ring_change::Synchronisation::finish).
     Synchronised(u64),
     /// Recovery waits for the removal of a slot's corrupt records; see [`DiskPurpose::DropCorrupt`].
     CorruptDropped(Slot),
-    /// Recovery waits for the slot table; see [`DiskPurpose::SlotTable`].
+    /// Recovery waits for the [slot table](crate::slots::table::SlotTable).
     SlotTable,
     /// An operation waits for its entry in the hint-holder list; see [`DiskPurpose::AddHintHolder`].
     AddHintHolder(Slot, NodeId, RequestId),
@@ -255,6 +247,16 @@ impl DiskTracker {
         let ticket = Ticket(self.last_ticket);
         self.requests.push_back((ticket, purpose));
         out.push(Output::Disk { ticket, request });
+    }
+
+    /// Writes metadata entries atomically. `then` is resumed once they are durable.
+    pub fn persist(
+        &mut self,
+        entries: Vec<(MetaKey, Option<Bytes>)>,
+        then: SyncWaiter,
+        out: &mut Vec<Output>,
+    ) {
+        self.ask(DiskPurpose::Persist(Box::new(then)), DiskRequest::Meta { entries }, out);
     }
 
     /// Removes the request with this ticket and returns its purpose; `None` if there is no such request.
@@ -302,8 +304,8 @@ mod tests {
         let (mut tracker, mut out) = (DiskTracker::default(), Vec::new());
         let request = || DiskRequest::Meta { entries: Vec::new() };
         tracker.ask(DiskPurpose::Repair, request(), &mut out);
-        tracker.ask(DiskPurpose::Membership(7), request(), &mut out);
-        assert_eq!(tracker.take_purpose(Ticket(2)), Some(DiskPurpose::Membership(7)));
+        tracker.ask(DiskPurpose::Gc(7), request(), &mut out);
+        assert_eq!(tracker.take_purpose(Ticket(2)), Some(DiskPurpose::Gc(7)));
         assert_eq!(tracker.take_purpose(Ticket(2)), None);
         assert_eq!(tracker.take_purpose(Ticket(3)), None);
         assert_eq!((tracker.len(), tracker.take_purpose(Ticket(1))), (1, Some(DiskPurpose::Repair)));

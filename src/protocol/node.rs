@@ -67,7 +67,7 @@ use starling_core::time::{Moment, Now};
 use starling_core::wire::peer::Hello;
 
 use crate::antientropy::AntiEntropy;
-use crate::disk_tracker::{DiskPurpose, DiskTracker};
+use crate::disk_tracker::{DiskTracker, SyncWaiter};
 use crate::gc::Collector;
 use crate::hints::HintedHandoff;
 use crate::hints::store::HintStore;
@@ -85,7 +85,7 @@ use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
-use crate::storage::op::{DiskRequest, MetaKey};
+use crate::storage::op::MetaKey;
 use pause_detector::PauseDetector;
 pub use start::{Identity, Start, StartError};
 pub use status::ResourceUsage;
@@ -405,7 +405,7 @@ impl Node {
         self.writes.dots.replace(actor);
         let start = Start { incarnation: self.incarnation, actor };
         let entries = vec![(MetaKey::Start, Some(codec::encode(&start).into()))];
-        self.disk_tracker.ask(DiskPurpose::Start(actor), DiskRequest::Meta { entries }, out);
+        self.disk_tracker.persist(entries, SyncWaiter::Start(actor), out);
     }
 
     /// Borrows the coordinator and its environment, to continue operations in flight. Returns `None` until

@@ -249,24 +249,21 @@ impl Node {
 
     /// Handles a completed metadata update.
     fn on_meta_applied(&mut self, now: Now, purpose: Option<DiskPurpose>, lsn: Lsn, out: &mut Vec<Output>) {
-        if !matches!(purpose, Some(DiskPurpose::Membership(_))) {
+        let waiter = match purpose {
+            Some(DiskPurpose::Persist(waiter)) => Some(*waiter),
+            Some(DiskPurpose::AddHintHolder(slot, holder, request)) => {
+                Some(SyncWaiter::AddHintHolder(slot, holder, request))
+            }
+            Some(DiskPurpose::Gc(token)) => Some(SyncWaiter::Gc(token)),
+            Some(_) | None => None,
+        };
+        if !matches!(waiter, Some(SyncWaiter::Membership(_))) {
             self.membership.runs_mut().on_own_write(lsn);
         }
-        let waiter = match purpose {
-            Some(DiskPurpose::Start(actor)) => SyncWaiter::Start(actor),
-            Some(DiskPurpose::Membership(token)) => SyncWaiter::Membership(token),
-            Some(DiskPurpose::AddHintHolder(slot, holder, request)) => {
-                SyncWaiter::AddHintHolder(slot, holder, request)
-            }
-            Some(DiskPurpose::Gc(token)) => SyncWaiter::Gc(token),
-            Some(DiskPurpose::Ring(token)) => SyncWaiter::Ring(token),
-            Some(DiskPurpose::Synchronised(number)) => SyncWaiter::Synchronised(number),
-            Some(DiskPurpose::SlotTable) => {
-                self.notify_recovery(now, recovery::Event::SlotsSaved, out);
-                SyncWaiter::SlotTable
-            }
-            Some(_) | None => return,
-        };
+        let Some(waiter) = waiter else { return };
+        if waiter == SyncWaiter::SlotTable {
+            self.notify_recovery(now, recovery::Event::SlotsSaved, out);
+        }
         self.wait_for_sync(now, lsn, waiter, out);
     }
 

@@ -6,11 +6,10 @@ use starling_core::wire::client::Health;
 use starling_core::wire::peer::PeerMessage;
 
 use super::{Node, RunState};
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::SyncWaiter;
 use crate::membership::{Effect, Membership};
 use crate::output::{Notice, Output};
 use crate::recovery::Event;
-use crate::storage::op::DiskRequest;
 
 impl Node {
     /// Calls into membership and executes its effects.
@@ -34,7 +33,7 @@ impl Node {
                 out.push(Output::Send { to, message: PeerMessage::Gossip(message) });
             }
             Effect::Persist { token, entries } => {
-                self.disk_tracker.ask(DiskPurpose::Membership(token.0), DiskRequest::Meta { entries }, out);
+                self.disk_tracker.persist(entries, SyncWaiter::Membership(token.0), out);
             }
             Effect::Notice(notice) => {
                 let is_newcomer_lost = match notice {

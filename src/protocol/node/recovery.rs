@@ -3,7 +3,7 @@
 use starling_core::time::Now;
 
 use super::Node;
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::output::Output;
 use crate::recovery::{Effect, Event, Recovery, RecoveryEnv, slots_to_rebuild};
 use crate::storage::op::{DiskRequest, MetaKey};
@@ -58,7 +58,7 @@ impl Node {
                 }
                 Effect::SaveSlots(table) => {
                     let entries = vec![(MetaKey::SlotTable, table)];
-                    self.disk_tracker.ask(DiskPurpose::SlotTable, DiskRequest::Meta { entries }, out);
+                    self.disk_tracker.persist(entries, SyncWaiter::SlotTable, out);
                 }
                 Effect::RaiseGeneration => {
                     let generation = self.with_membership(now, out, |membership, effects| {

@@ -11,7 +11,7 @@ use starling_core::wire::ring::RingMessage;
 use starling_core::wire::ring_request::RingRequest;
 
 use super::{Node, RunState};
-use crate::disk_tracker::DiskPurpose;
+use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::hints::comparison;
 use crate::output::{Notice, Output};
 use crate::recovery::Event;
@@ -154,8 +154,7 @@ impl Node {
     pub(super) fn finish_synchronisation(&mut self, out: &mut Vec<Output>) {
         let Some(view) = &self.view else { return };
         if let Some((number, entry)) = self.synchronisation.finish(view, self.antientropy.unsynchronised()) {
-            let request = DiskRequest::Meta { entries: vec![entry] };
-            self.disk_tracker.ask(DiskPurpose::Synchronised(number), request, out);
+            self.disk_tracker.persist(vec![entry], SyncWaiter::Synchronised(number), out);
         }
     }
 
@@ -275,8 +274,7 @@ impl Node {
             match effect {
                 Effect::Send { to, message } => self.send(to, PeerMessage::Ring(message), out),
                 Effect::Persist { token, entries } => {
-                    let request = DiskRequest::Meta { entries };
-                    self.disk_tracker.ask(DiskPurpose::Ring(token.0), request, out);
+                    self.disk_tracker.persist(entries, SyncWaiter::Ring(token.0), out);
                 }
                 Effect::Adopted(_) => self.update_ring(now, out),
                 Effect::VoteRestored => self.notify_recovery(now, Event::RingVoteRestored, out),

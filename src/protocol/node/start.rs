@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use super::{Counts, Node, PauseDetector, RunState};
 use crate::antientropy::AntiEntropy;
-use crate::disk_tracker::{DiskPurpose, DiskTracker};
+use crate::disk_tracker::{DiskTracker, SyncWaiter};
 use crate::gc::Collector;
 use crate::hints::HintedHandoff;
 use crate::local_node::PeerReports;
@@ -29,7 +29,7 @@ use crate::replication::state::{ReadState, WriteState};
 use crate::ring_change::{RingManager, SavedRing, Synchronisation};
 use crate::slots::gc::GcTable;
 use crate::slots::table::SlotTable;
-use crate::storage::op::{DiskRequest, MetaKey};
+use crate::storage::op::MetaKey;
 
 /// A node that recovers from a lost disk picks an incarnation at least this far above the last one that the
 /// other members have seen from it. No node is expected to restart this often without any member noticing.
@@ -150,7 +150,7 @@ impl Node {
             boot_record.entry(),
         ];
         let mut disk_tracker = DiskTracker::default();
-        disk_tracker.ask(DiskPurpose::Start(start.actor), DiskRequest::Meta { entries }, out);
+        disk_tracker.persist(entries, SyncWaiter::Start(start.actor), out);
         let mut slots = SlotTable::recover(meta.get(&MetaKey::SlotTable))
             .map_err(|error| StartError::Unreadable(error.to_string()))?;
         if !is_first {
@@ -225,7 +225,7 @@ impl Node {
         ];
         entries.extend(is_newcomer.then(|| (MetaKey::Newcomer, Some(Bytes::new()))));
         let mut disk_tracker = DiskTracker::default();
-        disk_tracker.ask(DiskPurpose::Start(start.actor), DiskRequest::Meta { entries }, out);
+        disk_tracker.persist(entries, SyncWaiter::Start(start.actor), out);
         let wants_to_join = config.joins && is_newcomer;
         let state = DurableState { slots, ring, wants_to_join, ..DurableState::default() };
         Ok(Node::assemble(config, start, (own, boot_record), state, disk_tracker, now, rng))

@@ -23,7 +23,7 @@ use starling_core::wire::peer::{PeerMessage, PeerRefusal};
 use super::*;
 use crate::output::Destination;
 use crate::slots::table::SlotStatus;
-use crate::storage::op::{CorruptionKind, DiskReply, Stored, Ticket};
+use crate::storage::op::{CorruptionKind, DiskReply, DiskRequest, Stored, Ticket};
 
 const WALL: WallTime = WallTime(1_000_000_000);
 const PEER: NodeId = NodeId(42);
