@@ -249,8 +249,7 @@ impl Agreement {
                 self.on_response(now, from, version, response, out)
             }
             RingMessage::Newest { version } if version > self.newest().version() => {
-                let version = self.newest().version();
-                out.push(Effect::Send { to: from, message: RingMessage::Newest { version } });
+                self.send_newest(from, out)
             }
             RingMessage::Newest { version } => self.send_versions_after(from, version, out),
             RingMessage::AcceptDelta { ballot, delta } => self.on_accept_delta(from, ballot, &delta, out),
@@ -294,25 +293,23 @@ impl Agreement {
         self.send_requests(requests, out);
         if now >= self.gossip_deadline() {
             self.next_gossip = now + GOSSIP_PERIOD;
-            let others: Vec<NodeId> = self.concerned().filter(|node| *node != self.own).collect();
-            let version = self.newest().version();
+            let others: Vec<NodeId> = self.newest().all_members().filter(|node| *node != self.own).collect();
             if let Some(to) = self.rng.pick(&others) {
-                out.push(Effect::Send { to: *to, message: RingMessage::Newest { version } });
+                self.send_newest(*to, out);
             }
             self.ask_for_forgotten_votes(out);
         }
     }
 
     fn ask_for_forgotten_votes(&mut self, out: &mut Vec<Effect>) {
-        let others = self.other_voters();
         let is_needed = |recovery: &&mut VoteRecovery<_>| !recovery.is_complete() && self.adopting.is_empty();
         let Some(recovery) = self.forgotten.as_mut().filter(is_needed) else { return };
         let request = recovery.request(&mut self.ballots);
-        self.send_requests(others.into_iter().map(|to| (to, request.clone())).collect(), out);
+        self.send_requests(self.other_voters().map(|to| (to, request.clone())).collect(), out);
     }
 
-    fn other_voters(&self) -> Vec<NodeId> {
-        self.newest().members().ids().filter(|node| *node != self.own).collect()
+    fn other_voters(&self) -> impl Iterator<Item = NodeId> {
+        self.newest().members().ids().filter(|node| *node != self.own)
     }
 
     /// When to call [`tick`](Agreement::tick).
@@ -377,11 +374,7 @@ impl Agreement {
             Some(value) => {
                 self.on_request(from, delta.version(), Request::Accept(Proposal { ballot, value }), None, out)
             }
-            // Let whichever node is behind catch up.
-            None => out.push(Effect::Send {
-                to: from,
-                message: RingMessage::Newest { version: self.newest().version() },
-            }),
+            None => self.send_newest(from, out),
         }
     }
 
@@ -401,7 +394,7 @@ impl Agreement {
             return self.send_versions_after(from, RingVersion(version.0.saturating_sub(1)), out);
         }
         if version > newest.next() {
-            return out.push(Effect::Send { to: from, message: RingMessage::Newest { version: newest } });
+            return self.send_newest(from, out);
         }
         let is_legal = match &request {
             Request::Prepare { .. } => generations.is_none_or(|theirs| theirs == self.generations),
@@ -429,8 +422,7 @@ impl Agreement {
         if version != self.newest().version().next() {
             return;
         }
-        let others = self.newest().members().as_slice().len()
-            - usize::from(self.newest().members().contains(self.own));
+        let others = self.other_voters().count();
         let recovery = self.forgotten.as_mut().filter(|_| self.adopting.is_empty());
         if let Some(voter) = recovery.and_then(|recovery| recovery.handle(from, &response, others)) {
             self.restore_vote(now, voter, out);
@@ -443,7 +435,7 @@ impl Agreement {
             Some(chosen) => {
                 self.proposer = None;
                 let message = versions_message(Some(self.newest()), vec![chosen.clone()]);
-                let others = self.concerned().filter(|node| *node != self.own);
+                let others = self.newest().all_members().filter(|node| *node != self.own);
                 out.extend(others.map(|to| Effect::Send { to, message: message.clone() }));
                 self.on_versions(vec![chosen], out);
             }
@@ -549,9 +541,9 @@ impl Agreement {
         self.write_first(out);
     }
 
-    /// The members of the latest version, including those that the current change adds.
-    fn concerned(&self) -> impl Iterator<Item = NodeId> + use<> {
-        self.newest().all_members()
+    /// Tells a node the version in effect, so that whichever of the two is behind catches up.
+    fn send_newest(&self, to: NodeId, out: &mut Vec<Effect>) {
+        out.push(Effect::Send { to, message: RingMessage::Newest { version: self.newest().version() } });
     }
 
     fn persist(&mut self, entries: Vec<(MetaKey, Option<Bytes>)>, then: AfterWrite, out: &mut Vec<Effect>) {
