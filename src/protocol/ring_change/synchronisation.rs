@@ -95,8 +95,7 @@ impl Synchronisation {
             }
         }
         let entry = (is_saving || self.gained != before).then(|| entry(&self.gained));
-        let mut slots = self.gained.clone();
-        slots.unite(&self.to_gain);
+        let mut slots = self.gained.clone() | &self.to_gain;
         if self.done_at.is_none() {
             slots.unite(&self.needed);
         }

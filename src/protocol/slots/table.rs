@@ -197,8 +197,7 @@ impl SlotTable {
             Some((&VERSION, rest)) => {
                 let StoredTable { incomplete, awaiting_drop, unfenced } =
                     codec::decode(rest).map_err(SlotTableError::Corrupt)?;
-                let mut rebuilding = incomplete;
-                rebuilding.subtract(&awaiting_drop);
+                let rebuilding = incomplete - &awaiting_drop;
                 Ok(SlotTable { corrupt: awaiting_drop, rebuilding, unfenced, ..SlotTable::default() })
             }
             other => Err(SlotTableError::Version(other.map(|(version, _)| *version))),
@@ -215,13 +214,10 @@ impl SlotTable {
         if incomplete.is_empty() {
             return Some(None);
         }
-        let mut awaiting_drop = incomplete.clone();
-        awaiting_drop.subtract(&self.rebuilding);
+        let awaiting_drop = incomplete.clone() - &self.rebuilding;
+        let stored = StoredTable { incomplete, awaiting_drop, unfenced: self.unfenced.clone() };
         let mut bytes = vec![VERSION];
-        codec::encode_into(
-            &StoredTable { incomplete, awaiting_drop, unfenced: self.unfenced.clone() },
-            &mut bytes,
-        );
+        codec::encode_into(&stored, &mut bytes);
         Some(Some(bytes.into()))
     }
 
@@ -322,11 +318,7 @@ impl SlotTable {
     /// The slots that have lost records: all whose stage is not `Intact`.
     #[must_use]
     pub fn incomplete(&self) -> SlotSet {
-        let mut incomplete = self.rebuilding.clone();
-        for slots in [&self.corrupt, &self.announced, &self.corrupt_dropped] {
-            incomplete.unite(slots);
-        }
-        incomplete
+        self.rebuilding.clone() | &self.corrupt | &self.announced | &self.corrupt_dropped
     }
 
     /// Whether no slot has lost records.
@@ -358,18 +350,14 @@ impl SlotTable {
     /// The slots that cannot serve reads: the incomplete and the unconfirmed ones.
     #[must_use]
     pub fn unreadable(&self) -> SlotSet {
-        let mut slots = self.incomplete();
-        slots.unite(&self.unconfirmed);
-        slots
+        self.incomplete() | &self.unconfirmed
     }
 
     /// The slots that can be rebuilt now. This includes unfenced slots, which must not acknowledge writes but
     /// can safely fetch records.
     #[must_use]
     pub fn rebuildable(&self) -> SlotSet {
-        let mut slots = self.rebuilding.clone();
-        slots.subtract(&self.unconfirmed);
-        slots
+        self.rebuilding.clone() - &self.unconfirmed
     }
 }
 
