@@ -149,7 +149,7 @@ pub struct Counts {
 }
 
 /// The states of this node's slots, and the work in progress to bring them all back into read quorums.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Recovery {
     slots: SlotTable,
     /// Whether a write of the slot table is in flight. There is at most one.
@@ -177,16 +177,7 @@ impl Recovery {
     /// Starts from the given slot table.
     #[must_use]
     pub fn new(slots: SlotTable) -> Recovery {
-        Recovery {
-            slots,
-            is_saving: false,
-            raise: None,
-            next_raise_at: Moment::default(),
-            are_holders_suspected: false,
-            restart_check: RestartCheck::default(),
-            progress: None,
-            counts: Counts::default(),
-        }
+        Recovery { slots, ..Recovery::default() }
     }
 
     /// The state of every slot.

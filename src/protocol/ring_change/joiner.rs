@@ -30,7 +30,7 @@ const NAME_CONFLICT_MAX: Duration = Duration::from_secs(5);
 const REFUSAL_VALID: Duration = Duration::from_secs(5);
 
 /// The timers of a node that is not part of the ring.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Joiner {
     /// Whether the node asks to join. Otherwise it only follows the ring versions.
     pub(super) wants_to_join: bool,
@@ -43,13 +43,7 @@ pub(super) struct Joiner {
 
 impl Joiner {
     pub(super) fn new(wants_to_join: bool) -> Joiner {
-        Joiner {
-            wants_to_join,
-            next_request_at: Moment::default(),
-            next_notice_at: Moment::default(),
-            name_conflict_since: None,
-            refused: None,
-        }
+        Joiner { wants_to_join, ..Joiner::default() }
     }
 
     pub(super) fn next_deadline(&self, own: NodeId, ring: &VersionedRing) -> Moment {
