@@ -154,6 +154,15 @@ impl Harness {
         out
     }
 
+    /// A peer's request to merge `record` into the key `k`.
+    fn replicate(&self, record: Record) -> Input {
+        let key = Bytes::from_static(b"k");
+        let digest = self.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
+        let (request, epoch, actor) = (RequestId(5), GcEpoch(0), Actor(9));
+        let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None };
+        Input::Peer { from: PEER, message }
+    }
+
     fn request(&mut self, request: Request) -> Vec<Output> {
         self.handle(Input::Client { session: SessionId(1), id: 1, deadline_ms: 5_000, request })
     }
@@ -296,18 +305,7 @@ fn stopping_node_finishes_operations_and_refuses_new_ones() {
 #[test]
 fn stopping_node_acknowledges_replicated_record() {
     let mut harness = Harness::serving();
-    let key = Bytes::from_static(b"k");
-    let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
-    let message = PeerMessage::Replicate {
-        request: RequestId(5),
-        digest,
-        epoch: GcEpoch(0),
-        actor: Actor(9),
-        key,
-        record: Record::default(),
-        attempt: None,
-    };
-    harness.handle(Input::Peer { from: PEER, message });
+    harness.handle(harness.replicate(Record::default()));
     harness.handle(Input::Stop);
     let out = harness.run_disk();
     assert!(out.iter().any(|output| matches!(
@@ -352,8 +350,7 @@ fn actor_is_replaced_when_wall_clock_jumps_back() {
 #[test]
 fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     let mut harness = Harness::serving();
-    let (key, actor) = (Bytes::from_static(b"k"), harness.node.actor());
-    let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
+    let actor = harness.node.actor();
     let forgotten = Put {
         base: Some(Record::default()),
         ..Put::new(
@@ -364,20 +361,11 @@ fn actor_is_replaced_once_for_a_record_with_unknown_local_dots() {
     };
     let change = starling_core::causality::Change::Put(forgotten);
     let Applied::Changed { record, .. } = Record::apply(&change, None) else { unreachable!() };
-    let message = PeerMessage::Replicate {
-        request: RequestId(5),
-        digest,
-        epoch: GcEpoch(0),
-        actor: Actor(9),
-        key,
-        record,
-        attempt: None,
-    };
-    harness.handle(Input::Peer { from: PEER, message: message.clone() });
+    harness.handle(harness.replicate(record.clone()));
     let out = harness.run_disk();
     assert!(out.contains(&Output::Notice(Notice::Amnesia)));
     assert_ne!(harness.node.actor(), actor);
-    harness.handle(Input::Peer { from: PEER, message });
+    harness.handle(harness.replicate(record));
     assert!(!harness.run_disk().contains(&Output::Notice(Notice::Amnesia)));
     assert!(sends_anything(&harness.handle(fetch(0))));
 }

@@ -306,13 +306,8 @@ fn copy_that_predates_an_acknowledgement_is_rejected_without_a_heartbeat() {
 #[test]
 fn acknowledgement_carries_log_position_of_the_record() {
     let mut harness = confirmed_with_peer_of(&OwnBootRecord::first(Incarnation(1), 21));
-    let key = Bytes::from_static(b"k");
-    let digest = harness.node.ring_view().unwrap().slot(Slot::of_key(&key)).digest;
-    let (request, actor, record) = (RequestId(5), Actor(9), Record::default());
-    let epoch = GcEpoch::default();
     let before = harness.node.membership().runs().progress();
-    let message = PeerMessage::Replicate { request, digest, epoch, actor, key, record, attempt: None };
-    harness.handle(Input::Peer { from: PEER, message });
+    harness.handle(harness.replicate(Record::default()));
     harness.execute();
     let executed = harness.log;
     let said: Vec<LogProgress> = harness
