@@ -68,6 +68,13 @@ impl RingMembers {
         }
     }
 
+    /// Members with these ids, and the default zone and weight.
+    #[cfg(any(test, feature = "test-support"))]
+    #[allow(clippy::unwrap_used, reason = "test support")]
+    pub fn of_ids(ids: impl IntoIterator<Item = u64>) -> RingMembers {
+        RingMembers::new(ids.into_iter().map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
+    }
+
     /// The members, sorted by id.
     #[must_use]
     pub fn as_slice(&self) -> &[RingMember] {
@@ -526,7 +533,7 @@ mod tests {
     use super::*;
 
     fn members(ids: &[u64]) -> RingMembers {
-        RingMembers::new(ids.iter().map(|id| RingMember::new(NodeId(*id))).collect()).unwrap()
+        RingMembers::of_ids(ids.iter().copied())
     }
 
     #[test]

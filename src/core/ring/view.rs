@@ -589,14 +589,10 @@ mod tests {
         assert_ne!(digest(&view, 5), digest(&other, 5), "a data loss changes the digest");
     }
 
-    fn versioned(ids: impl IntoIterator<Item = u64>) -> RingMembers {
-        RingMembers::new(ids.into_iter().map(|id| RingMember::from(&entry(id))).collect()).unwrap()
-    }
-
     #[test]
     fn joint_stage_needs_both_quorums_where_replicas_differ() {
-        let bootstrapped = VersionedRing::bootstrapped(versioned(1..=5));
-        let preparing = bootstrapped.prepare(versioned(1..=6)).unwrap();
+        let bootstrapped = VersionedRing::bootstrapped(RingMembers::of_ids(1..=5));
+        let preparing = bootstrapped.prepare(RingMembers::of_ids(1..=6)).unwrap();
         let joint = preparing.enter_joint().unwrap();
         let of = |ring: &VersionedRing| RingView::of_version(ClusterId(7), Replicas::THREE, ring, |_| 0);
         let (before, present, after) = (of(&preparing), of(&joint), of(&joint.finish().unwrap()));
@@ -636,11 +632,7 @@ mod tests {
 
     #[test]
     fn slot_sets_agree_with_the_replicas_of_each_slot_in_every_stage() {
-        use crate::ring::version::RingMembers;
-
-        let members = |ids: &[u64]| {
-            RingMembers::new(ids.iter().map(|id| RingMember::new(NodeId(*id))).collect()).unwrap()
-        };
+        let members = |ids: &[u64]| RingMembers::of_ids(ids.iter().copied());
         let slots_where = |predicate: &dyn Fn(Slot) -> bool| {
             Slot::all().filter(|slot| predicate(*slot)).collect::<SlotSet>()
         };

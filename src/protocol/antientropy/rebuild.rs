@@ -505,7 +505,6 @@ fn has_enough(view: &RingView, replicas: &[NodeId], is_counted: impl Fn(NodeId) 
 #[cfg(test)]
 mod tests {
     use starling_core::id::ClusterId;
-    use starling_core::ring::member::RingMember;
     use starling_core::ring::replicas::Replicas;
     use starling_core::ring::version::{RingMembers, VersionedRing};
 
@@ -513,15 +512,12 @@ mod tests {
 
     #[test]
     fn all_remaining_replicas_must_be_copied_after_a_forced_removal() {
-        let members = |ids: &[u64]| {
-            RingMembers::new(ids.iter().map(|id| RingMember::new(NodeId(*id))).collect()).unwrap()
-        };
         let replicas = [1, 2, 3].map(NodeId);
         let is_enough = |given_up: &[u64], copied: &[u64]| {
-            let next: Vec<u64> = (1..=4).filter(|id| !given_up.contains(id)).collect();
+            let next = RingMembers::of_ids((1..=4).filter(|id| !given_up.contains(id)));
             let lost: Vec<NodeId> = given_up.iter().copied().map(NodeId).collect();
-            let ring = VersionedRing::bootstrapped(members(&[1, 2, 3, 4]));
-            let ring = ring.prepare_without(members(&next), &lost, &lost).unwrap();
+            let ring = VersionedRing::bootstrapped(RingMembers::of_ids(1..=4));
+            let ring = ring.prepare_without(next, &lost, &lost).unwrap();
             let view = RingView::of_version(ClusterId(1), Replicas::THREE, &ring, |_| 0);
             has_enough(&view, &replicas, |node| copied.contains(&node.0))
         };

@@ -391,9 +391,7 @@ mod tests {
 
     impl Join {
         fn new(away: &[u64]) -> Join {
-            let members = |count: u64| {
-                RingMembers::new((1..=count).map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
-            };
+            let members = |count: u64| RingMembers::of_ids(1..=count);
             let ring = VersionedRing::bootstrapped(members(5)).prepare(members(6)).unwrap();
             Join {
                 leader: ChangeLeader::default(),

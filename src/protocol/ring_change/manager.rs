@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn ring_member_with_a_stale_entry_counts_as_joined() {
-        let ring = VersionedRing::bootstrapped(RingMembers::new(vec![RingMember::new(NodeId(1))]).unwrap());
+        let ring = VersionedRing::bootstrapped(RingMembers::of_ids([1]));
         assert!(!has_never_joined(&ring, &entry(1), Some(Health::Down)));
         assert!(has_never_joined(&ring, &entry(2), Some(Health::Down)));
         assert!(!has_never_joined(&ring, &entry(2), Some(Health::Suspect)));

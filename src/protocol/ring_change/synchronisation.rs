@@ -220,7 +220,6 @@ fn entry(gained: &SlotSet) -> (MetaKey, Option<Bytes>) {
 #[cfg(test)]
 mod tests {
     use starling_core::id::ClusterId;
-    use starling_core::ring::member::RingMember;
     use starling_core::ring::replicas::Replicas;
     use starling_core::ring::version::{RingMembers, VersionedRing};
 
@@ -228,9 +227,7 @@ mod tests {
 
     #[test]
     fn slots_of_an_earlier_change_are_kept_and_do_not_hold_up_the_next_one() {
-        let members = |count: u64| {
-            RingMembers::new((1..=count).map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
-        };
+        let members = |count: u64| RingMembers::of_ids(1..=count);
         let view = |ring: &VersionedRing| RingView::of_version(ClusterId(1), Replicas::THREE, ring, |_| 0);
         let own = NodeId(4);
         let joint =

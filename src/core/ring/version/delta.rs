@@ -147,14 +147,10 @@ mod tests {
     use crate::id::Actor;
     use crate::wire::ring::RingMessage;
 
-    fn members(ids: std::ops::Range<u64>) -> RingMembers {
-        RingMembers::new(ids.map(|id| RingMember::new(NodeId(id))).collect()).unwrap()
-    }
-
     #[test]
     fn deltas_stay_small_in_a_large_ring() {
-        let stable = VersionedRing::bootstrapped(members(0..1_000));
-        let preparing = stable.prepare(members(1..1_001)).unwrap();
+        let stable = VersionedRing::bootstrapped(RingMembers::of_ids(0..1_000));
+        let preparing = stable.prepare(RingMembers::of_ids(1..1_001)).unwrap();
         let joint = preparing.enter_joint().unwrap();
         let finished = joint.finish().unwrap();
         let released = finished.release(&[NodeId(0)], false).unwrap();
@@ -171,8 +167,8 @@ mod tests {
 
     #[test]
     fn older_releases_get_whole_rings() {
-        let ring = VersionedRing::bootstrapped(members(0..3));
-        let next = ring.prepare(members(0..4)).unwrap();
+        let ring = VersionedRing::bootstrapped(RingMembers::of_ids(0..3));
+        let next = ring.prepare(RingMembers::of_ids(0..4)).unwrap();
         let delta = RingDelta::between(&ring, &next).unwrap();
         let chosen = RingMessage::Deltas { deltas: vec![delta.clone()] };
         assert_eq!(chosen.without_deltas(), Some(RingMessage::Versions { rings: vec![next.clone()] }));
