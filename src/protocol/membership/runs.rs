@@ -263,12 +263,7 @@ impl Runs {
 
     /// Takes up to `count_max` unsaved records.
     pub(super) fn take_unsaved(&mut self, count_max: usize) -> Vec<(MetaKey, Option<Bytes>)> {
-        let mut entries = Vec::new();
-        while entries.len() < count_max
-            && let Some(member) = self.unsaved.pop_first()
-        {
-            entries.push((MetaKey::BootRecord(member), self.others.get(&member).map(write)));
-        }
-        entries
+        let members = std::iter::from_fn(|| self.unsaved.pop_first()).take(count_max);
+        members.map(|member| (MetaKey::BootRecord(member), self.others.get(&member).map(write))).collect()
     }
 }

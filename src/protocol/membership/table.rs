@@ -182,8 +182,7 @@ impl MemberTable {
     }
 
     /// Merges an update from another node. Gossip handles updates about this node itself separately.
-    pub(super) fn merge(&mut self, update: MemberUpdate) -> MergeResult {
-        let mut theirs = update;
+    pub(super) fn merge(&mut self, mut theirs: MemberUpdate) -> MergeResult {
         let id = theirs.entry.id;
         if theirs.entry.addresses.len() > ADDRESSES_MAX {
             return MergeResult::default();
@@ -225,6 +224,10 @@ impl MemberTable {
         result
     }
 
+    fn is_initial_member(&self, id: NodeId) -> bool {
+        self.initial_members.as_ref().is_some_and(|initial_members| initial_members.contains(id))
+    }
+
     fn insert_new(&mut self, update: MemberUpdate) -> MergeResult {
         let is_in_ring = update.entry.phase.stage == Stage::Active;
         if self.members.len() >= MEMBERS_MAX && !is_in_ring {
@@ -233,8 +236,7 @@ impl MemberTable {
         let (id, amnesia) = (update.entry.id, update.entry.amnesia);
         // An initial member's entry always counts as a ring change, even if that member has since left,
         // because a node serves only once it has stored the entries of all initial members.
-        let is_initial_member =
-            self.initial_members.as_ref().is_some_and(|initial_members| initial_members.contains(id));
+        let is_initial_member = self.is_initial_member(id);
         self.set(update);
         self.evict_gone_members();
         if !self.members.contains_key(&id) {
@@ -257,16 +259,13 @@ impl MemberTable {
         if self.members.len() <= self.gone_max {
             return;
         }
-        let (own, initial_members) = (self.own, self.initial_members.as_ref());
-        let is_gone = |member: &Row| {
-            member.update.entry.id != own
-                && !initial_members
-                    .is_some_and(|initial_members| initial_members.contains(member.update.entry.id))
-                && member.update.entry.phase.stage != Stage::Active
-                && matches!(member.update.health, Health::Down | Health::Stopped)
+        let is_gone = |update: &&MemberUpdate| {
+            update.entry.id != self.own
+                && !self.is_initial_member(update.entry.id)
+                && update.entry.phase.stage != Stage::Active
+                && matches!(update.health, Health::Down | Health::Stopped)
         };
-        let gone: Vec<NodeId> =
-            self.members.iter().filter(|(_, member)| is_gone(member)).map(|(&id, _)| id).collect();
+        let gone: Vec<NodeId> = self.iter().filter(is_gone).map(|update| update.entry.id).collect();
         for id in gone.iter().take(gone.len().saturating_sub(self.gone_max)) {
             if let Some(member) = self.members.remove(id) {
                 let bucket = &mut self.buckets[bucket_of(*id)];
