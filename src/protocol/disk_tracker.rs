@@ -18,7 +18,7 @@ use starling_core::wire::keys::KeyPage;
 use starling_core::wire::ring::OfferAnswer;
 
 use crate::output::Output;
-use crate::storage::op::{DiskRequest, HashedRecord, MetaKey, Ticket};
+use crate::storage::op::{DiskRequest, HashedRecord, MetaEntry, Ticket};
 
 /// Why a disk request was made. Determines which handler receives the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,12 +250,7 @@ impl DiskTracker {
     }
 
     /// Writes metadata entries atomically. `then` is resumed once they are durable.
-    pub fn persist(
-        &mut self,
-        entries: Vec<(MetaKey, Option<Bytes>)>,
-        then: SyncWaiter,
-        out: &mut Vec<Output>,
-    ) {
+    pub fn persist(&mut self, entries: Vec<MetaEntry>, then: SyncWaiter, out: &mut Vec<Output>) {
         self.ask(DiskPurpose::Persist(Box::new(then)), DiskRequest::Meta { entries }, out);
     }
 

@@ -39,7 +39,7 @@ use starling_core::time::Moment;
 
 use self::holders::HintHolders;
 use self::store::HintStore;
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// Both sides of hinted handoff on one node.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl HintedHandoff {
         ring: &VersionedRing,
         view: &RingView,
         before: Option<&RingView>,
-    ) -> Vec<(MetaKey, Option<Bytes>)> {
+    ) -> Vec<MetaEntry> {
         let mut entries = self.store.on_ring_change(own, view, before);
         self.holders.ignore_earlier_answers();
         if view.is_changing() {

@@ -15,7 +15,7 @@ use starling_core::wire::peer::PeerMessage;
 use super::suspects::Suspects;
 use crate::disk_tracker::DiskPurpose;
 use crate::local_node::LocalNode;
-use crate::storage::op::{DiskRequest, MetaKey};
+use crate::storage::op::{DiskRequest, MetaEntry, MetaKey};
 
 /// How often holders are polled with `AskHints` to see whether they still hold hints.
 const ASK_EVERY: Duration = Duration::from_secs(10);
@@ -127,7 +127,7 @@ impl HintHolders {
     /// Returns the entry that the disk must write *before* this node serves reads for any of the slots.
     /// Submitting the entry first is enough, because the log preserves the order of requests.
     #[must_use]
-    pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> (MetaKey, Option<Bytes>) {
+    pub fn suspect_members(&mut self, slots: &SlotSet, view: &RingView) -> MetaEntry {
         for member in view.members() {
             let kept = view.ring().slots_of(member) & &view.next_slots(member);
             self.suspects.add(member, slots.clone() - &kept);
@@ -139,7 +139,7 @@ impl HintHolders {
 
     /// Removes former members whose data is no longer needed. Anything that they still send is refused,
     /// because they do not know the current ring version. Returns the entries for the disk to write.
-    pub fn release(&mut self, is_released: impl Fn(NodeId) -> bool) -> Vec<(MetaKey, Option<Bytes>)> {
+    pub fn release(&mut self, is_released: impl Fn(NodeId) -> bool) -> Vec<MetaEntry> {
         let mut entries = self.remove_holders(|node, _| is_released(node));
         entries.extend(self.suspects.remove(is_released).then(|| self.suspects_entry()));
         entries
@@ -241,7 +241,7 @@ impl HintHolders {
     /// Removes the nodes that have become replicas of their slots, and so never report that they have no
     /// hints. They take part in GC rounds, and are suspected again if they lose the slot. Returns the entries
     /// for the disk to write.
-    fn remove_replicas(&mut self, view: &RingView) -> Vec<(MetaKey, Option<Bytes>)> {
+    fn remove_replicas(&mut self, view: &RingView) -> Vec<MetaEntry> {
         if view.is_changing() {
             return Vec::new();
         }
@@ -251,7 +251,7 @@ impl HintHolders {
     }
 
     /// Returns the entries for the disk to write.
-    fn remove_holders(&mut self, is_removed: impl Fn(NodeId, Slot) -> bool) -> Vec<(MetaKey, Option<Bytes>)> {
+    fn remove_holders(&mut self, is_removed: impl Fn(NodeId, Slot) -> bool) -> Vec<MetaEntry> {
         let mut changed = Vec::new();
         self.by_slot.retain(|slot, holders| {
             let before = holders.len();
@@ -341,14 +341,14 @@ impl HintHolders {
     }
 
     /// Encodes a slot's holders as a metadata entry.
-    fn slot_entry(&self, slot: Slot) -> (MetaKey, Option<Bytes>) {
+    fn slot_entry(&self, slot: Slot) -> MetaEntry {
         let holders: Vec<NodeId> =
             self.by_slot.get(&slot).into_iter().flat_map(BTreeMap::keys).copied().collect();
         (MetaKey::HintHolders(slot), (!holders.is_empty()).then(|| codec::encode(&holders).into()))
     }
 
     /// Encodes all suspects as a metadata entry.
-    fn suspects_entry(&mut self) -> (MetaKey, Option<Bytes>) {
+    fn suspects_entry(&mut self) -> MetaEntry {
         self.has_unsaved_suspects = false;
         (MetaKey::HintSuspects, self.suspects.encode())
     }

@@ -17,7 +17,7 @@ use super::env::HintsEnv;
 use super::scan::HintScan;
 use crate::disk_tracker::{DiskPurpose, SyncWaiter};
 use crate::local_node::{LocalNode, LocalSlots, RecordAtEpoch};
-use crate::storage::op::{DiskRequest, MetaKey};
+use crate::storage::op::{DiskRequest, MetaEntry, MetaKey};
 
 /// The approximate memory overhead of one hint, in addition to its key and record.
 const MEMORY_OVERHEAD_BYTES: u64 = 400;
@@ -226,7 +226,7 @@ impl HintStore {
         own: NodeId,
         view: &RingView,
         before: Option<&RingView>,
-    ) -> Vec<(MetaKey, Option<Bytes>)> {
+    ) -> Vec<MetaEntry> {
         planted!(LeftWithoutHandingOver => let before = None);
         if let Some(before) = before {
             let lost = before.held_slots(own) - &view.held_slots(own);
@@ -329,12 +329,7 @@ impl HintStore {
 
     /// Sets the epoch of a slot's hints. Returns the entry that the disk must write *before* the hint.
     /// Submitting the entry first is enough, because the log preserves the order of requests.
-    fn set_epoch(
-        &mut self,
-        slot: Slot,
-        epoch: GcEpoch,
-        slots: &LocalSlots<'_>,
-    ) -> Option<(MetaKey, Option<Bytes>)> {
+    fn set_epoch(&mut self, slot: Slot, epoch: GcEpoch, slots: &LocalSlots<'_>) -> Option<MetaEntry> {
         if self.epoch(slot, slots) == epoch {
             return None;
         }

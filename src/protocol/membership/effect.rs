@@ -1,13 +1,12 @@
 //! Membership's outputs.
 
-use bytes::Bytes;
 use starling_core::id::NodeId;
 use starling_core::ring::entry::Entry;
 use starling_core::wire::boot::BootRecord;
 use starling_core::wire::gossip::Gossip;
 
 use crate::output::{Destination, Notice};
-use crate::storage::op::MetaKey;
+use crate::storage::op::MetaEntry;
 
 /// Identifies one [`Effect::Persist`] until it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,7 +26,7 @@ pub enum Effect {
         /// Passed back to `Membership::persisted`.
         token: PersistToken,
         /// Keys and their new values.
-        entries: Vec<(MetaKey, Option<Bytes>)>,
+        entries: Vec<MetaEntry>,
     },
     /// Report an event to operators.
     Notice(Notice),

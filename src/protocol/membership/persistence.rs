@@ -17,7 +17,7 @@ use super::env::Env;
 use super::format::write;
 use super::runs::Runs;
 use super::table::MemberTable;
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// The maximum number of members, and of boot records, in one background write of the member table.
 const TABLE_ENTRIES_PER_WRITE: usize = 256;
@@ -117,12 +117,7 @@ impl MetadataWriter {
         }
     }
 
-    pub(super) fn persist(
-        &mut self,
-        purpose: WritePurpose,
-        entries: Vec<(MetaKey, Option<Bytes>)>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn persist(&mut self, purpose: WritePurpose, entries: Vec<MetaEntry>, out: &mut Vec<Effect>) {
         self.last += 1;
         let token = PersistToken(self.last);
         self.pending.insert(token, purpose);
@@ -239,7 +234,7 @@ impl MetadataWriter {
     }
 }
 
-fn line(update: &MemberUpdate) -> (MetaKey, Option<Bytes>) {
+fn line(update: &MemberUpdate) -> MetaEntry {
     (MetaKey::Member(update.entry.id), Some(write(update)))
 }
 
@@ -283,7 +278,7 @@ mod tests {
 
     /// The requested writes that contain the member's own entry, with that entry.
     fn saved(out: &[Effect]) -> Vec<(PersistToken, Entry)> {
-        let line = |entries: &[(MetaKey, Option<Bytes>)]| {
+        let line = |entries: &[MetaEntry]| {
             let own = entries.iter().find(|(key, _)| *key == MetaKey::Member(NodeId(1)))?;
             let meta = BTreeMap::from([(own.0.clone(), own.1.clone()?)]);
             Some(Recovered::parse(&meta).unwrap().members.remove(0).entry)

@@ -13,7 +13,7 @@ use starling_core::wire::gossip::{ADDRESSES_MAX, Cluster, MemberUpdate};
 use super::bootstrap::BootstrapVote;
 use super::format::{RecoverError, read, write};
 use super::runs::OwnBootRecord;
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// The durable state of a node's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Recovered {
 
     /// Encodes a member's entry as a metadata entry.
     #[must_use]
-    pub fn remember(entry: &Entry) -> (MetaKey, Option<Bytes>) {
+    pub fn remember(entry: &Entry) -> MetaEntry {
         let update = MemberUpdate { entry: entry.clone(), health: Health::Alive };
         (MetaKey::Member(entry.id), Some(write(&update)))
     }

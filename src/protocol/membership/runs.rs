@@ -13,7 +13,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use starling_core::id::{Incarnation, Lsn, NodeId};
 use starling_core::ring::entry::Entry;
 use starling_core::wire::boot::{BootClaim, BootRecord, LogProgress};
@@ -25,7 +24,7 @@ use super::effect::Effect;
 use super::env::Env;
 use super::format::write;
 use super::table::MemberTable;
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// How many members are sent a boot claim at a time. Each claim may need a TLS handshake.
 pub(crate) const CLAIMS_PER_BATCH: usize = 64;
@@ -138,7 +137,7 @@ impl Runs {
     }
 
     /// The metadata entry that marks this run as confirmed.
-    pub(super) fn confirmed_entry(&self) -> (MetaKey, Option<Bytes>) {
+    pub(super) fn confirmed_entry(&self) -> MetaEntry {
         OwnBootRecord(BootClaim { is_confirmed: true, ..self.own.0.clone() }, self.own.1.clone()).entry()
     }
 
@@ -249,7 +248,7 @@ impl Runs {
     }
 
     /// Removes a member that was evicted from the member table; returns the write that deletes its record.
-    pub(super) fn remove(&mut self, member: NodeId) -> Option<(MetaKey, Option<Bytes>)> {
+    pub(super) fn remove(&mut self, member: NodeId) -> Option<MetaEntry> {
         self.unsaved.remove(&member);
         self.claims_requested.remove(&member);
         self.rejected.remove(&member);
@@ -262,7 +261,7 @@ impl Runs {
     }
 
     /// Takes up to `count_max` unsaved records.
-    pub(super) fn take_unsaved(&mut self, count_max: usize) -> Vec<(MetaKey, Option<Bytes>)> {
+    pub(super) fn take_unsaved(&mut self, count_max: usize) -> Vec<MetaEntry> {
         let members = std::iter::from_fn(|| self.unsaved.pop_first()).take(count_max);
         members.map(|member| (MetaKey::BootRecord(member), self.others.get(&member).map(write))).collect()
     }

@@ -17,7 +17,7 @@ use starling_core::time::Moment;
 use starling_core::wire::boot::LogProgress;
 use starling_core::wire::ring::{GenerationDigest, RingMessage};
 
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// How often a node gossips its latest version number, so that a node that missed a version soon finds out.
 const GOSSIP_PERIOD: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub enum Effect {
         /// Passed back to [`Agreement::persisted`].
         token: PersistToken,
         /// Keys and their new values.
-        entries: Vec<(MetaKey, Option<Bytes>)>,
+        entries: Vec<MetaEntry>,
     },
     /// This version is now durable and in effect on this node.
     Adopted(VersionedRing),
@@ -121,7 +121,7 @@ pub struct SavedRing {
 impl SavedRing {
     /// The state of a member that has lost its disk, and the metadata entry that records it.
     #[must_use]
-    pub fn forgotten() -> (SavedRing, (MetaKey, Option<Bytes>)) {
+    pub fn forgotten() -> (SavedRing, MetaEntry) {
         let saved = SavedRing { has_forgotten: true, ..SavedRing::default() };
         (saved, (MetaKey::ForgottenVotes, Some(Bytes::new())))
     }
@@ -546,7 +546,7 @@ impl Agreement {
         out.push(Effect::Send { to, message: RingMessage::Newest { version: self.newest().version() } });
     }
 
-    fn persist(&mut self, entries: Vec<(MetaKey, Option<Bytes>)>, then: AfterWrite, out: &mut Vec<Effect>) {
+    fn persist(&mut self, entries: Vec<MetaEntry>, then: AfterWrite, out: &mut Vec<Effect>) {
         self.last_write += 1;
         let token = PersistToken(self.last_write);
         self.writes.insert(token, then);

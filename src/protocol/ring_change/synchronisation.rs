@@ -13,7 +13,7 @@ use starling_core::ring::view::RingView;
 use starling_core::time::Moment;
 use starling_core::wire::count::Count;
 
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// Tracks how far this node has copied and synchronised the slots that a ring change affects.
 ///
@@ -68,11 +68,7 @@ impl Synchronisation {
 
     /// Handles a new ring version, or a member's new amnesia generation. Returns the slots to copy or
     /// synchronise, and the metadata entry to write, if any.
-    pub fn on_ring_change(
-        &mut self,
-        own: NodeId,
-        view: &RingView,
-    ) -> (SlotSet, Option<(MetaKey, Option<Bytes>)>) {
+    pub fn on_ring_change(&mut self, own: NodeId, view: &RingView) -> (SlotSet, Option<MetaEntry>) {
         self.done_at.take_if(|version| *version != view.version());
         // A write in flight may now be out of date, so write the current state again after it.
         let is_saving = self.being_saved.take().is_some();
@@ -183,11 +179,7 @@ impl Synchronisation {
     /// Returns a metadata entry to write once this node has finished the joint stage, or has synchronised all
     /// gained slots. The copied records precede the entry in the log, so they are durable once the entry is.
     /// At that point, call [`saved`](Synchronisation::saved) with the entry's number.
-    pub fn finish(
-        &mut self,
-        view: &RingView,
-        unsynchronised: &SlotSet,
-    ) -> Option<(u64, (MetaKey, Option<Bytes>))> {
+    pub fn finish(&mut self, view: &RingView, unsynchronised: &SlotSet) -> Option<(u64, MetaEntry)> {
         let may_be_done = view.is_joint() && !self.is_synchronised(view);
         if self.being_saved.is_some() || (self.gained.is_empty() && !may_be_done) {
             return None;
@@ -213,7 +205,7 @@ impl Synchronisation {
     }
 }
 
-fn entry(gained: &SlotSet) -> (MetaKey, Option<Bytes>) {
+fn entry(gained: &SlotSet) -> MetaEntry {
     (MetaKey::GainedSlots, (!gained.is_empty()).then(|| codec::encode(gained).into()))
 }
 

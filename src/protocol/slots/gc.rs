@@ -13,7 +13,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::{Moment, WallTime};
 use starling_core::wire::gc::GcState;
 
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// The GC epochs of every slot that has been through a round: one Generation Clock per slot (*Patterns of
 /// Distributed Systems*).
@@ -71,7 +71,7 @@ impl GcTable {
 
     /// Updates the state of a slot. Returns the metadata entry to write.
     #[must_use]
-    pub fn set(&mut self, slot: Slot, state: GcState, now: Moment) -> (MetaKey, Option<Bytes>) {
+    pub fn set(&mut self, slot: Slot, state: GcState, now: Moment) -> MetaEntry {
         let before = self.newest(slot);
         if state.raised > before.raised || state.committed > before.committed {
             self.forgotten_at.insert(slot, now);

@@ -26,7 +26,7 @@ pub use super::flush_batch::FlushBatch;
 use super::history::ChangeHistory;
 use super::log::{Checkpoint, Entry, Group, Scan, Untrusted};
 use super::memtable::{IndexUpdate, Memtable, Version};
-use super::op::{DiskReply, DiskRequest, MetaKey, PerKey, Stored, Ticket};
+use super::op::{DiskReply, DiskRequest, MetaEntry, MetaKey, PerKey, Stored, Ticket};
 use super::store::{Store, StoreError};
 use super::sums::Sums;
 
@@ -400,7 +400,7 @@ impl<S: Store> Engine<S> {
         self.cache.shrink_to(self.cache_bytes_max());
     }
 
-    fn replace_meta(&mut self, entries: Vec<(MetaKey, Option<Bytes>)>) {
+    fn replace_meta(&mut self, entries: Vec<MetaEntry>) {
         for (key, value) in entries {
             match value {
                 Some(value) => self.meta.insert(key, value),

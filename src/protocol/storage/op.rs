@@ -72,6 +72,9 @@ pub enum MetaKey {
     Newcomer,
 }
 
+/// A metadata key and its new value. `None` removes the entry.
+pub type MetaEntry = (MetaKey, Option<Bytes>);
+
 /// A node's request to its disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "every write uses the largest variant")]
@@ -126,7 +129,7 @@ pub enum DiskRequest {
         verifies_values: bool,
     },
     /// Atomically replaces metadata entries. `None` removes an entry.
-    Meta { entries: Vec<(MetaKey, Option<Bytes>)> },
+    Meta { entries: Vec<MetaEntry> },
     /// Drops a slot's corrupt records and recomputes its checksum from the remaining records. Sent for a slot
     /// reported as [corrupt](DiskReply::CorruptionFound), once the node has stopped counting towards the slot's
     /// read quorums. Idempotent.

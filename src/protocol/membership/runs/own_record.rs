@@ -1,13 +1,12 @@
 //! This node's boot record, and how each run derives it from that of the previous run.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::id::{Incarnation, Lsn};
 use starling_core::wire::boot::{BootClaim, BootRecord};
 use starling_core::wire::run_history::EARLIER_RUNS_MAX;
 
 use crate::membership::format::write;
-use crate::storage::op::MetaKey;
+use crate::storage::op::{MetaEntry, MetaKey};
 
 /// The boot claim of one run of this node. It is made durable together with the incarnation, before the node
 /// sends anything. The second field is its
@@ -66,7 +65,7 @@ impl OwnBootRecord {
 
     /// The metadata entry that stores the claim.
     #[must_use]
-    pub fn entry(&self) -> (MetaKey, Option<Bytes>) {
+    pub fn entry(&self) -> MetaEntry {
         (MetaKey::OwnBootRecord, Some(write(self)))
     }
 }

@@ -1,3 +1,5 @@
+use bytes::Bytes;
+
 use super::*;
 
 const MEMBER: NodeId = NodeId(7);
