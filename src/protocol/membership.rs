@@ -5,7 +5,7 @@
 //! are kept separate:
 //!
 //! * Its [`Entry`] is what the member says about itself, such as its name, addresses and phase.
-//! * Its [`Health`] is the cluster's gossiped opinion. It is shown to operators and decides where hints go.
+//! * Its [`Health`] is the cluster's gossiped opinion. It is shown to operators.
 //! * Its *reachability* is whether pings from *this* node get through. Requests are routed by it, because a
 //!   member that is healthy for everyone else may still be unreachable from here.
 //!

@@ -60,7 +60,7 @@ impl SiblingSet {
     /// and stay.
     pub(super) fn put(&mut self, seen: &VersionVector, new: Sibling) {
         self.live.retain(|sibling| !seen.covers(sibling.dot));
-        // The client may have read a write that has yet to reach this replica. It will be dead on arrival.
+        // The client may have read a write that has yet to reach this replica. This discards that write when it arrives.
         self.context.join(seen);
         self.context.note(new.dot);
         self.insert(new);
@@ -76,7 +76,7 @@ impl SiblingSet {
         let mut changed = self.live.len() < held;
         for sibling in other.iter() {
             match self.find(sibling.dot) {
-                // If one dot has two values, both replicas pick the greater one, so that they still converge.
+                // Dots are unique, but if one ever has two values, both replicas keep the greater and still converge.
                 Ok(at) if self.live[at].value < sibling.value => {
                     self.live[at] = sibling.clone();
                     changed = true;

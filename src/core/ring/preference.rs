@@ -1,4 +1,4 @@
-//! The preference list of a slot: its replicas, followed by the nodes that hold hints for them.
+//! The preference list of a slot: its replicas, followed by the nodes that may hold hints for them.
 
 use super::placement::Ring;
 use super::slot::Slot;
@@ -15,8 +15,8 @@ pub struct Preference {
 
 impl Ring {
     /// All members, in the order in which a coordinator should try them for this slot: the replicas as in
-    /// [`Ring::replicas_of`], then the others, cheapest bid first. If a replica left the ring, the first of the
-    /// others would take its place, load caps permitting.
+    /// [`Ring::replicas_of`], then the others by their rendezvous score. If a replica left the ring, the first of
+    /// the others would take its place, load caps permitting.
     ///
     /// This ranks every member, which takes tens of microseconds with 1,000 members, so call it only when a
     /// replica is unavailable.

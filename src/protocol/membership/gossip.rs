@@ -1,7 +1,8 @@
 //! Gossip Dissemination (*Patterns of Distributed Systems*; Demers et al., *Epidemic Algorithms*, 1987).
 //!
-//! Every node keeps a table with each member's entry and health. As in Dynamo, it reconciles that table with a random
-//! member's every period. It also pushes each change to a few members as a *rumour*, which is faster but can miss some.
+//! Every node keeps a table with each member's health and *entry*: its name, addresses and zone. A new node knows only the
+//! configured addresses of a few *seeds*. As in Dynamo, it reconciles its table with a seed's or a random member's every
+//! second. It also pushes each change to a few members as a *rumour*, which is faster but can miss some.
 //!
 //! ```text
 //! A ──Digest─────▶ B    one hash of A's table; if B's is the same, the exchange ends
@@ -56,7 +57,7 @@ impl Gossiper {
         if let Some(&partner) = env.rng.pick(if reachable.is_empty() { live } else { &reachable }) {
             env.send(partner, digest.clone(), out);
         }
-        // Down members and seeds reunite the two sides of a partition that have declared each other down.
+        // Also contact down members and seeds, or two sides that have declared each other down would never reconnect.
         if env.rng.chance(GONE_DIGEST_PER_MILLE)
             && let Some(&gone) = env.rng.pick(env.table.index().gone())
         {
@@ -97,8 +98,8 @@ impl Gossiper {
     /// Merges updates into the table, and returns the local entries that are newer than the updates.
     ///
     /// The entry with the higher (incarnation, version) wins. A member raises its incarnation at every start, and its
-    /// version at every change. Between equal entries the worse health wins, so only a member itself can clear a
-    /// suspicion. Tables therefore converge, whatever the order of messages.
+    /// version at every change. Between equal entries the worse health wins, so a suspicion clears only when the
+    /// member raises its version. Tables therefore converge, whatever the order of messages.
     pub(super) fn merge(
         &mut self,
         updates: Vec<MemberUpdate>,

@@ -4,7 +4,8 @@
 //! Every period, a node pings the members that it *watches*: all of them in a small cluster, a few in a large one.
 //! A member whose acks stop is *unreachable* from this node, and requests avoid it, as in Dynamo. That may just be a
 //! bad link, so the node asks other members to ping it before it gossips that the member is *suspect*. The member can
-//! refute that. The verdict *down* is shown to operators and decides where hints go, but never changes the ring.
+//! refute that. The verdict *down* follows about 5 s after the last ack. It never changes the ring, and hints do not
+//! wait for it.
 //!
 //! ```text
 //!             no ack for              no indirect         no refutation
@@ -156,9 +157,9 @@ impl Heartbeats {
             Body::Ping { number, incarnation, version, health } => {
                 env.send(from, Body::Ack { number, wall: env.now.wall, progress }, out);
                 env.clock.on_ping(env.now, from, message.time);
-                // Never supersede a newer entry on a ping alone. A ping omits the amnesia generation, so an old
-                // process could mistake its replacement for an earlier start. Gossip decides that instead, when
-                // the sender corrects the entry sent below.
+                // Refute only if the ping names this node's current entry. A newer entry may belong to a process that
+                // has replaced this one. A ping cannot show that, so gossip decides, when the sender corrects the entry
+                // sent below.
                 let is_current = (incarnation, version) == env.table.own().age();
                 if is_current && health != Health::Alive {
                     env.refute();

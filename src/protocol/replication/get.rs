@@ -1,11 +1,11 @@
 //! A quorum get.
 //!
-//! One of the key's replicas coordinates the read. It asks R replicas, itself included, and merges their records, so
+//! A replica coordinates the read, as for a put. It asks R replicas, itself included, and merges their records, so
 //! that a newer value replaces an older one and concurrent values become siblings. It sends the merged record to any
 //! replica that was stale (*read repair*), and responds with its values and their context.
 //!
-//! If R + W > N, as with the default of majorities, one of the replies has every committed write. During a partition,
-//! a coordinator that cannot reach R replicas fails at once. With a lower R it responds, but may miss writes.
+//! If R + W > N, as with the default of majorities, every committed write is in at least one reply, unless its quorum was
+//! sloppy. During a partition, a coordinator that cannot reach R replicas fails. With a lower R it may miss writes.
 //!
 //! An *atomic* get responds only once a majority holds the result; see [`WriteBack`].
 
@@ -87,7 +87,7 @@ impl Get {
         }
     }
 
-    /// Handles the merged record of R replicas. `marks` identify the writes that only some of them have.
+    /// Handles the merged record of R replicas. `marks` identify the operations that only some of them have applied.
     fn on_replies(
         &mut self,
         merged: MergedReplies,
@@ -106,7 +106,8 @@ impl Get {
             majority
         };
         if record.is_register() && query.is_of_majority(env) {
-            // A state is chosen if a majority holds it, has promised no higher ballot, and has no increments that it lacks.
+            // Paxos has chosen a state if a majority holds it, and none of those replicas has a higher promise or
+            // an increment that the state is missing.
             let is_chosen = record.is_settled()
                 && !record.has_late_increments()
                 && holders().status() == QuorumStatus::Reached;

@@ -1,20 +1,24 @@
 //! A quorum put or delete.
 //!
-//! One of the key's replicas coordinates the write. It gives the write a *dot*, a unique id, and applies it to its own
-//! record, where the write replaces the values that the client's *context* covers. It then
-//! [replicates](super::replicate) that record, and responds once W replicas have it on disk.
+//! A client may contact any node, which forwards the write to a reachable replica of the key. That replica is the
+//! *coordinator*. It gives the write a dot and applies it locally, replacing the values that the client's context covers.
+//! It then [replicates](super::replicate) the record, and responds once W of the N replicas have it on disk.
 //!
 //! ```text
-//! (Reading) ───────────────▶ Applying ─────────▶ Replicating ─────▶ committed
-//!   a majority; only for       to the local        until W replicas
-//!   retries, deletes without   replica             have the record
-//!   a context, or a stale
-//!   local replica
+//! (Reading) ─────────▶ Applying ─────────▶ Replicating ─────▶ committed
+//!   a majority           to the local        until W replicas
+//!                        replica             have the record
 //! ```
 //!
-//! During a partition, a coordinator that cannot reach W replicas refuses the write at once, as *not applied*. With a
-//! lower W, both sides may accept a write to the same key. Neither context covers the other write, so the merge keeps
-//! both values as siblings when the partition heals.
+//! Most puts read nothing. A coordinator reads first if its record is behind the client's context. So do retries and
+//! deletes without a context, which therefore need a majority whatever W is.
+//!
+//! Once a partition is detected, [`check`] refuses a write that cannot reach W replicas, as *not applied*. Until then,
+//! the write is applied locally and ends as *unknown*. With a low W or a sloppy quorum, both sides may accept a write to
+//! the same key. Neither context covers the other write, so the merge keeps both values when the partition heals.
+//!
+//! A *register* is a key that has had a conditional write, and uses Paxos; other writes are *plain*. Skip registers, and
+//! the *partial sums* of counters, on a first reading.
 
 use starling_core::causality::{Applied, Dot, Refusal};
 use starling_core::time::Moment;

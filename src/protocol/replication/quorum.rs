@@ -19,9 +19,9 @@ pub enum QuorumStatus {
     Impossible,
 }
 
-/// A Majority Quorum (*Patterns of Distributed Systems*; Gifford, *Weighted Voting for Replicated
-/// Data*, 1979) over one or more replica sets. During a ring change both the old and the new set are in
-/// effect, and an operation needs a quorum in each.
+/// Counts replies up to R or W, by default a Majority Quorum (*Patterns of Distributed Systems*; Gifford, *Weighted
+/// Voting for Replicated Data*, 1979). During a ring change both the old and the new replica set are in effect, and an
+/// operation needs a quorum in each.
 #[derive(Clone, Debug)]
 pub struct Quorum {
     sets: SmallVec<[ReplicaSet; 1]>,

@@ -3,6 +3,9 @@
 //! Each request takes three steps: check it and submit it to the disk, handle the disk's reply, and respond
 //! once the result is durable. A crash can therefore never undo a write that was acknowledged or a value that
 //! was read.
+//!
+//! Each request carries a *slot digest*, a hash of the coordinator's view of the slot's replicas. In a *digest read*, it
+//! also carries the hash of the coordinator's record, and a replica with the same record only confirms that.
 
 use bytes::Bytes;
 use starling_core::causality::{Applied, Dot, Record, RecordHash, Refusal};

@@ -1,10 +1,12 @@
 //! The phase that all plain writes share: the coordinator sends its whole record to the other replicas, and responds
 //! once W replicas have it on disk.
 //!
-//! For each unreachable replica, a *fallback node* further along the ring is asked to hold the record as a *hint*, and
-//! delivers it when the replica returns. Hints count towards W only if the client asked for a *sloppy* quorum.
+//! For each unreachable replica, a *fallback node*, the next reachable node in the preference list, is asked to hold the
+//! record as a *hint*, and delivers it when the replica returns. The fallback node is first added to the slot's
+//! *hint-holder list*, so that tombstone GC waits for it. Hints count towards W only if the client asked for a *sloppy*
+//! quorum. If a replica gets neither the record nor a hint, read repair or anti-entropy delivers the write later.
 //!
-//! The write is already in this node's log and may still spread, so a failure to reach W is reported as *unknown*.
+//! The write is already in this node's write-ahead log and may still spread, so a failure to reach W is reported as *unknown*.
 
 use starling_core::causality::{Applied, ContextToken, Dot, Record};
 use starling_core::id::{GcEpoch, NodeId, RequestId};
@@ -33,7 +35,8 @@ type Describe = fn(&Write, &Record, Dot, &ReplicationEnv<'_>) -> (u32, Option<Co
 #[derive(Debug)]
 pub(super) struct Replicate {
     pub(super) record: Record,
-    /// The GC epoch at which the record was read from the local store.
+    /// The slot's epoch of tombstone GC when the record was read. Replicas refuse a record from an earlier epoch as
+    /// `Collected`, because it could bring back a deleted value.
     pub(super) epoch: GcEpoch,
     /// The write's dot: either a new one, or that of an earlier attempt, possibly issued by another node.
     pub(super) dot: Dot,
@@ -174,8 +177,8 @@ impl Replicate {
     }
 
     fn answer_if_committed(&mut self, attempt: &Attempt, env: &mut ReplicationEnv<'_>) -> Progress {
-        // A delayed attempt of a delete without a context removes newer values unless its majority read finds the
-        // operation's mark (`late_delete_below_a_majority`).
+        // A record keeps a *mark* of each recent operation. A delayed attempt of a delete without a context would remove
+        // newer values if its majority read missed that mark (`late_delete_below_a_majority`).
         let (quorum, needs_majority) = (&self.round.quorum, attempt.write.mutation.is_blind_delete());
         let is_reached =
             quorum.status() == QuorumStatus::Reached && (!needs_majority || quorum.has_strict_majority());

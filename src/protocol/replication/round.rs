@@ -30,7 +30,7 @@ pub(super) struct Round<Q = Quorum> {
     pause: Duration,
 }
 
-/// What a round needs when its operation's timer fires.
+/// The action to take when the timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timeout {
     Wait,
@@ -93,7 +93,7 @@ impl<Q: Tally> Round<Q> {
         if self.is_possible(env) { Timeout::Resend } else { Timeout::GiveUp }
     }
 
-    /// Has the failure detector probe the replicas that have not replied.
+    /// Asks the failure detector to probe the replicas that have not replied.
     pub(super) fn report_silent(&self, env: &mut ReplicationEnv<'_>) {
         let own = env.node.id;
         for replica in self.quorum.unanswered().filter(|replica| *replica != own) {
@@ -109,7 +109,7 @@ impl<Q: Tally> Round<Q> {
     }
 }
 
-/// Whether enough replicas are reachable. In a sloppy quorum, a fallback node can stand in for each of the others.
+/// Whether enough replicas are reachable. In a sloppy quorum, a fallback node can stand in for each unreachable one.
 pub(super) fn is_possible(quorum: &impl Tally, sloppy: Option<Slot>, node: &LocalNode<'_>) -> bool {
     let with_fallbacks = |slot| {
         let fallbacks_left = Cell::new(FallbackNodes::count_available(slot, node));

@@ -31,7 +31,7 @@ pub(crate) struct Header<'a> {
     pub(crate) hash: RecordHash,
     pub(crate) body: Location,
     pub(crate) summary: RecordSummary,
-    /// The store has no other copy of this.
+    /// The context of the siblings. The body does not repeat it.
     pub(crate) version_vector: &'a [u8],
 }
 
@@ -41,7 +41,7 @@ impl<'a> Header<'a> {
     pub(crate) fn split_from(record: &'a StoredValue, bodies: &mut Vec<&'a [u8]>) -> Header<'a> {
         let Ok((version_vector, parts)) = record.split() else { return Header::default() };
         bodies.extend(parts);
-        // A record fits in a log entry, so its length fits in 32 bits.
+        // A record fits in an entry of the write-ahead log, so its length fits in 32 bits.
         let body = Location { length: (parts[0].len() + parts[1].len()) as u32, ..Location::default() };
         Header { hash: record.hash(), body, summary: record.summary(), version_vector }
     }
