@@ -250,7 +250,9 @@ struct Listener(Arc<Shared>, Credentials, Option<PeerStart>);
 impl Observer for Listener {
     fn listening(&mut self, handle: NodeHandle) {
         let Listener(shared, credentials, peer) = self;
-        peer.iter().for_each(PeerStart::remember);
+        if let Some(peer) = peer {
+            peer.remember();
+        }
         let running = Running { handle, credentials: credentials.clone() };
         *shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
         shared.listening.set();
