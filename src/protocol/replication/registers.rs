@@ -4,5 +4,5 @@ pub(super) mod conditional_put;
 pub(super) mod get;
 mod proposer;
 mod rereads;
-mod reservation;
+pub(super) mod reservation;
 pub(super) mod turns;

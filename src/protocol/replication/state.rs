@@ -4,7 +4,7 @@ pub(super) mod dot_issuer;
 mod forward_progress;
 pub(super) mod increments;
 mod insert_acks;
-mod keyed_reads;
+pub(super) mod keyed_reads;
 mod latency;
 
 use std::collections::BTreeMap;
