@@ -1,6 +1,8 @@
 //! Health checks of the replicas: the members that store slots. Other members are ignored,
 //! because they hold no data and may be gone for good.
 
+use std::time::{Duration, Instant};
+
 use futures_lite::future::block_on;
 use starling_client::{Client, MemberView, Name, NodeId, Stage, Status, Topology};
 use starling_core::wire::count::Count;
@@ -21,6 +23,9 @@ pub(crate) struct ReplicaState {
     pub(crate) is_reached_only_by_peers: bool,
 }
 
+/// With the default settings, a node finds a dead member unreachable within this time.
+const DETECTION_TIME: Duration = Duration::from_secs(3);
+
 pub(crate) const REACHED_ONLY_BY_PEERS: &str = "its peers reach it, but this client cannot";
 
 /// Whether a node did not reply, although all that did can reach it. A node behind NAT serves its peers over the
@@ -33,6 +38,21 @@ pub(crate) fn is_reached_only_by_peers(member: &MemberView, answers: &Answers) -
         && statuses.all(|status| status.node != id && !status.unreachable.contains(&id))
 }
 
+/// Like [`ask_nodes`]. A node that has only just died would seem to be [reached by its peers](is_reached_only_by_peers),
+/// so in that case they are asked again once they have had time to notice.
+pub(crate) fn ask_members(client: &Client, names: Vec<Name>) -> Answers {
+    let began = Instant::now();
+    let mut answers = ask_nodes(client, names);
+    let was_asked = |member: &&MemberView| answers.iter().any(|(name, _)| *name == member.entry.name);
+    if client.members().iter().filter(was_asked).any(|member| is_reached_only_by_peers(member, &answers)) {
+        std::thread::sleep(DETECTION_TIME.saturating_sub(began.elapsed()));
+        let responding = answers.extract_if(.., |(_, answer)| answer.is_ok()).map(|(name, _)| name).collect();
+        answers.extend(ask_nodes(client, responding));
+        answers.sort_by_key(|(name, _)| natural_order(name.as_str()));
+    }
+    answers
+}
+
 fn replicas_in(topology: &Topology) -> impl Iterator<Item = &MemberView> {
     topology.members.iter().filter(|member| member.entry.phase.stage == Stage::Active)
 }
@@ -41,7 +61,7 @@ impl ReplicaStates {
     /// Queries every replica for its status, and for files that it has rejected.
     pub(crate) fn ask(client: &Client, topology: &Topology) -> ReplicaStates {
         let names = replicas_in(topology).map(|member| member.entry.name.clone()).collect();
-        let mut replicas = ReplicaStates::of(topology, &ask_nodes(client, names));
+        let mut replicas = ReplicaStates::of(topology, &ask_members(client, names));
         let responding = Vec::from_iter(replicas.0.iter_mut().filter(|replica| replica.status.is_some()));
         let replies = block_on(client.batch(responding.iter().map(|replica| client.settings(&replica.name))));
         for (replica, reply) in responding.into_iter().zip(replies) {

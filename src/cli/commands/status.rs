@@ -23,7 +23,7 @@ use self::verdict::Verdict;
 use crate::args::connection::ConnectionArgs;
 use crate::cluster::admission::check_settled;
 use crate::cluster::copying::CopyProgress;
-use crate::cluster::replicas::{REACHED_ONLY_BY_PEERS, ReplicaStates, is_reached_only_by_peers};
+use crate::cluster::replicas::{REACHED_ONLY_BY_PEERS, ReplicaStates, ask_members, is_reached_only_by_peers};
 use crate::cluster::ring_change::change_text;
 use crate::cluster::status::{Answers, ask_nodes, connector, is_well, state, total};
 use crate::cluster::wait::wait_until_caught_up;
@@ -108,7 +108,7 @@ impl StatusArgs {
             return render(&ask_nodes(client, vec![via.clone()]), self.json);
         }
         let names = client.members().iter().map(|member| member.entry.name.clone()).collect();
-        let mut answers = ask_nodes(client, names);
+        let mut answers = ask_members(client, names);
         let topology = block_on(client.topology()).ok();
         for member in topology.iter().flat_map(|topology| &topology.members) {
             if is_reached_only_by_peers(member, &answers)

@@ -57,6 +57,15 @@ fn wait_does_not_pass_while_nodes_that_only_dial_out_are_joining() {
 }
 
 #[test]
+fn node_that_has_just_died_is_not_taken_for_one_behind_nat() {
+    let mut cluster = Cluster::of(3);
+    run(&cluster, "status --wait 2m").ok();
+    drop(cluster.nodes.pop());
+    let status = run(&cluster, "status --deadline 500ms").ok().out;
+    assert!(!status.contains("its peers reach it") && !status.contains("3 of 3 nodes up"), "{status}");
+}
+
+#[test]
 fn node_without_a_name_keeps_its_stored_one_on_a_new_address() {
     let place = Place::new();
     let names = [free_address(), free_address()].map(|address| {
