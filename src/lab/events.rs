@@ -63,7 +63,7 @@ impl PendingCommand {
     }
 }
 
-/// A progress update for whoever is waiting for a command.
+/// A progress update for the caller of a command.
 pub enum Progress {
     /// The command is queued or running. Sent periodically as a keep-alive.
     Working,

@@ -68,7 +68,7 @@ pub enum BadInvitation {
     Corrupt,
 }
 
-/// What a newcomer says about itself.
+/// A newcomer's description of itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Application {
     /// The name that it must have, because of `--name` or its data.
@@ -81,7 +81,7 @@ pub struct Application {
     pub stored_ids: Option<(ClusterId, NodeId)>,
 }
 
-/// What a newcomer needs in order to join. None of it is secret.
+/// Everything that a newcomer needs in order to join. None of it is secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The CA's certificate, as PEM.

@@ -68,7 +68,7 @@ const OPERATIONS: &str = "  set KEY VALUE|--file FILE [w=LEVEL] [sloppy|strict] 
   explain KEY
   list [PREFIX] [from=KEY] [to=KEY] [after=KEY] [limit=N] [values] [count]";
 
-/// What `help` prints below the operations.
+/// The text that `help` prints below the operations.
 const NOTES: &str = "\
 set replaces the current value; put without a context or condition adds a sibling.
 Every operation also accepts via=NAME and deadline=2s.

@@ -1,4 +1,4 @@
-//! What the interpreter needs from the command line: terminal output, and the parts of other commands that
+//! The interpreter's interface to the command line: terminal output, and the parts of other commands that
 //! the lab's commands reuse, so that `get`, `members` and `ring` print what `starling` itself prints.
 
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub trait Session {
 
 /// The result of an operation on a key.
 pub struct Operated {
-    /// What the prompt prints.
+    /// The text that the prompt prints.
     pub out: String,
     /// The result as plain text, whatever format the request asks for.
     pub line: String,

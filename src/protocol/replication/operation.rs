@@ -1,4 +1,4 @@
-//! What all operations have in common. Each is a state machine, identified by a request id, to which the
+//! The interface of all operations. Each is a state machine, identified by a request id, to which the
 //! coordinator delivers replies and timeouts as [`Event`]s until it reports that it is done.
 
 use std::fmt::Debug;

@@ -197,7 +197,7 @@ impl ReplicaSet {
     }
 }
 
-/// What a [round](super::round) needs to know about the replies to it.
+/// The replies to a [round](super::round), for one key or for the whole ring.
 pub(super) trait Tally {
     fn unanswered(&self) -> impl Iterator<Item = NodeId>;
     fn is_possible(&self, can_agree: impl Fn(NodeId) -> bool) -> bool;

@@ -14,7 +14,7 @@ pub(super) struct Sources {
     pub(super) file: Option<PathBuf>,
     /// The other file overrides it, and it need not exist.
     pub(super) shared_file: Option<PathBuf>,
-    /// What was filled in at startup. Has the lowest precedence.
+    /// The settings that were filled in at startup. They have the lowest precedence.
     pub(super) defaults: Settings,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Applied, Change, Compact, Put, Record};
 
-/// What a record may contain. Each format includes the earlier ones, and has the number of the data directory format
+/// The parts that a record may have. Each format includes the earlier ones, and has the number of the data directory format
 /// that introduced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordFormat {

@@ -15,7 +15,7 @@ use crate::replication::operation::{Event, Progress};
 use crate::replication::request::{Attempt, Failure, not_applied};
 use crate::replication::retries::{check_operation_is_remembered, pins};
 
-/// What a write is applied on top of, besides the local record.
+/// The inputs of a write, besides its value and the local record.
 #[derive(Debug, Default)]
 pub(crate) struct Base {
     /// Covers the values that the write replaces.
