@@ -108,9 +108,7 @@ impl Get {
         if record.is_register() && query.is_of_majority(env) {
             // Paxos has chosen a state if a majority holds it, and none of those replicas has a higher promise or
             // an increment that the state is missing.
-            let is_chosen = record.is_settled()
-                && !record.has_late_increments()
-                && holders().status() == QuorumStatus::Reached;
+            let is_chosen = record.is_complete() && holders().status() == QuorumStatus::Reached;
             planted!(UnsettledStatesShown => let is_chosen = true);
             if !is_chosen {
                 let state = UnchosenState { query: query.clone(), record, epoch, replies };

@@ -225,6 +225,12 @@ impl Record {
         self.accepted().is_some() && self.accepted() == self.promised()
     }
 
+    /// Whether the state is [settled](Record::is_settled) and includes all increments, so that it needs no new ballot.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.is_settled() && !self.has_late_increments()
+    }
+
     /// Whether the key is a register that is not [settled](Record::is_settled). Its state may never be chosen, even if
     /// all replicas hold it: they may have received it after promising a higher ballot.
     #[must_use]

@@ -231,7 +231,7 @@ impl ConditionalPut {
             let message = format!("{} is refusing writes: {refusal}", env.node.peers.name(env.node.id));
             return self.give_up(Problem::new(Code::Unavailable, message), env);
         }
-        let (change, seen) = (Some(self.change.clone()), record.promised());
+        let (change, seen) = (self.change.clone(), record.promised());
         let proposer = RegisterProposer::start(self.request, &self.write.key, change, seen, env);
         self.state = State::Proposing(Box::new(proposer.with_level(self.write.w)));
         Progress::Pending

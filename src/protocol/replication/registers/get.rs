@@ -7,6 +7,7 @@ use starling_core::wire::client::Problem;
 
 use super::proposer::{RegisterProposer, Step};
 use super::rereads::Rereads;
+use crate::local_node::RecordAtEpoch;
 use crate::replication::env::{Origin, ReplicationEnv};
 use crate::replication::get::Get;
 use crate::replication::operation::{Event, Operation, Progress, Successor, UnchosenState};
@@ -39,18 +40,13 @@ impl RegisterGet {
     fn settle(found: UnchosenState, mut rereads: Rereads, env: &mut ReplicationEnv<'_>) -> RegisterGet {
         let UnchosenState { query, record, epoch, replies } = found;
         let (request, key) = (query.request, &query.read.key);
-        let state = if record.is_settled() && !record.has_late_increments() {
-            State::Confirming(
-                Box::new(RegisterProposer::confirm(request, key, (record, epoch), env)),
-                replies,
-            )
-        } else if let Some(at) = rereads.next(key, env) {
+        let state = if !record.is_complete()
+            && let Some(at) = rereads.next(key, env)
+        {
             State::Waiting(at)
         } else {
-            State::Confirming(
-                Box::new(RegisterProposer::start(request, key, None, record.promised(), env)),
-                replies,
-            )
+            let proposer = RegisterProposer::confirm(request, key, RecordAtEpoch { record, epoch }, env);
+            State::Confirming(Box::new(proposer), replies)
         };
         RegisterGet { query, rereads, state }
     }

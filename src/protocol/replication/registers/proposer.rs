@@ -60,6 +60,9 @@ pub(crate) struct RegisterProposer {
     key: Bytes,
     /// The write to apply, or `None` for a read.
     write: Option<ConditionalWrite>,
+    /// The merged replies of the read that this proposer completes. They may come from more replicas than a ballot
+    /// hears from, and so have increments that it would miss.
+    found: Option<RecordAtEpoch>,
     /// How many replicas must accept the state. At least a majority is always required.
     w: Level,
     ballot: Ballot,
@@ -104,27 +107,33 @@ impl RegisterProposer {
     pub(crate) fn start(
         request: RequestId,
         key: &Bytes,
-        write: Option<ConditionalWrite>,
+        write: ConditionalWrite,
         seen: Option<Ballot>,
         env: &mut ReplicationEnv<'_>,
     ) -> RegisterProposer {
-        let mut proposer = RegisterProposer::new(request, key, write, seen, env);
+        let mut proposer = RegisterProposer::new(request, key, Some(write), seen, env);
         proposer.begin_ballot(env);
         proposer
     }
 
-    /// Completes a partially accepted proposal by resending it at its original ballot. This helps the
-    /// original proposer instead of pre-empting it.
+    /// Gets a state chosen for a read that has `found` this record. A partially accepted proposal is resent at its
+    /// original ballot, which helps its proposer instead of pre-empting it.
     pub(crate) fn confirm(
         request: RequestId,
         key: &Bytes,
-        (state, epoch): (Record, GcEpoch),
+        found: RecordAtEpoch,
         env: &mut ReplicationEnv<'_>,
     ) -> RegisterProposer {
-        let ballot = state.accepted();
-        let mut proposer = RegisterProposer::new(request, key, None, ballot, env);
-        proposer.ballot = ballot.unwrap_or(proposer.ballot);
-        proposer.begin_phase(Phase::Accepting { state, epoch, decision: None }, env);
+        let RecordAtEpoch { record: state, epoch } = found.clone();
+        let mut proposer = RegisterProposer::new(request, key, None, state.promised(), env);
+        proposer.found = Some(found);
+        match state.accepted().filter(|_| state.is_complete()) {
+            Some(ballot) => {
+                proposer.ballot = ballot;
+                proposer.begin_phase(Phase::Accepting { state, epoch, decision: None }, env);
+            }
+            None => proposer.begin_ballot(env),
+        }
         proposer
     }
 
@@ -139,6 +148,7 @@ impl RegisterProposer {
             request,
             key: key.clone(),
             write,
+            found: None,
             w: Level::Majority,
             ballot: Ballot { round: 0, actor: env.node.actor },
             started: env.node.node_time(),
@@ -325,8 +335,14 @@ impl RegisterProposer {
         match &mut self.phase {
             Phase::Preparing { replies } => {
                 let replies = std::mem::take(replies);
-                let epoch = replies.iter().map(|(_, reply)| reply.raised).min().unwrap_or_default();
-                let mut merged = Record::default();
+                // The read's record counts like a delayed promise, unless a GC round has completed since.
+                let found = self.found.as_ref();
+                let found =
+                    found.filter(|found| replies.iter().all(|(_, reply)| reply.committed <= found.epoch));
+                let epochs =
+                    replies.iter().map(|(_, reply)| reply.raised).chain(found.map(|found| found.epoch));
+                let epoch = epochs.min().unwrap_or_default();
+                let mut merged = found.map(|found| found.record.clone()).unwrap_or_default();
                 for record in replies.into_iter().filter_map(|(_, reply)| reply.record) {
                     merged.merge(&record);
                 }
