@@ -373,6 +373,7 @@ impl fmt::Display for Action {
                     Basis::Shown(shown) if shown.is_empty() => write!(f, "blind)"),
                     Basis::Shown(shown) => write!(f, "after {shown:?})"),
                     Basis::CurrentValues => write!(f, "without a context)"),
+                    Basis::Blind => write!(f, "blind)"),
                     Basis::Nothing => write!(f, "with an invalid context)"),
                 }
             }
@@ -389,9 +390,10 @@ impl fmt::Display for Action {
 pub enum Basis {
     /// The values that the client was shown along with the context it sends. Empty for a blind put.
     Shown(BTreeSet<WriteId>),
-    /// Whatever the coordinator finds: a delete without a context reads the key and deletes the values it
-    /// read.
+    /// Whatever the client library's own read finds, before it sends a delete.
     CurrentValues,
+    /// Whatever the coordinator of each attempt of a blind delete finds.
+    Blind,
     /// Nothing: the client sends a corrupt context or another key's context, and the write must be rejected.
     Nothing,
 }
@@ -563,7 +565,7 @@ impl History {
         self.operations.iter().filter(|operation| operation.key == key).any(|operation| {
             match &operation.action {
                 Action::Write { basis: Basis::Shown(shown), .. } => shown.contains(&write),
-                action => matches!(action, Action::Write { basis: Basis::CurrentValues, .. }),
+                action => matches!(action, Action::Write { basis: Basis::CurrentValues | Basis::Blind, .. }),
             }
         })
     }

@@ -388,8 +388,8 @@ impl Client {
         self.write(bytes_of(key), Mutation::Put { value: value.into(), context: None, ttl: None })
     }
 
-    /// Deletes a key. The coordinator reads the key and deletes the values it finds, so a concurrent write
-    /// survives.
+    /// Deletes a key: reads it from a majority, and deletes the values that this read finds. A concurrent write
+    /// survives, however late or often the delete is retried.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Put {
         self.write(bytes_of(key), Mutation::Delete { context: None })
     }

@@ -53,6 +53,7 @@ pub(super) struct ReadOptions {
     pub(super) atomic: bool,
     /// Whether direct reads are disabled.
     pub(super) coordinated: bool,
+    pub(super) context_only: bool,
     pub(super) common: CommonOptions,
 }
 
@@ -87,6 +88,7 @@ impl ReadOptions {
             r: Level::default(),
             atomic: false,
             coordinated: false,
+            context_only: false,
             common: CommonOptions::new(deadlines),
         }
     }

@@ -177,6 +177,7 @@ bugs! {
     OneReplicaExpiresValues,
     LateIncrementsDropped,
     LateIncrementsRepeated,
+    DeletesReadInEachAttempt,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
     /// Not in the catalogue: found by the simulator's test of slow nodes.

@@ -198,7 +198,9 @@ impl Clients {
                 if let Some(value) = value {
                     self.values.insert(id, value.clone());
                 }
+                let is_blind = *context == ContextSource::Blind && value.is_none() && condition.is_none();
                 let basis = match &sent {
+                    None if is_blind => Basis::Blind,
                     Some(held) => Basis::Shown(held.shown.clone()),
                     None if value.is_none() => Basis::CurrentValues,
                     None => Basis::Shown(BTreeSet::new()),
@@ -218,6 +220,7 @@ impl Clients {
                         self.history.inserts.extend(index);
                         TargetOperation::Insert { key, value, w: *w }
                     }
+                    _ if is_blind => TargetOperation::BlindDelete { key, w: *w, sloppy: *sloppy },
                     (_, value) => {
                         let mutation = match condition {
                             Some(condition) => Mutation::conditional(value, condition.clone()),

@@ -19,12 +19,17 @@ impl Requests {
     /// Runs a request with all its retries. `client` must already be pinned to the request's `via`.
     pub async fn run(&self, client: &Client, request: TargetRequest) -> Answer {
         let deadline = request.deadline;
+        let send = async |write: Put, w, sloppy| {
+            let write = if sloppy { write.sloppy() } else { write.strict() };
+            self.write(client, write.w(w).deadline(deadline), request.repeat).await
+        };
         match request.operation {
             TargetOperation::Write { key, mutation, w, sloppy } => {
                 let (ttl, write) = (mutation.ttl(), client.write(key, mutation));
-                let write = if let Some(ttl) = ttl { write.ttl(ttl) } else { write };
-                let write = if sloppy { write.sloppy() } else { write.strict() };
-                self.write(client, write.w(w).deadline(deadline), request.repeat).await
+                send(if let Some(ttl) = ttl { write.ttl(ttl) } else { write }, w, sloppy).await
+            }
+            TargetOperation::BlindDelete { key, w, sloppy } => {
+                send(client.delete(key).blind(), w, sloppy).await
             }
             TargetOperation::AtomicUpdates { key, updates } => {
                 self.update(client, &client.atomic(key).deadline(deadline), updates).await

@@ -47,6 +47,8 @@ pub enum TargetOperation {
         /// Whether hints count towards `w`.
         sloppy: bool,
     },
+    /// A delete for which the coordinator of each attempt reads the key.
+    BlindDelete { key: Bytes, w: Level, sloppy: bool },
     /// The response is that of the last update, or of the first that fails.
     AtomicUpdates { key: Bytes, updates: AtomicUpdates },
     /// A bulk insert of one key.
@@ -80,6 +82,7 @@ impl TargetOperation {
     pub fn key(&self) -> &[u8] {
         match self {
             TargetOperation::Write { key, .. }
+            | TargetOperation::BlindDelete { key, .. }
             | TargetOperation::AtomicUpdates { key, .. }
             | TargetOperation::Insert { key, .. }
             | TargetOperation::Read { key, .. }

@@ -75,7 +75,7 @@ impl ReplyBudget {
         let Input::Client { session, id, deadline_ms, ref request } = input else { return Some(input) };
         let timeout = Duration::from_millis(deadline_ms.into());
         let (bytes, timeout) = match request {
-            Request::Read(read) => (record_bytes(&read.key), timeout),
+            Request::Read(read) if !read.context_only => (record_bytes(&read.key), timeout),
             Request::DirectRead(read) if read.wants_values => (record_bytes(&read.key), DIRECT_WAIT_MAX),
             Request::Write(write) if write.mutation.as_replace().is_some_and(Replace::is_fetch) => {
                 (record_bytes(&write.key), timeout)
@@ -175,7 +175,7 @@ mod tests {
     const START: Moment = Moment(0);
 
     fn read(session: u64, id: u64) -> Input {
-        let request = Request::Read(Read { key: "k".into(), r: Level::One, atomic: false });
+        let request = Request::Read(Read::new("k".into(), Level::One));
         Input::Client { session: SessionId(session), id, deadline_ms: 500, request }
     }
 

@@ -338,7 +338,8 @@ pub(super) fn show_request(request: &Request) -> String {
         Request::Write(write) => show_write(write),
         Request::Read(read) => {
             let atomic = if read.atomic { ", atomic" } else { "" };
-            format!("get {} r={}{atomic}", show_key(&read.key), show_level(read.r))
+            let what = if read.context_only { "the context of " } else { "" };
+            format!("get {what}{} r={}{atomic}", show_key(&read.key), show_level(read.r))
         }
         Request::Insert(insert) => {
             let entries =

@@ -64,8 +64,10 @@ pub enum SharedAction {
 pub enum Replaces {
     /// A put without a context.
     Nothing,
-    /// A delete without a context.
+    /// A blind delete.
     Everything,
+    /// A delete with the context of the client library's own read, which had ended by this time.
+    ReadBy(Moment),
     /// The write carries the context of the read with this index.
     Context(usize),
     /// Compare-and-set on the value or version that the read with this index returned.

@@ -69,7 +69,7 @@ impl HistoryBuilder {
 
     /// A delete without a context.
     pub fn blind_delete(&mut self, id: u64, when: Range<u64>) -> &mut HistoryBuilder {
-        self.write(id, true, Basis::CurrentValues, Level::Majority, when, Ending::Committed(None))
+        self.write(id, true, Basis::Blind, Level::Majority, when, Ending::Committed(None))
     }
 
     pub fn read(&mut self, shown: &[u64], when: Range<u64>) -> &mut HistoryBuilder {

@@ -12,7 +12,7 @@
 //! | CAS on a value or version | if its client had read the put | if its client had read the increment |
 //!
 //! 1. If its client had read the key as a counter, and the increment started before the put or delete ended.
-//! 2. If the increment started before the delete ended, or if any increment was concurrent with the delete.
+//! 2. If the increment started before the delete ended, or if any increment was concurrent with a blind delete.
 //!
 //! The rules are checked against every *observation*: a read, a successful CAS (which saw the state that its
 //! condition names), a bulk insert (which saw no value), and a listing.
@@ -214,7 +214,15 @@ impl<'a> Checker<'a> {
             let is_later = by.ended < self.operations[write].started;
             let can_reach = match replaces(by) {
                 Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
-                Replaces::Everything => !is_later || is_increment && self.overlaps_an_increment(by),
+                // The delete of a register is blind.
+                Replaces::ReadBy(time)
+                    if self.history.first_ballots.get(&self.key.key).is_none_or(|at| time < *at) =>
+                {
+                    !is_later && (is_increment || self.operations[write].started <= time)
+                }
+                Replaces::Everything | Replaces::ReadBy(_) => {
+                    !is_later || is_increment && self.overlaps_an_increment(by)
+                }
                 Replaces::Context(read) if is_increment => {
                     !is_later && self.returned[read].iter().any(|seen| self.is_increment(*seen))
                 }
@@ -227,7 +235,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// Whether any increment was concurrent with this delete. Each attempt of a delete without a context
+    /// Whether any increment was concurrent with this delete. Each attempt of a blind delete
     /// reads the key again. An attempt that did not commit may have found a partial sum (one actor's share of
     /// the counter) that the committed attempt missed. When the uncommitted attempt's record reaches the
     /// other replicas, it deletes that partial sum, including the increments added to it since.
@@ -256,7 +264,7 @@ impl<'a> Checker<'a> {
         let has_replaced = |(index, by): &(usize, &SharedOperation)| {
             let covers = match replaces(by) {
                 Replaces::Nothing | Replaces::IfAbsent | Replaces::IfNew => false,
-                Replaces::Everything | Replaces::IfUnchanged(_) => true,
+                Replaces::Everything | Replaces::ReadBy(_) | Replaces::IfUnchanged(_) => true,
                 Replaces::Context(read) => {
                     self.returned[read].contains(&write)
                         && !self.may_have_read_a_withdrawal(read, write, *index)
@@ -274,7 +282,7 @@ impl<'a> Checker<'a> {
             (self.operations[read].started, self.operations[increment].ended);
         let deletes_the_sum = |(index, by): (usize, &SharedOperation)| {
             let covers_a_sum = match replaces(by) {
-                Replaces::Everything => true,
+                Replaces::Everything | Replaces::ReadBy(_) => true,
                 Replaces::Context(seen) => self.returned[seen].iter().any(|write| self.is_increment(*write)),
                 _ => false,
             };

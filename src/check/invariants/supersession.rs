@@ -66,7 +66,7 @@ impl<'a> Writes<'a> {
                         writes.successors.entry(*id).or_default().push(write);
                     }
                 }
-                Basis::CurrentValues => writes.blind_deletes.push(write),
+                Basis::CurrentValues | Basis::Blind => writes.blind_deletes.push(write),
                 Basis::Nothing => {}
             }
             if write.is_possible() {
@@ -175,13 +175,14 @@ impl<'a> Writes<'a> {
         let possible = |delete: &&IndexedWrite<'a>| delete.is_possible() && delete.operation.invoked < until;
         // Try the latest delete first: it is the most likely to have ended after the write started.
         self.blind_deletes.iter().rev().filter(possible).any(|delete| {
-            // A delete without a response may still be in flight. A retry of a completed delete can also take
-            // effect again, if it arrives after the records have forgotten the first attempt. Neither can
-            // happen later than one operation lifetime after the delete ended, unless clocks are skewed.
-            let is_over = delete.operation.attempts < 2
-                || self.is_pinned(delete.id)
-                || self.is_remembered(delete.id, until);
+            // A blind delete without a response may still be in flight. A retry of a completed one can also take
+            // effect again, if the records have forgotten the first attempt, or if its read of five replicas overlaps
+            // the commit. Neither can happen later than one operation lifetime after the delete ended, unless clocks
+            // are skewed.
+            let is_recognised = self.is_pinned(delete.id) || self.is_remembered(delete.id, until);
+            let is_over = delete.operation.attempts < 2 || is_recognised && self.history.replicas < 5;
             let ended = match delete.operation.ended {
+                ended if *delete.basis == Basis::CurrentValues => ended,
                 _ if !self.history.retries_are_exact => Moment::NEVER,
                 ended if delete.is_committed() && is_over => ended,
                 ended if !self.history.allows(Exemption::LateDelete) => ended,

@@ -201,9 +201,7 @@ impl DeletePrefix {
         if reading.may_be_held_lease() {
             return Ok(KeyOutcome::Lease);
         }
-        // Do not pass the read's context. If the key is a counter or a CAS register and has changed since the
-        // read, a delete with that context would be rejected.
-        let delete = self.client.delete(&key).w(self.w);
+        let delete = self.client.delete(&key).after_read(&reading).w(self.w);
         delete.deadline(self.deadline).wait_for_owners(self.wait_for_owners).await?;
         Ok(KeyOutcome::Deleted)
     }

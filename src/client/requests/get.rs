@@ -96,6 +96,12 @@ impl Get {
         self
     }
 
+    /// See [`Read::context_only`].
+    pub(crate) fn context_only(mut self, context_only: bool) -> Get {
+        self.options.context_only = context_only;
+        self
+    }
+
     pub(crate) async fn run(self) -> Result<Reading, ReadError> {
         let (started, options) = (self.cluster.now(), self.options.common);
         let admitted =
@@ -171,7 +177,12 @@ impl Get {
         slow_nodes: &[NodeId],
     ) -> ReadResult {
         let Get { cluster, key, options } = self;
-        let read = Read { key: key.clone(), r: options.r, atomic: options.atomic };
+        let read = Read {
+            key: key.clone(),
+            r: options.r,
+            atomic: options.atomic,
+            context_only: options.context_only,
+        };
         let policy = Policy {
             kind: RequestKind::Read(options.r),
             hedge_min: may_hedge(cluster).then_some(cluster.options.deadlines.hedge_min),

@@ -1,5 +1,7 @@
 //! Quorum writes: puts, deletes, increments and map edits. All attempts of a write carry the same operation id.
 
+mod own_context;
+
 use std::cell::Cell;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -15,7 +17,6 @@ use starling_core::wire::client::{Answer, Code, Level, Mutation, Outcome, Proble
 use starling_core::wire::frame::LARGE_BYTES;
 
 use super::conditional_put::Decided;
-use super::get::Get;
 use super::receipt::Receipt;
 use crate::Client;
 use crate::cluster::Cluster;
@@ -66,6 +67,8 @@ pub struct Put {
     synchronised_with: Option<NodeId>,
     /// Whether the context was read on the caller's behalf, so that the write may read a newer one.
     may_reread: bool,
+    /// Whether this deletes the whole key, with a context that the client reads itself.
+    deletes_key: bool,
     /// The node that read the context, and so need not catch up with it.
     read_by: Option<NodeId>,
     is_key_busy: bool,
@@ -99,6 +102,7 @@ impl Put {
         Put {
             cluster,
             key,
+            deletes_key: mutation == Mutation::Delete { context: None },
             mutation,
             requires_context: false,
             expiry: None,
@@ -116,14 +120,14 @@ impl Put {
     /// same idempotency key. If that was applied, the write is deduplicated and its context is ignored.
     #[doc(hidden)]
     pub fn repeating(self, operation: OperationId) -> Put {
-        Put { repeats: Some(operation), ..self }
+        Put { repeats: Some(operation), ..self.blind() }
     }
 
     /// Like [`repeating`](Put::repeating), but if the key may have forgotten `operation`, the write changes
     /// nothing and its outcome is unknown.
     #[doc(hidden)]
     pub fn idempotency_key(self, operation: OperationId) -> Put {
-        Put { mutation: self.mutation.at_most_once(), repeats: Some(operation), ..self }
+        Put { mutation: self.mutation.at_most_once(), ..self }.repeating(operation)
     }
 
     /// States that the write is meant to replace whatever the key holds, and that its context was read only for
@@ -136,7 +140,7 @@ impl Put {
     /// Sets the consistency level: how many replicas must have the write on disk. Default: a majority.
     ///
     /// [`Level::All`], or a count of at least the number of replicas, implies a [strict](Put::strict) quorum
-    /// for every kind of write, unless you call [`sloppy`](Put::sloppy). A delete without a context always waits for
+    /// for every kind of write, unless you call [`sloppy`](Put::sloppy). [`Client::delete`] always waits for
     /// at least a majority of the replicas.
     pub fn w(mut self, level: Level) -> Put {
         self.options.w = level;
@@ -232,9 +236,8 @@ impl Put {
     }
 
     /// Makes the write fail locally if it has no context.
-    pub(crate) fn requiring_context(mut self) -> Put {
-        self.requires_context = true;
-        self
+    pub(crate) fn requiring_context(self) -> Put {
+        Put { requires_context: true, ..self.blind() }
     }
 
     /// States that the mutation was computed from this estimate of node time. If the estimate turns out to be
@@ -286,6 +289,9 @@ impl Put {
 
     /// Runs the write and returns the key with the successful response.
     async fn run_attempts(self) -> Result<(Bytes, Success<Written>), FailedWrite> {
+        if self.deletes_key {
+            return Box::pin(self.delete_key()).await;
+        }
         let mut was_withdrawn = false;
         self.run_operations(&mut was_withdrawn).await.map_err(|mut failed| {
             if was_withdrawn && failed.failure.outcome == OperationOutcome::NotApplied {
@@ -313,8 +319,7 @@ impl Put {
         let (until, expiry) = (started + self.options.common.deadline, self.expiry);
         if self.mutation.as_map_edit().is_some_and(|edit| !edit.is_exact) {
             self.may_reread = true;
-            Box::pin(self.read_context()).await?;
-            self.options.common.deadline = until.since(cluster.now());
+            Box::pin(self.read_context(until)).await?;
         }
         let mut restarts = 0;
         loop {
@@ -332,9 +337,7 @@ impl Put {
             let is_crowded =
                 problem.code == Code::TooManySiblings && *outcome == OperationOutcome::NotApplied;
             if is_crowded && self.may_reread && cluster.now() + RESTART_AFTER < until {
-                self.options.common.deadline = until.since(cluster.now());
-                Box::pin(self.read_context()).await?;
-                self.options.common.deadline = until.since(cluster.now());
+                Box::pin(self.read_context(until)).await?;
                 continue;
             }
             if problem.code != Code::OperationExpired {
@@ -402,27 +405,6 @@ impl Put {
         Ok((self.key, Success { value, node, attempt: 1, latency }))
     }
 
-    /// Reads the write's context. If each coordinator of a map edit read it instead, a late attempt could remove a
-    /// value that was added after the edit had committed.
-    async fn read_context(&mut self) -> Result<(), FailedWrite> {
-        let WriteOptions { w, sloppy, common } = self.options;
-        // The read must not need more replicas than the write.
-        let r = if sloppy == Some(true) { Level::One } else { w };
-        let get = Get::new(Arc::clone(&self.cluster), self.key.clone()).coordinated().r(r);
-        let get = get.deadline(common.deadline).attempts(common.attempts);
-        let reading = get.wait_for_owners(common.wait_for_owners).await.map_err(|error| {
-            let (problem, is_keyed) = (error.problem().clone(), self.mutation.has_idempotency_key());
-            let failure =
-                Failure::unsent(if is_keyed { problem.needing_majority(Write::KEYED) } else { problem });
-            FailedWrite { failure, reported: ReportedCopies::default(), found: None }
-        })?;
-        self.read_by = Some(reading.coordinator());
-        if let Some(token) = reading.context().token() {
-            self.mutation.set_context(token.clone());
-        }
-        Ok(())
-    }
-
     /// Runs all attempts of one operation.
     async fn run_operation(self, was_withdrawn: &mut bool) -> Result<(Bytes, Success<Written>), FailedWrite> {
         let Put {
@@ -435,6 +417,7 @@ impl Put {
             computed_at,
             synchronised_with,
             may_reread: _,
+            deletes_key,
             read_by,
             is_key_busy,
             options,
@@ -474,6 +457,7 @@ impl Put {
             cluster: &cluster,
             time: write.depends_on_time().then(|| computed_at.unwrap_or(time)),
             is_synchronised: Cell::new(synchronised_with.is_some()),
+            replicas_min: if deletes_key { Level::Majority.of(replicas(&cluster)) } else { 0 },
         };
         let policy = Policy {
             first_node: synchronised_with.or(read_by),
@@ -530,10 +514,14 @@ fn policy<'a>(
     }
 }
 
+fn replicas(cluster: &Cluster) -> usize {
+    cluster.view().topology().replicas.get()
+}
+
 fn asks_for_all_replicas(w: Level, cluster: &Cluster) -> bool {
     match w {
         Level::All => true,
-        Level::Count(count) => usize::from(count) >= cluster.view().topology().replicas.get(),
+        Level::Count(count) => usize::from(count) >= replicas(cluster),
         Level::One | Level::Majority => false,
     }
 }
@@ -594,6 +582,8 @@ struct WriteOperation<'a> {
     /// Whether the next attempt goes to the node whose time the client has just adopted. Only a slow network could
     /// fail that node's check. The other nodes still check, because that node may have lost time.
     is_synchronised: Cell<bool>,
+    /// Hints count towards the quorum only next to this many replicas.
+    replicas_min: usize,
 }
 
 impl Operation for WriteOperation<'_> {
@@ -619,11 +609,17 @@ impl Operation for WriteOperation<'_> {
                     Outcome::Committed if self.write.mutation.is_conditional() && has_no_result => {
                         return Interpretation::wrong_kind();
                     }
+                    Outcome::Committed
+                        if !written.hinted.is_empty() && written.acks.len() < self.replicas_min =>
+                    {
+                        AttemptOutcome::Unknown
+                    }
                     Outcome::Committed => return Interpretation::Success(written),
                     Outcome::Unknown => AttemptOutcome::Unknown,
                     Outcome::NotApplied => AttemptOutcome::NotApplied,
                 };
-                let no_reason = || Problem::new(Code::Unavailable, "the node gave no reason");
+                let no_reason =
+                    || Problem::new(Code::Unavailable, "too few of the key's replicas have the write");
                 let problem = written.problem.clone().unwrap_or_else(no_reason);
                 *self.was_withdrawn |= self.write.mutation.is_increment() && written.is_withdrawal();
                 if written.found.is_some() {

@@ -177,6 +177,18 @@ pub struct Read {
     /// Whether a majority must hold the result before it is returned, so that no later majority read returns
     /// an older value.
     pub atomic: bool,
+    /// Asks only for the context with which to delete the key. An absent key then has one too, and a register has none.
+    /// Nodes before 0.6.0 ignore this.
+    #[serde(skip)]
+    pub context_only: bool,
+}
+
+impl Read {
+    /// A read that is not atomic.
+    #[must_use]
+    pub fn new(key: Bytes, r: Level) -> Read {
+        Read { key, r, atomic: false, context_only: false }
+    }
 }
 
 /// A node's response to a [`Request`].

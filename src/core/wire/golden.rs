@@ -143,8 +143,10 @@ fn writes() -> Vec<(&'static str, Request)> {
 
 /// The requests that a node may forward to another.
 fn forwarded_requests() -> Vec<(&'static str, Request)> {
-    let read = Request::Read(Read { key: key(), r: Level::All, atomic: true });
-    [writes(), vec![("read", read), ("explain", Request::Explain { key: key() })]].concat()
+    let read = Request::Read(Read { atomic: true, ..Read::new(key(), Level::All) });
+    let context = Request::Read(Read { context_only: true, ..Read::new(key(), Level::Majority) });
+    [writes(), vec![("read", read), ("read-context", context), ("explain", Request::Explain { key: key() })]]
+        .concat()
 }
 
 fn cursor() -> WatchCursor {

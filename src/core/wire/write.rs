@@ -35,6 +35,9 @@ impl Write {
     /// How errors refer to a write with an idempotency key.
     pub const KEYED: &str = "a write with an idempotency key";
 
+    /// How errors refer to a delete of whatever the key holds.
+    pub const WHOLE_DELETE: &str = "a delete without a context";
+
     /// Whether the sender has made an earlier attempt that may take effect. A write with an idempotency key starts
     /// at attempt 2, because another client may have sent it before.
     #[must_use]
@@ -58,7 +61,7 @@ impl Write {
     pub fn why_it_reads(&self) -> Option<&'static str> {
         match () {
             () if self.mutation.has_idempotency_key() => Some(Write::KEYED),
-            () if self.mutation.is_blind_delete() => Some("a delete without a context"),
+            () if self.mutation.is_blind_delete() => Some(Write::WHOLE_DELETE),
             () => (self.attempt > 1 && !self.mutation.is_increment()).then_some("a retry"),
         }
     }
@@ -87,8 +90,8 @@ impl Write {
 pub enum Mutation {
     /// Replaces the values that the context covers. Without a context, the put is *blind* and adds a sibling.
     Put { value: Bytes, context: Option<ContextToken>, ttl: Option<Duration> },
-    /// Deletes the values that the context covers. Without a context, the coordinator reads the key first and
-    /// deletes what it finds.
+    /// Deletes the values that the context covers. Without a context, the delete is *blind*: the coordinator of each
+    /// attempt reads the key, and deletes what it finds.
     Delete { context: Option<ContextToken> },
     /// Adds to a counter.
     Increment { by: i64 },

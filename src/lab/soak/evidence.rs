@@ -252,7 +252,7 @@ impl OperationLine {
                 line.level = show_level(*w);
                 line.shown = match basis {
                     Basis::Shown(shown) => Some(shown.iter().map(|id| id.0).collect()),
-                    Basis::CurrentValues => None,
+                    Basis::CurrentValues | Basis::Blind => None,
                     Basis::Nothing => {
                         line.must_be_refused = true;
                         None

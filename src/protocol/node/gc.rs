@@ -176,7 +176,7 @@ impl Node {
 
     fn settle_register(&mut self, now: Now, key: Bytes, out: &mut Vec<Output>) {
         let Some((coordinator, mut env)) = self.replication_if_running(now, out) else { return };
-        let read = Read { key, r: Level::Majority, atomic: false };
+        let read = Read::new(key, Level::Majority);
         coordinator.start(Origin::Local, Request::Read(read), REQUEST_TIMEOUT, &mut env);
     }
 }

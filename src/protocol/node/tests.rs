@@ -272,7 +272,7 @@ fn put_commits_in_cluster_of_one_when_log_is_synced() {
     assert_eq!(harness.request(put(1)), []);
     assert_eq!(harness.execute(), []);
     assert_eq!(outcome(&harness.sync()), Outcome::Committed);
-    let read = Read { key: Bytes::from_static(b"k"), r: Level::Majority, atomic: true };
+    let read = Read { atomic: true, ..Read::new(Bytes::from_static(b"k"), Level::Majority) };
     harness.request(Request::Read(read));
     assert!(matches!(
         &harness.run_disk()[..],
@@ -460,7 +460,7 @@ fn corrupt_slot_with_no_other_replica_is_readable_only_if_loss_is_accepted() {
         harness.run_disk();
         let standing = if accepts { SlotStatus::Readable } else { SlotStatus::Rebuilding };
         assert_eq!(harness.node.slots().status(slot), standing);
-        let read = Read { key: Bytes::from_static(b"k"), r: Level::One, atomic: false };
+        let read = Read::new(Bytes::from_static(b"k"), Level::One);
         harness.request(Request::Read(read));
     }
 }

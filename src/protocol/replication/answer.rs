@@ -42,6 +42,18 @@ pub(super) fn shown(
     }
 }
 
+/// Builds the response to a read that asks [only for the context](starling_core::wire::client::Read::context_only).
+pub(super) fn context_of(
+    record: Option<&Record>,
+    key: &[u8],
+    replies: Vec<NodeId>,
+    env: &ReplicationEnv<'_>,
+) -> ReadAnswer {
+    let record = record.cloned().unwrap_or_default();
+    let context = (!record.is_register()).then(|| env.keyring.sign(record.context(), key));
+    ReadAnswer { available: true, context, replies, ..ReadAnswer::default() }
+}
+
 /// Builds the response to a failed read.
 pub(super) fn unavailable(problem: Problem) -> ReadAnswer {
     ReadAnswer { available: false, problem: Some(problem), ..ReadAnswer::default() }

@@ -105,7 +105,7 @@ impl Get {
                 .for_each(|replica| majority.accept(*replica));
             majority
         };
-        if record.is_register() && query.is_of_majority(env) {
+        if record.is_register() && query.is_of_majority(env) && !query.read.context_only {
             // Paxos has chosen a state if a majority holds it, and none of those replicas has a higher promise or
             // an increment that the state is missing.
             let is_chosen = record.is_complete() && holders().status() == QuorumStatus::Reached;

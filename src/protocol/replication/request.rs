@@ -7,7 +7,7 @@ use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Code, Level, Outcome, Problem, Read, Request, Write};
 
-use super::answer::{shown, unavailable, uncommitted};
+use super::answer::{context_of, shown, unavailable, uncommitted};
 use super::env::{Origin, ReplicationEnv};
 use super::time;
 
@@ -130,8 +130,12 @@ impl Query {
         replies: Vec<NodeId>,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<(), Problem> {
-        record.map_or(Ok(()), |record| time::check_expiry(record, &env.node))?;
-        let mut answer = shown(record, &self.read.key, replies, env);
+        let mut answer = if self.read.context_only {
+            context_of(record, &self.read.key, replies, env)
+        } else {
+            record.map_or(Ok(()), |record| time::check_expiry(record, &env.node))?;
+            shown(record, &self.read.key, replies, env)
+        };
         answer.context = answer.context.map(|token| env.keyring.add_marks(token, marks));
         env.answer(self.origin, Answer::Read(answer));
         Ok(())

@@ -110,7 +110,7 @@ impl Reads {
             request: None,
             write_backs: Vec::new(),
             own_record: None,
-            is_unclear: false,
+            is_unclear: read.context_only,
             replies: Replies::new(read.r.of(replicas)),
         });
     }

@@ -226,7 +226,7 @@ fn read(own: &Record, other: &Record, shown: &Record) -> Vec<Invariant> {
         assert_eq!(scene.dots.issued(0, dot), None);
     }
     let (session, id) = (SessionId(1), 1);
-    let ask = Request::Read(Read { key: KEY, r: Level::Majority, atomic: false });
+    let ask = Request::Read(Read::new(KEY, Level::Majority));
     scene.happens(0, Input::Client { session, id, deadline_ms: 1, request: ask });
     let digest = SlotDigest(0);
     let (ticket, request) = (Ticket(1), RequestId(5));
@@ -278,7 +278,7 @@ fn checks_reads_against_their_replies() {
 fn only_the_first_response_to_a_duplicated_read_is_checked() {
     let (mut scene, none) = (Scene::new(), Record::default());
     for request in [RequestId(5), RequestId(6)] {
-        let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
+        let ask = Request::Read(Read::new(KEY, Level::One));
         let message = PeerMessage::Forward { request: RequestId(9), deadline_ms: 1, ask };
         scene.happens(0, Input::Peer { from: NodeId(2), message });
         scene.observer.sent(0, NodeId(2), Moment(1), &fetch(request), None);
@@ -295,7 +295,7 @@ fn only_the_first_response_to_a_duplicated_read_is_checked() {
 fn requests_of_a_write_do_not_count_as_replies_to_a_read() {
     let mut scene = Scene::new();
     let session = SessionId(1);
-    let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
+    let ask = Request::Read(Read::new(KEY, Level::One));
     scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request: ask });
     let ticket = Ticket(1);
     let disk = DiskRequest::Read { slot: Slot::of_key(&KEY), key: KEY };
@@ -316,7 +316,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
     for (reads_again, reported) in [(false, vec![Invariant::ExactSiblings]), (true, Vec::new())] {
         let mut scene = Scene::new();
         let (session, replica) = (SessionId(1), NodeId(2));
-        let request = Request::Read(Read { key: KEY, r: Level::One, atomic: true });
+        let request = Request::Read(Read { atomic: true, ..Read::new(KEY, Level::One) });
         scene.happens(0, Input::Client { session, id: 1, deadline_ms: 1, request });
         scene.observer.sent(0, replica, Moment(1), &fetch(RequestId(5)), None);
         scene.happens(0, Input::Deadline);
@@ -338,7 +338,7 @@ fn restarted_write_back_is_checked_unless_it_reads_again() {
 fn read_is_still_checked_after_its_duplicate_was_refused() {
     let (mut scene, none) = (Scene::new(), Record::default());
     let (from, request) = (NodeId(2), RequestId(9));
-    let ask = Request::Read(Read { key: KEY, r: Level::One, atomic: false });
+    let ask = Request::Read(Read::new(KEY, Level::One));
     let message = PeerMessage::Forward { request, deadline_ms: 1, ask };
     scene.happens(0, Input::Peer { from, message: message.clone() });
     scene.observer.sent(0, from, Moment(1), &fetch(RequestId(5)), None);

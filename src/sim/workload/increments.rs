@@ -91,11 +91,10 @@ async fn increment(sim: &mut SimClient, mut kind: Kind) {
     }
 }
 
-/// Deletes what the coordinator finds of the counter. A retry could delete later increments, so there is none.
 async fn delete(sim: &SimClient, index: usize) {
     let key = sim.history().counters[index].key.clone();
     sim.history().counters[index].deletions.push(Increment { started: sim.now(), ..Increment::default() });
-    let written = sim.write(&key, Mutation::Delete { context: None }).attempts(1).answer().await;
+    let written = sim.write(&key, Mutation::Delete { context: None }).answer().await;
     if let Some(deletion) = sim.history().counters[index].deletions.last_mut() {
         (deletion.outcome, deletion.ended) = (written.outcome, sim.now());
     }

@@ -152,13 +152,22 @@ impl Ordinary {
             None => (Basis::Shown(BTreeSet::new()), None),
         };
         let (w, sloppy) = (self.draw_level(), self.draw_option(self.profile.sloppy_per_mille));
-        let index = self.begin(key, Action::Write { id, deletes, basis, w, sloppy });
+        let is_keyed = self.profile.keyed_per_mille > 0 && self.draw_option(self.profile.keyed_per_mille);
+        // A third of the other deletes stand for those of older clients.
+        let is_blind = basis == Basis::CurrentValues && (is_keyed || id.0.is_multiple_of(3));
+        let action = match basis {
+            _ if is_blind => Action::Write { id, deletes, basis: Basis::Blind, w, sloppy },
+            Basis::CurrentValues if sloppy || w != Level::All => {
+                Action::Write { id, deletes, basis, w: Level::Majority, sloppy: false }
+            }
+            _ => Action::Write { id, deletes, basis, w, sloppy },
+        };
+        let index = self.begin(key, action);
         let (deadline, attempts) = self.limits();
         let put = self.sim.write(key, Mutation::plain((!deletes).then(|| id.to_value()), context));
         let put = if sloppy { put.sloppy() } else { put };
-        let put = put.w(w).deadline(deadline);
-        let written = match self.profile.keyed_per_mille > 0 && self.draw_option(self.profile.keyed_per_mille)
-        {
+        let put = if is_blind { put.blind() } else { put }.w(w).deadline(deadline);
+        let written = match is_keyed {
             true => self.repeat_with_key(put, attempts).await,
             false => put.attempts(attempts).answer().await,
         };

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use starling_check::history::History;
-use starling_check::history::shared_keys::{SHARED_OPERATIONS_MAX, SharedAction, SharedKey, SharedOperation};
+use starling_check::history::shared_keys::{
+    Replaces, SHARED_OPERATIONS_MAX, SharedAction, SharedKey, SharedOperation,
+};
 use starling_client::platform::Platform;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Outcome, ReadAnswer};
@@ -101,12 +103,17 @@ impl Sharer {
                 }
             }
             Call::Write(mutation) => {
-                let written = self.sim.write(&name, mutation).answer().await;
+                let write = self.sim.write(&name, mutation);
+                let is_blind = action == SharedAction::Delete(Replaces::Everything);
+                let written = if is_blind { write.blind() } else { write }.answer().await;
                 if written.found.is_some() { Outcome::NotApplied } else { written.outcome }
             }
         };
+        let operation = &mut self.sim.history().shared_keys[key].operations[index];
+        if let SharedAction::Delete(Replaces::ReadBy(time)) = &mut operation.action {
+            *time = self.sim.now();
+        }
         if outcome != Outcome::Unknown {
-            let operation = &mut self.sim.history().shared_keys[key].operations[index];
             (operation.outcome, operation.ended) = (outcome, self.sim.now());
         }
         outcome

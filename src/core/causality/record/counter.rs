@@ -15,7 +15,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expiry, FieldTag, Parts, Put, Record, Refusal, Sibling};
+use super::{Expiry, FieldTag, Parts, Pin, Put, Record, Refusal, Sibling};
 use crate::causality::Dot;
 use crate::id::Actor;
 use crate::time::{Timestamp, WallTime};
@@ -104,8 +104,12 @@ impl Record {
     /// write is unsafe, because a GC round may have [combined](Parts::merge_closed_partial_sums) sums that the
     /// client has seen and sums that it has not seen into one sibling. A delete without a context is exempt,
     /// because its coordinator reads the key itself, and that read comes after the last GC round.
+    ///
+    /// A refused retry could only end as *unknown*. So it leaves the sums that are not combined, as its first attempt
+    /// would have before they arrived.
     pub(super) fn is_unseen_counter(&self, put: &Put) -> bool {
-        let is_seen = |partial_sum: &Dot| put.context.covers(*partial_sum);
+        let is_left = |dot: &Dot| put.pin == Pin::Required && self.parts.is_open(*dot);
+        let is_seen = |partial_sum: &Dot| put.context.covers(*partial_sum) || is_left(partial_sum);
         let deletes_what_it_read = put.value().is_none()
             && put.base.as_ref().is_some_and(|base| *base.context() == put.context && !base.is_empty());
         !deletes_what_it_read && !self.parts.partial_sums.iter().all(is_seen)
@@ -146,6 +150,12 @@ impl Parts {
 
     pub(super) fn subtotal(&self, dot: Dot) -> PartialSum {
         PartialSum::from_value(self.siblings.get(dot).and_then(|sibling| sibling.value.as_ref()))
+    }
+
+    /// Whether no GC round has [combined](Parts::merge_closed_partial_sums) others into this partial sum. The timestamp
+    /// of a combined sum is that of no increment.
+    pub(super) fn is_open(&self, dot: Dot) -> bool {
+        self.siblings.context.covers(Dot { at: self.subtotal(dot).through, ..dot })
     }
 
     /// The total of all partial sums.

@@ -66,13 +66,16 @@ impl Parts {
     /// The partial sums to which increments may still be added, whether this is a counter or a register.
     ///
     /// A sum that a GC round has [combined](Parts::merge_closed_partial_sums) is left out. Every replica had its parts,
-    /// so the first state includes them in one form or the other. Its timestamp is that of no increment.
+    /// so the first state includes them in one form or the other.
     pub(super) fn open_sums(&self) -> Vec<(Dot, PartialSum)> {
         if let Some(late) = &self.late {
             return late.sums.clone();
         }
-        let sums = self.partial_sums.iter().map(|dot| (*dot, self.subtotal(*dot)));
-        sums.filter(|(dot, sum)| self.siblings.context.covers(Dot { at: sum.through, ..*dot })).collect()
+        self.partial_sums
+            .iter()
+            .filter(|dot| self.is_open(**dot))
+            .map(|dot| (*dot, self.subtotal(*dot)))
+            .collect()
     }
 
     /// Merges the sums of a record whose plain values or older state this state replaces.

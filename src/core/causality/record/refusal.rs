@@ -70,7 +70,10 @@ pub enum Refusal {
     #[error("the counter would overflow: its range is -2^63 to 2^63 - 1")]
     CounterOverflow,
     /// A put or delete of a counter, with a context that does not cover all of its partial sums.
-    #[error("the key is a counter: increment it, or read it and write with the context from that read")]
+    #[error(
+        "{}: increment it, or read it and write with the context from that read",
+        Refusal::KEY_IS_A_COUNTER
+    )]
     UnseenCounter,
     /// A plain write to a register.
     #[error(
@@ -117,6 +120,8 @@ pub enum Refusal {
 impl Refusal {
     /// Frozen: released clients repeat an increment as an atomic one if the message starts with this text.
     pub const KEY_IS_A_REGISTER: &str = "the key is a CAS register";
+    /// Frozen: clients read the context of a delete again if the message starts with this text.
+    pub const KEY_IS_A_COUNTER: &str = "the key is a counter";
     /// Frozen: released Redis gateways report a key of the wrong type if the message starts with this text.
     pub const KEY_IS_A_MAP: &str = "the key is a map";
 }

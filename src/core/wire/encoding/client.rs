@@ -10,7 +10,9 @@ use super::{Encoder, unknown_tag};
 use crate::causality::ContextToken;
 use crate::codec::{self, DecodeError};
 use crate::time::WallTime;
-use crate::wire::client::{Answer, AnswerFrame, ClientFrame, Explanation, ReadAnswer, Request, Written};
+use crate::wire::client::{
+    Answer, AnswerFrame, ClientFrame, Explanation, Read, ReadAnswer, Request, Written,
+};
 use crate::wire::client_frame::ReceivedRequest;
 use crate::wire::direct_read::{DirectRead, DirectReply};
 use crate::wire::envelope::{Frame, Kind, ProtocolVersion};
@@ -37,7 +39,9 @@ impl<H: Serialize> Encoder<'_, H> {
                 self.extended(0, &fields, extension);
             }
             Request::InvalidWrite(write) => self.extended(0, &write.fields, Some(write.extension.clone())),
-            Request::Read(read) => self.v1(1, read),
+            Request::Read(read) => {
+                self.extended(1, read, read.context_only.then_some(Extension::ContextOnly))
+            }
             Request::Explain { key } => self.v1(2, key),
             Request::Topology => self.v1(3, &()),
             Request::Status => self.v1(4, &()),
@@ -236,7 +240,10 @@ pub(super) fn request_v1(bytes: &[u8], extension: Option<Extension>) -> Result<R
     let (tag, fields) = codec::decode_header(bytes)?;
     match tag {
         0 => codec::decode(fields).map(|write: WriteV1| write.into_request(extension)),
-        1 => codec::decode(fields).map(Request::Read),
+        1 => {
+            let context_only = extension == Some(Extension::ContextOnly);
+            codec::decode(fields).map(|read| Request::Read(Read { context_only, ..read }))
+        }
         2 => codec::decode(fields).map(|key| Request::Explain { key }),
         3 => codec::decode(fields).map(|()| Request::Topology),
         4 => codec::decode(fields).map(|()| Request::Status),

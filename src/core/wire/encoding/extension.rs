@@ -31,6 +31,8 @@ pub(super) enum Extension {
     Map(MapFields),
     /// On a write, [`Write::sent`](crate::wire::client::Write::sent) and another extension.
     Sent(WallTime, Box<Extension>),
+    /// On a read, [`Read::context_only`](crate::wire::client::Read::context_only).
+    ContextOnly,
     /// Annotations, and any other extension.
     Annotated(Annotations, Option<Box<Extension>>),
 }
@@ -121,6 +123,20 @@ struct Conditional {
     marks: Bytes,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fields: Vec<FieldTag>,
+    /// For a read. `found` is a placeholder here too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    context_only: bool,
+}
+
+impl Conditional {
+    /// A body that older releases accept and ignore.
+    fn ignorable(message: Bytes) -> Conditional {
+        Conditional {
+            message,
+            found: Some(codec::encode(&ReadAnswer::default()).into()),
+            ..Conditional::default()
+        }
+    }
 }
 
 /// The body of [`Kind::REPLACING`].
@@ -189,8 +205,11 @@ impl Extension {
                 extension.wrap_with(message, number, sent, annotations, out)
             }
             Extension::Annotated(Annotations { marks, fields }, None) => {
-                let found = Some(codec::encode(&ReadAnswer::default()).into());
-                let body = Conditional { message, found, marks, fields, ..Conditional::default() };
+                let body = Conditional { marks, fields, ..Conditional::ignorable(message) };
+                envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
+            }
+            Extension::ContextOnly => {
+                let body = Conditional { context_only: true, ..Conditional::ignorable(message) };
                 envelope::encode_added(Kind::CONDITIONAL, number, &body, out);
             }
             Extension::Expiry(ms) => {
@@ -265,6 +284,7 @@ impl Extension {
                 Conditional { message, condition: Some(condition), ms, sent, .. } => {
                     (message, Extension::Condition(condition, ms).sent_at(sent))
                 }
+                Conditional { message, context_only: true, .. } => (message, Extension::ContextOnly),
                 Conditional { message, marks, fields, .. } if !marks.is_empty() || !fields.is_empty() => {
                     (message, Extension::Annotated(Annotations { marks, fields }, None))
                 }

@@ -88,6 +88,7 @@ impl WriteV1 {
                 | Extension::Expiries(..)
                 | Extension::Found(_)
                 | Extension::Sent(..)
+                | Extension::ContextOnly
                 | Extension::Annotated(..),
             )
             | None => true,
@@ -119,6 +120,7 @@ impl WriteV1 {
                 Extension::Expiries(..)
                 | Extension::Found(_)
                 | Extension::Sent(..)
+                | Extension::ContextOnly
                 | Extension::Annotated(..),
             )
             | None => Mutation::plain(value, context),

@@ -204,7 +204,7 @@ pub(crate) fn delete() -> Write {
 
 /// A majority read.
 pub(crate) fn get() -> Read {
-    Read { key: key(), r: Level::Majority, atomic: false }
+    Read::new(key(), Level::Majority)
 }
 
 /// The record that results when another replica writes to the key without a context.

@@ -1,7 +1,7 @@
 //! Planted bugs that need a stranded attempt, a wrong machine clock or a partitioned counter.
 
 use starling_check::invariants::Invariant::{
-    CommonTime, Counters, ExactSiblings, Expiry, Leases, NoResurrection,
+    CommonTime, Counters, ExactSiblings, Expiry, Leases, NoLostWrite, NoResurrection,
 };
 
 use super::OWN;
@@ -28,6 +28,13 @@ entries! {
         profile: profiles::KEYED_FAILOVERS,
         checkers: &[NoResurrection],
         budget: 100,
+    }
+    DeletesReadInEachAttempt {
+        name: "the coordinator of each attempt reads what a delete removes",
+        seen_in: "Starling 0.5.0",
+        profile: profiles::PAUSED_DELETES,
+        checkers: &[NoLostWrite, ExactSiblings],
+        budget: 50,
     }
     LiveMarksEvicted {
         name: "a live sibling loses its mark when the mark leaves the window",

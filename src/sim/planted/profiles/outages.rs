@@ -70,6 +70,17 @@ pub(in super::super) const PAUSED_MACHINES: Profile = Profile {
     ..SHARED_HOSTS
 };
 
+pub(in super::super) const PAUSED_DELETES: Profile = Profile {
+    description: "3 nodes, 20 keys, many deletes without a context; a virtual machine that is paused",
+    seconds: 40,
+    faults: |swarm| *swarm = single_faults(&[FaultKind::VmPause], 6_000, 10_000),
+    clients: |clients| {
+        calm(clients);
+        clients.weights = [30, 30, 20, 0, 0, 20, 0];
+    },
+    ..FAILOVERS
+};
+
 /// Both sides of a partition keep writing.
 pub(in super::super) const SPLIT_FEATURES: Profile = Profile {
     description: "3 nodes; maps, and counters with plain and atomic increments; partitions",

@@ -101,7 +101,8 @@ pub(super) fn draw(
         (_, Some(read)) if read.answer.context.is_some() && rng.chance(600) => {
             (None, read.answer.context.clone(), Replaces::Context(read.index))
         }
-        (Feature::Delete, _) => (None, None, Replaces::Everything),
+        (Feature::Delete, _) if index.is_multiple_of(3) => (None, None, Replaces::Everything),
+        (Feature::Delete, _) => (None, None, Replaces::ReadBy(Moment::NEVER)),
         (Feature::Put | Feature::Expiry, _) => (None, None, Replaces::Nothing),
     };
     let mutation = |value| match condition {
