@@ -57,10 +57,12 @@ pub fn check(history: &History) -> Vec<Violation> {
 
 /// Finds committed keys that are missing from a page.
 fn missing_keys(history: &History) -> Vec<Violation> {
-    let keys: BTreeSet<&Bytes> = history.operations.iter().map(|operation| &operation.key).collect();
+    let keys = history.by_key();
     let lacks = |listing: &Listing| {
-        let absent: Vec<Bytes> =
-            keys.iter().filter(|key| listing.states(key) == Some(false)).map(|key| (*key).clone()).collect();
+        // In a long run, most absent keys have not been used yet.
+        let used = keys.iter().filter(|(_, used)| history.operations[used[0]].invoked <= listing.ended);
+        let absent = used.map(|(key, _)| *key).filter(|key| listing.states(key) == Some(false));
+        let absent: Vec<Bytes> = absent.cloned().collect();
         let (client, invoked, ended) = (listing.client, listing.invoked, listing.ended);
         absent.into_iter().map(move |key| Operation {
             client,

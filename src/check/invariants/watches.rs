@@ -108,12 +108,14 @@ fn order_problem<'a>(
     }
     // Compare contexts only for plain keys, counters and maps. Other keys may become registers, and a key's
     // context can shrink when that happens.
-    let is_plain = history.operations.iter().any(|operation| operation.key == report.key)
-        || history.counters.iter().any(|counter| counter.key == report.key)
-        || history
-            .maps
-            .iter()
-            .any(|map| map.key == report.key && !history.first_ballots.contains_key(&map.key));
+    let is_plain = || {
+        history.operations.iter().any(|operation| operation.key == report.key)
+            || history.counters.iter().any(|counter| counter.key == report.key)
+            || history
+                .maps
+                .iter()
+                .any(|map| map.key == report.key && !history.first_ballots.contains_key(&map.key))
+    };
     // Tombstone GC can shrink a context without changing the values, and those values may then expire. So a
     // report with an older context is wrong only if the values changed and none of the previous values had a
     // TTL.
@@ -124,7 +126,7 @@ fn order_problem<'a>(
     let may_be_retry = !history.retries_are_exact
         && new.context.iter().all(|dot| old.context.get(dot.actor) == dot.at)
         && old.dots.iter().all(|dot| new.dots.contains(dot));
-    if is_plain && is_older && old.values != new.values && old.expiring.is_empty() && !may_be_retry {
+    if is_older && old.values != new.values && old.expiring.is_empty() && !may_be_retry && is_plain() {
         return Some((last, "an older context"));
     }
     let mut returned = new.values.iter().zip(&new.dots).filter(|(value, _)| !old.values.contains(value));
