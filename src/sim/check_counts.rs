@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use starling_check::history::{Action, Ending, History};
-use starling_check::invariants::Invariant;
+use starling_check::invariants::{CHECKERS, Invariant};
 
 /// For each invariant, the number of items that its checker examined in a run. [`unit()`] says what the items
 /// are.
@@ -31,6 +31,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
         Invariant::Expiry => "reads of values with a TTL",
         Invariant::Counters => "reads of counters",
         Invariant::Registers => "operations on registers",
+        Invariant::Watches => "watched keys",
         Invariant::Inserts => "bulk insert entries",
         Invariant::SharedKeys => "operations on shared keys",
         Invariant::Leases => "lease terms",
@@ -40,6 +41,7 @@ pub fn unit(invariant: Invariant) -> &'static str {
 }
 
 /// Counts that cannot be derived from the history.
+#[derive(Default)]
 pub(super) struct ObserverCounts {
     /// Node starts.
     pub(super) starts: u64,
@@ -51,6 +53,18 @@ pub(super) struct ObserverCounts {
     pub(super) zombies: u64,
     /// Whether the run waited for tombstone GC to finish.
     pub(super) has_awaited_gc_rounds: bool,
+}
+
+/// For each history checker, the number of items that it examined, and their unit.
+#[must_use]
+pub fn of_history(history: &History) -> Vec<(Invariant, u64, &'static str)> {
+    let counts = count(history, &ObserverCounts::default());
+    let row = |(invariant, _)| match invariant {
+        Invariant::HintsDrain => (invariant, history.hints.len() as u64, "nodes"),
+        Invariant::Canonical => (invariant, history.final_reads.len() as u64, "keys compared"),
+        _ => (invariant, counts.get(&invariant).copied().unwrap_or_default(), unit(invariant)),
+    };
+    CHECKERS.map(row).into()
 }
 
 /// Counts the items checked in one run. Checkers that compare two runs are not included.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_core::time::{Moment, Now, WallTime};
 
 /// The wall clock at the start of a run, on a machine without skew: a moment in November 2026.
-const EPOCH: WallTime = WallTime(1_795_000_000_000);
+pub(super) const EPOCH: WallTime = WallTime(1_795_000_000_000);
 
 const MILLION: i128 = 1_000_000;
 
@@ -82,11 +82,6 @@ impl Clock {
         let rate = MILLION + i128::from(self.drift_ppm);
         u64::try_from(i128::from(at.0) * rate / MILLION).unwrap_or(u64::MAX / 2)
     }
-}
-
-/// The virtual time at which a correct wall clock shows `wall`.
-pub(super) fn moment_of(wall: WallTime) -> Moment {
-    Moment(wall.0.saturating_sub(EPOCH.0) * 1_000)
 }
 
 /// Formats a time as seconds with six decimal places.

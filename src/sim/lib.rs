@@ -60,6 +60,7 @@ use starling_core::time::Moment;
 use failure_trace::FailureTrace;
 pub use options::{Options, Recording};
 pub use report::Report;
+pub use workload::live;
 #[cfg(feature = "test-support")]
 pub use world::healthy_cluster::{Failure, HealthyCluster};
 pub use world::scenario::run_scenario;

@@ -2,29 +2,30 @@
 //! connections that pass requests and responses as values.
 //!
 //! ```text
-//! workload task ─▶ starling_client ─▶ ClientPlatform ── ClientAction ──▶ world::Clients ─▶ node
-//!       ▲                                   │ timers, tasks                    │ responses
-//!       └──────────── Executor ◀────────────┴──────────────────────────────────┘
+//! workload task ─▶ starling_client ─▶ ClientPlatform ─▶ VirtualPlatform ── ClientAction ──▶ world::Clients ─▶ node
+//!       ▲                                                     │ timers, tasks                    │ responses
+//!       └──────────── Executor ◀──────────────────────────────┴──────────────────────────────────┘
 //! ```
+//!
+//! In a soak test, [`ClientPlatform`] wraps the system's platform instead.
 
+mod client_platform;
 mod executor;
 mod link;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_lite::future::{self, Boxed};
 use starling_client::platform::{Link, Platform};
-use starling_core::id::NodeId;
 use starling_core::ring::Ring;
 use starling_core::ring::member::RingMember;
 use starling_core::ring::replicas::Replicas;
-use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::ClientFrame;
 
+pub(crate) use self::client_platform::{ClientPlatform, Route};
 pub(crate) use self::executor::{Executor, TaskId};
 use self::executor::{Shared, Timer};
 pub(crate) use self::link::Connection;
@@ -51,42 +52,16 @@ pub(crate) enum ClientAction {
     },
 }
 
-/// Where a client sends its attempts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    /// Wherever the library's routing sends them. As with QUIC, a host that is down or paused is just silent.
-    ///
-    /// With the other routes, a client learns at once that a host is down, so that it spends its time on
-    /// requests instead of timeouts.
-    Library,
-    /// Any of these nodes.
-    Among(Vec<NodeId>),
-    /// These nodes in order, starting over after the last.
-    InOrder(Vec<NodeId>),
-}
-
-/// The platform of one client.
-pub(crate) struct ClientPlatform {
+/// The simulated machine of one client.
+struct VirtualPlatform {
     shared: Arc<Mutex<Shared>>,
     /// The client's number, which is also its session id on the nodes.
     client: usize,
-    route: Mutex<(Route, Rng)>,
-    /// The number of requests sent, except those for the topology.
-    requests: Arc<AtomicU32>,
+    /// Whether the client has [`Route::Library`].
+    is_routed: bool,
 }
 
-impl ClientPlatform {
-    pub(crate) fn set_route(&self, route: Route) {
-        lock(&self.route).0 = route;
-    }
-
-    /// The number of requests sent since the last call.
-    pub(crate) fn take_requests(&self) -> u32 {
-        self.requests.swap(0, Ordering::Relaxed)
-    }
-}
-
-impl Platform for ClientPlatform {
+impl Platform for VirtualPlatform {
     fn now(&self) -> Moment {
         lock(&self.shared).now
     }
@@ -100,15 +75,15 @@ impl Platform for ClientPlatform {
     }
 
     fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
-        let (shared, requests, client) = (Arc::clone(&self.shared), Arc::clone(&self.requests), self.client);
-        let (is_routed, started) = (lock(&self.route).0 == Route::Library, self.now());
+        let (shared, client) = (Arc::clone(&self.shared), self.client);
+        let (is_routed, started) = (self.is_routed, self.now());
         Box::pin(async move {
             let host = host::at_address(address).ok_or("no such host")?;
             loop {
                 let (reply, accepted) = async_channel::bounded(1);
                 lock(&shared).actions.push(ClientAction::Dial { client, host, is_routed, reply });
                 if let Ok(boot) = accepted.recv().await {
-                    return Ok(link::open(shared, requests, (client, is_routed), (host, boot)));
+                    return Ok(link::open(shared, (client, is_routed), (host, boot)));
                 }
                 let now = lock(&shared).now;
                 if !is_routed || now >= started + DIAL_TIMEOUT {
@@ -128,14 +103,6 @@ impl Platform for ClientPlatform {
             rings.push(Arc::clone(&ring));
             ring
         })))
-    }
-
-    fn coordinator(&self, attempt: u32) -> Option<NodeId> {
-        match &mut *lock(&self.route) {
-            (Route::Library, _) => None,
-            (Route::Among(nodes), rng) => rng.pick(nodes).copied(),
-            (Route::InOrder(nodes), _) => nodes.iter().copied().cycle().nth(attempt as usize - 1),
-        }
     }
 }
 

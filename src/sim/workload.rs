@@ -2,7 +2,7 @@
 //! records them in the history.
 //!
 //! The *ordinary* clients read and write plain values. The other modules add clients for one feature each,
-//! which run in some of the seeds.
+//! which run in some of the seeds. [`live`] runs the same clients against real nodes.
 
 mod atomic_updates;
 mod client;
@@ -13,6 +13,7 @@ mod increments;
 mod inserts;
 mod leases;
 mod listings;
+pub mod live;
 mod maps;
 mod ordinary;
 mod profile;
@@ -33,6 +34,7 @@ use starling_core::rng::Rng;
 use starling_core::time::Moment;
 
 pub(super) use self::client::{Plan, SimClient};
+use self::live::RealCluster;
 pub(super) use self::profile::Profile;
 use self::tasks::Directed;
 pub(super) use self::tasks::Task;
@@ -56,6 +58,10 @@ pub(super) struct Workload {
 #[derive(Default)]
 struct Run {
     history: RefCell<History>,
+    /// `None` in a simulation.
+    real: Option<RealCluster>,
+    /// The ordinary clients pad their values to this many bytes.
+    value_size: usize,
     phase: Cell<Phase>,
     phase_changed: Event,
     /// The number of the last write of an ordinary client.
@@ -190,7 +196,7 @@ impl Workload {
 
     /// Every key that the ordinary clients have used.
     pub(super) fn keys(&self) -> BTreeSet<Bytes> {
-        self.history().operations.iter().map(|operation| operation.key.clone()).collect()
+        self.run.keys()
     }
 
     /// Makes the ordinary clients pause this many times as long as usual.

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_lite::future::{Boxed, BoxedLocal};
+use starling_client::platform::Platform;
 use starling_core::ring::Ring;
-use starling_core::rng::Rng;
 use starling_core::time::Moment;
 
-use super::{ClientAction, ClientPlatform, Route, lock};
+use super::{ClientAction, VirtualPlatform, lock};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TaskId(u64);
@@ -20,8 +20,15 @@ pub(crate) struct TaskId(u64);
 pub(crate) struct Executor {
     tasks: BTreeMap<TaskId, (BoxedLocal<()>, Waker)>,
     last_task: u64,
-    ready: Arc<Mutex<VecDeque<TaskId>>>,
+    ready: Arc<Mutex<Ready>>,
     shared: Arc<Mutex<Shared>>,
+}
+
+#[derive(Default)]
+struct Ready {
+    tasks: VecDeque<TaskId>,
+    /// The caller of [`Executor::poll`], until it has been woken.
+    driver: Option<Waker>,
 }
 
 /// The state that the executor shares with the clients' platforms.
@@ -38,10 +45,9 @@ pub(super) struct Shared {
 }
 
 impl Executor {
-    /// The platform for the client with this number.
-    pub(crate) fn platform(&self, client: usize, route: Route, rng: Rng) -> Arc<ClientPlatform> {
-        let (shared, route) = (Arc::clone(&self.shared), Mutex::new((route, rng)));
-        Arc::new(ClientPlatform { shared, client, route, requests: Arc::default() })
+    /// The virtual platform for the client with this number.
+    pub(crate) fn platform(&self, client: usize, is_routed: bool) -> Arc<dyn Platform> {
+        Arc::new(VirtualPlatform { shared: Arc::clone(&self.shared), client, is_routed })
     }
 
     /// Adds a task, which starts at the next [`run`](Executor::run).
@@ -77,15 +83,32 @@ impl Executor {
             for task in spawned {
                 self.spawn(task);
             }
-            let Some(id) = lock(&self.ready).pop_front() else {
+            let Some(id) = lock(&self.ready).tasks.pop_front() else {
                 return std::mem::take(&mut lock(&self.shared).actions);
             };
-            if let Some((task, waker)) = self.tasks.get_mut(&id)
-                && task.as_mut().poll(&mut Context::from_waker(waker)).is_ready()
-            {
-                self.tasks.remove(&id);
-            }
+            self.poll_task(id);
         }
+    }
+
+    /// Like [`run`](Executor::run), for tasks that use a real platform: polls each task that is ready once, and wakes
+    /// `driver` when there are more.
+    pub(crate) fn poll(&mut self, driver: &Waker) {
+        let ready = Ready { tasks: VecDeque::new(), driver: Some(driver.clone()) };
+        let ready = std::mem::replace(&mut *lock(&self.ready), ready);
+        ready.tasks.into_iter().for_each(|id| self.poll_task(id));
+    }
+
+    fn poll_task(&mut self, id: TaskId) {
+        if let Some((task, waker)) = self.tasks.get_mut(&id)
+            && task.as_mut().poll(&mut Context::from_waker(waker)).is_ready()
+        {
+            self.tasks.remove(&id);
+        }
+    }
+
+    /// The number of tasks that have not finished.
+    pub(crate) fn unfinished(&self) -> usize {
+        self.tasks.len()
     }
 
     /// When the next timer fires.
@@ -96,12 +119,16 @@ impl Executor {
 
 struct TaskWaker {
     id: TaskId,
-    ready: Arc<Mutex<VecDeque<TaskId>>>,
+    ready: Arc<Mutex<Ready>>,
 }
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<TaskWaker>) {
-        lock(&self.ready).push_back(self.id);
+        let mut ready = lock(&self.ready);
+        ready.tasks.push_back(self.id);
+        if let Some(driver) = ready.driver.take() {
+            driver.wake();
+        }
     }
 }
 
@@ -142,16 +169,13 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    use starling_client::platform::Platform;
-
     use super::*;
 
     #[test]
     fn timers_fire_in_order_and_vanish_with_their_task() {
         let (mut executor, woken) = (Executor::default(), Rc::new(RefCell::new(Vec::new())));
         let tasks = [(0, 30), (1, 20), (2, 10), (3, 20)].map(|(number, at)| {
-            let timer =
-                executor.platform(number, Route::Library, Rng::from_number(0)).sleep_until(Moment(at));
+            let timer = executor.platform(number, true).sleep_until(Moment(at));
             let woken = Rc::clone(&woken);
             executor.spawn(async move {
                 timer.await;

@@ -1,12 +1,12 @@
 //! A simulated connection between a client and one process of a node.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use starling_client::platform::{AnswerReceiver, Link, Receiving, RequestSender};
-use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem, Request};
+use starling_core::wire::client::{AnswerFrame, ClientFrame, Code, Problem};
 use starling_core::wire::envelope::ProtocolVersion;
 
 use super::executor::Shared;
@@ -48,7 +48,6 @@ impl Connection {
 /// Opens a connection from a client to a process.
 pub(super) fn open(
     shared: Arc<Mutex<Shared>>,
-    requests: Arc<AtomicU32>,
     (client, is_routed): (usize, bool),
     (host, boot): (usize, u64),
 ) -> Link {
@@ -60,14 +59,13 @@ pub(super) fn open(
         identity: host::name(host),
         address: host::address(host),
         version: ProtocolVersion::V2,
-        sender: Box::new(Outbound { shared, requests, connection }),
+        sender: Box::new(Outbound { shared, connection }),
         receiver: Box::new(Inbound(receiver)),
     }
 }
 
 struct Outbound {
     shared: Arc<Mutex<Shared>>,
-    requests: Arc<AtomicU32>,
     connection: Arc<Connection>,
 }
 
@@ -76,7 +74,6 @@ impl RequestSender for Outbound {
         if self.connection.answers.is_closed() {
             return Err(closed());
         }
-        self.requests.fetch_add(u32::from(!matches!(frame.request, Request::Topology)), Ordering::Relaxed);
         lock(&self.shared)
             .actions
             .push(ClientAction::Send { connection: Arc::clone(&self.connection), frame });

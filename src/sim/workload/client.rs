@@ -1,6 +1,7 @@
 //! One simulated client: an instance of the client library, and its access to the run.
 
 use std::cell::RefMut;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use starling_client::platform::{Platform, Settings};
 use starling_client::{Client, ConnectError, Deadlines, Put};
 use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
-use starling_core::time::Moment;
+use starling_core::time::{Moment, WallTime};
 use starling_core::wire::client::{Level, Mutation, ReadAnswer};
 
 use super::{Phase, Run, Workload};
-use crate::host;
 use crate::platform::{ClientPlatform, Route};
+use crate::{clock, host};
 
 /// How a client connects and routes.
 #[derive(Clone)]
@@ -50,7 +51,11 @@ pub(crate) struct Connector {
 impl Workload {
     pub(crate) fn connector(&mut self, plan: Plan) -> Connector {
         let route = if plan.follows_members { Route::Among(Vec::new()) } else { plan.route.clone() };
-        let platform = self.executor.platform(plan.number, route, self.rng.fork());
+        let inner = match &self.run.real {
+            Some(real) => Arc::clone(&real.platform),
+            None => self.executor.platform(plan.number, route == Route::Library),
+        };
+        let platform = ClientPlatform::new(inner, route, self.rng.fork());
         Connector { plan, platform, run: Rc::clone(&self.run), rng: self.rng.fork() }
     }
 }
@@ -62,7 +67,9 @@ impl Connector {
 
     pub(crate) async fn connect(&mut self) -> Result<SimClient, ConnectError> {
         let Plan { number, follows_members, deadlines, .. } = self.plan;
-        let seeds = self.plan.seeds.iter().copied().map(host::address).collect();
+        let address =
+            |&host| self.run.real.as_ref().map_or_else(|| host::address(host), |real| real.seeds[host]);
+        let seeds = self.plan.seeds.iter().map(address).collect();
         let settings = Settings { seeds, deadlines, via: self.plan.via.clone(), hedge: true };
         let client = Client::connect_on(Arc::clone(&self.platform) as _, settings, self.rng.fork()).await?;
         let (platform, run) = (Arc::clone(&self.platform), Rc::clone(&self.run));
@@ -106,6 +113,12 @@ impl SimClient {
 
     pub(super) fn now(&self) -> Moment {
         self.platform.now()
+    }
+
+    /// The time in the history at which a correct wall clock shows `wall`.
+    pub(super) fn moment_of(&self, wall: WallTime) -> Moment {
+        let epoch = self.run.real.as_ref().map_or(clock::EPOCH, |real| real.epoch);
+        Moment(wall.0.saturating_sub(epoch.0) * 1_000)
     }
 
     pub(super) fn history(&self) -> RefMut<'_, History> {
@@ -175,6 +188,10 @@ impl SimClient {
 }
 
 impl Run {
+    pub(super) fn keys(&self) -> BTreeSet<Bytes> {
+        self.history.borrow().operations.iter().map(|operation| operation.key.clone()).collect()
+    }
+
     pub(super) async fn reach(&self, phase: Phase) {
         while self.phase.get() < phase {
             self.phase_changed.listen().await;

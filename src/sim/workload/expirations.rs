@@ -9,7 +9,6 @@ use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Mutation};
 
 use super::{Phase, SimClient};
-use crate::clock;
 
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -74,6 +73,6 @@ async fn read(sim: &SimClient, index: usize) -> bool {
     let Some(read) = sim.read(&key, Level::Majority, false).await else { return false };
     let value = &mut sim.history().expiring[index];
     value.reads.push((invoked, sim.now(), !read.values.is_empty()));
-    value.stored_expiry = read.expires.map(clock::moment_of).or(value.stored_expiry);
+    value.stored_expiry = read.expires.map(|wall| sim.moment_of(wall)).or(value.stored_expiry);
     true
 }

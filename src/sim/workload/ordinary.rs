@@ -164,7 +164,8 @@ impl Ordinary {
         };
         let index = self.begin(key, action);
         let (deadline, attempts) = self.limits();
-        let put = self.sim.write(key, Mutation::plain((!deletes).then(|| id.to_value()), context));
+        let value = (!deletes).then(|| id.to_sized_value(self.sim.run.value_size));
+        let put = self.sim.write(key, Mutation::plain(value, context));
         let put = if sloppy { put.sloppy() } else { put };
         let put = if is_blind { put.blind() } else { put }.w(w).deadline(deadline);
         let written = match is_keyed {

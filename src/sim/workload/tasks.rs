@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_core::wire::client::Level;
 
@@ -50,6 +51,20 @@ impl Task {
     }
 }
 
+/// The operations on a key in the final phase.
+pub(super) fn final_script(rng: &mut Rng, checks_anti_entropy: bool) -> Vec<Step> {
+    let mut script = Vec::new();
+    // Write only some keys, because a write that resolves all siblings would hide earlier failures.
+    if rng.chance(500) {
+        script.extend([Step::Read(Level::Majority), Step::Put]);
+    }
+    if checks_anti_entropy {
+        script.push(Step::Compare);
+    }
+    script.extend([Step::Read(Level::All), Step::Read(Level::All), Step::Compare]);
+    script
+}
+
 impl Workload {
     /// Starts the final phase. Each key gets a client that may write it once, then reads it from all replicas
     /// and compares their records until they converge. All of these operations must succeed.
@@ -64,15 +79,7 @@ impl Workload {
     ) {
         self.enter(Phase::Final);
         for key in self.keys() {
-            let mut script = Vec::new();
-            // Write only some keys, because a write that resolves all siblings would hide earlier failures.
-            if self.rng.chance(500) {
-                script.extend([Step::Read(Level::Majority), Step::Put]);
-            }
-            if checks_anti_entropy {
-                script.push(Step::Compare);
-            }
-            script.extend([Step::Read(Level::All), Step::Read(Level::All), Step::Compare]);
+            let script = final_script(&mut self.rng, checks_anti_entropy);
             let plan = self.plan(hosts, self.profile.attempt, self.profile.core_deadline);
             self.require(plan, key, script, move |_| must_succeed_by);
         }

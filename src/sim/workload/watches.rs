@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
+use starling_check::history::WriteId;
 use starling_check::history::watch::{KeyVersion, Report, Watched};
 use starling_client::{Changes, Cursor, WatchEvent};
 use starling_core::time::Moment;
@@ -68,6 +69,14 @@ async fn start(sim: &mut SimClient, after: Option<Cursor>) -> Changes {
     }
 }
 
+/// Drops the padding of the values, because a soak's values can be too large to keep.
+fn version_of(mut read: ReadAnswer) -> KeyVersion {
+    for value in read.values.iter_mut().filter_map(|sibling| sibling.value.as_mut()) {
+        *value = WriteId::of_value(value).map_or_else(|| Bytes::copy_from_slice(value), WriteId::to_value);
+    }
+    KeyVersion::from(&read)
+}
+
 impl Watcher {
     /// Records the next event. Returns its cursor if it is a checkpoint.
     async fn next(&mut self) -> Option<Cursor> {
@@ -82,7 +91,7 @@ impl Watcher {
                 self.watched.sessions.push(Vec::new());
             }
             Ok(WatchEvent::Changed(reading)) => {
-                let (key, state) = (reading.key().clone(), KeyVersion::from(&ReadAnswer::from(reading)));
+                let (key, state) = (reading.key().clone(), version_of(reading.into()));
                 let watched = self.watched.keys.entry(key.clone()).or_default();
                 is_expiry =
                     state.context == watched.last.context && state.values.len() < watched.last.values.len();
@@ -116,7 +125,7 @@ impl Watcher {
                     None => self.sim.pause(RETRY_PAUSE_MAX).await,
                 };
             };
-            self.watched.keys.entry(key).or_default().read = Some((&read).into());
+            self.watched.keys.entry(key).or_default().read = Some(version_of(read));
         }
     }
 }

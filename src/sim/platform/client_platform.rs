@@ -1,0 +1,119 @@
+//! Wraps a virtual or real platform, to choose a client's coordinators and count its requests.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_lite::future::Boxed;
+use starling_client::platform::{Link, Platform, RequestSender};
+use starling_core::id::NodeId;
+use starling_core::ring::Ring;
+use starling_core::ring::member::RingMember;
+use starling_core::ring::replicas::Replicas;
+use starling_core::rng::Rng;
+use starling_core::time::Moment;
+use starling_core::wire::client::{ClientFrame, Problem, Request};
+
+use super::lock;
+
+/// Where a client sends its attempts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// Wherever the library's routing sends them. As with QUIC, a host that is down or paused is just silent.
+    ///
+    /// With the other routes, a simulated client learns at once that a host is down, so that it spends its
+    /// time on requests instead of timeouts.
+    Library,
+    /// Any of these nodes.
+    Among(Vec<NodeId>),
+    /// These nodes in order, starting over after the last.
+    InOrder(Vec<NodeId>),
+}
+
+/// The platform of one client.
+pub(crate) struct ClientPlatform {
+    inner: Arc<dyn Platform>,
+    route: Mutex<(Route, Rng)>,
+    /// The number of requests sent, except those for the topology.
+    requests: Arc<AtomicU32>,
+}
+
+impl ClientPlatform {
+    pub(crate) fn new(inner: Arc<dyn Platform>, route: Route, rng: Rng) -> Arc<ClientPlatform> {
+        Arc::new(ClientPlatform { inner, route: Mutex::new((route, rng)), requests: Arc::default() })
+    }
+
+    pub(crate) fn set_route(&self, route: Route) {
+        lock(&self.route).0 = route;
+    }
+
+    /// The number of requests sent since the last call.
+    pub(crate) fn take_requests(&self) -> u32 {
+        self.requests.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Platform for ClientPlatform {
+    fn now(&self) -> Moment {
+        self.inner.now()
+    }
+
+    fn asleep(&self) -> Duration {
+        self.inner.asleep()
+    }
+
+    fn sleep_until(&self, moment: Moment) -> Boxed<()> {
+        self.inner.sleep_until(moment)
+    }
+
+    fn spawn(&self, task: Boxed<()>) {
+        self.inner.spawn(task);
+    }
+
+    fn dial(&self, address: SocketAddr) -> Boxed<Result<Link, String>> {
+        let (dial, requests) = (self.inner.dial(address), Arc::clone(&self.requests));
+        Box::pin(async move {
+            let link = dial.await?;
+            Ok(Link { sender: Box::new(CountingSender { inner: link.sender, requests }), ..link })
+        })
+    }
+
+    fn ring(&self, members: Vec<RingMember>, replicas: Replicas) -> Boxed<Arc<Ring>> {
+        self.inner.ring(members, replicas)
+    }
+
+    fn coordinator(&self, attempt: u32) -> Option<NodeId> {
+        match &mut *lock(&self.route) {
+            (Route::Library, _) => None,
+            (Route::Among(nodes), rng) => rng.pick(nodes).copied(),
+            (Route::InOrder(nodes), _) => nodes.iter().copied().cycle().nth(attempt as usize - 1),
+        }
+    }
+}
+
+struct CountingSender {
+    inner: Box<dyn RequestSender>,
+    requests: Arc<AtomicU32>,
+}
+
+impl RequestSender for CountingSender {
+    fn send(&self, frame: ClientFrame) -> Result<(), Problem> {
+        let count = u32::from(!matches!(frame.request, Request::Topology));
+        self.inner.send(frame)?;
+        self.requests.fetch_add(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn datagrams_received(&self) -> u64 {
+        self.inner.datagrams_received()
+    }
+
+    fn shortest_round_trip(&self) -> Duration {
+        self.inner.shortest_round_trip()
+    }
+
+    fn close(&self) {
+        self.inner.close();
+    }
+}
