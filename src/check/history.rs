@@ -18,6 +18,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use starling_core::causality::{Dot, Record, Sibling};
 use starling_core::id::NodeId;
 use starling_core::ring::slot::Slot;
@@ -111,7 +112,10 @@ impl fmt::Debug for WriteId {
 }
 
 /// The operations of all clients, plus the facts about the run that the checkers need.
-#[derive(Clone, Debug, Default)]
+///
+/// A soak saves its history. It has its own format for the skipped fields that it uses.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct History {
     /// The number of replicas per key: the replication factor, capped at the number of nodes. If it changes
     /// during the run, this is its largest value, since a level that is a majority of that many replicas is also
@@ -123,6 +127,7 @@ pub struct History {
     /// writes are guaranteed to overlap.
     pub replicas_change: bool,
     /// All operations, in order of invocation.
+    #[serde(skip)]
     pub operations: Vec<Operation>,
     /// The indexes of the writes that were part of a bulk insert, in ascending order.
     pub inserts: Vec<usize>,
@@ -170,22 +175,26 @@ pub struct History {
     /// Whether the cluster was upgraded from an earlier release, and so may write records without pins.
     pub lacks_pins: bool,
     /// The exemptions that were used while the run was in progress.
+    #[serde(skip)]
     pub excused: BTreeSet<Exemption>,
     /// An exemption that the checkers must do without.
+    #[serde(skip)]
     pub withheld: Option<Exemption>,
     /// Each loss of data. A write that the disk held is required to survive only if a majority acknowledged it
     /// or an atomic read returned it; any other write may have existed only on that disk.
+    #[serde(skip)]
     pub lost_disks: Vec<LostDisk>,
     /// The dot in the response to each write that [`History::after_lost_disks`] changed to *unknown*, by the
     /// index of the operation. The write's client saw its value under that dot, even if no read did.
+    #[serde(skip)]
     pub downgraded_dots: BTreeMap<usize, Dot>,
     /// The number of hints left on each node at the end, for the nodes that reported it.
     pub hints: Vec<(String, u64)>,
     /// For each key, the final read from all replicas after healing.
+    #[serde(skip)]
     pub final_reads: BTreeMap<Bytes, FinalReads>,
     /// For each key, the dots that tombstone GC removed in rounds that all replicas agreed to. A
-    /// record's context need not cover these dots. `None` if the run could not observe GC rounds, as on a
-    /// real cluster.
+    /// record's context need not cover these dots. `None` if the run knows nothing about GC rounds.
     pub collected: Option<BTreeMap<Bytes, BTreeSet<Dot>>>,
 }
 
@@ -208,7 +217,7 @@ pub struct Operation {
 }
 
 /// A value with a TTL, and the reads of its key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiringValue {
     pub key: Bytes,
     /// When the write started.
@@ -225,7 +234,7 @@ pub struct ExpiringValue {
 }
 
 /// The time for which one client believed that it held a lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerm {
     pub client: u32,
     pub name: Bytes,
@@ -238,7 +247,7 @@ pub struct LeaseTerm {
 }
 
 /// The operations on one counter.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter {
     pub key: Bytes,
     /// The increments and decrements, at most [`INCREMENTS_MAX`].
@@ -278,7 +287,7 @@ impl Counter {
 }
 
 /// An increment of a counter, or a delete of the counter.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Increment {
     pub started: Moment,
     /// When the client learned the outcome.
@@ -301,7 +310,7 @@ impl Default for Increment {
 }
 
 /// A read of a counter.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
     pub invoked: Moment,
     pub ended: Moment,
@@ -310,7 +319,7 @@ pub struct Sum {
 }
 
 /// One page of a listing, as a client received it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     pub client: u32,
     /// The start of the requested range.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// An instant on the node's monotonic clock, in microseconds since an arbitrary origin. Only differences are
 /// meaningful, and only within one process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Moment(pub u64);
 
 impl Moment {

@@ -2,30 +2,28 @@
 //! simulator run.
 //!
 //! ```text
-//! seed ──▶ Nemesis    kills, pauses, partitions, packet loss, ... ──▶ Lab ═══ real nodes
-//!     └──▶ Workload   reads, writes, deletes through the client library ═══════╯
-//!                         │
-//!   HistoryRecorder ◀─────┴─ client operations and cluster events, on one monotonic clock
+//! seed ──▶ Nemesis        kills, pauses, partitions, packet loss, ... ──▶ Lab ═══ real nodes
+//!     └──▶ LiveWorkload   the simulator's clients, on real clocks and QUIC ═══════════╯
 //!              │
-//!              ▼   heal, then read every key from all replicas
+//!              ▼   heal, wait for hints, then write and read every key
 //!           History ──▶ invariants::check ──▶ SoakReport ──▶ timeline of each violation, evidence on disk
 //! ```
 //!
-//! The checkers need only the client history, so they are shared with the simulator. Unlike a simulation, a
+//! The clients and the checkers of their history are shared with the simulator. Unlike a simulation, a
 //! soak cannot be reproduced: the seed determines the faults and requests, but the operating system
 //! determines their timing. The history is therefore saved as [`evidence`], which can be checked again.
 
 pub mod chaos;
+pub mod counts;
+pub mod event_recorder;
 pub mod evidence;
 pub mod fault;
-pub mod final_reads;
-pub mod history_recorder;
+pub mod load;
 pub mod nemesis;
 pub mod options;
 mod redis;
 pub mod report;
 pub mod violation_timeline;
-pub mod workload;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,21 +31,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use starling_check::history::History;
 use starling_check::invariants::{Invariant, Violation};
 use starling_client::Client;
-use starling_core::ring::entry::Name;
 use starling_core::rng::Rng;
 
 use super::cluster::Lab;
 use super::record::{LabError, LabRecord};
+use event_recorder::EventRecorder;
 use evidence::Evidence;
 use fault::FaultKind;
-use history_recorder::HistoryRecorder;
 use nemesis::Nemesis;
 use options::SoakOptions;
 use redis::{RedisWorkload, RunningRedisWorkload};
 use report::SoakReport;
-use workload::{Connections, RunningWorkload};
 
 /// Replicas per key, if there are enough nodes.
 const REPLICAS: u8 = 3;
@@ -60,9 +57,9 @@ const LOAD_AFTER_HEALING: Duration = Duration::from_secs(1);
 pub struct Soak {
     options: SoakOptions,
     lab: Lab,
-    connections: Connections,
+    client: Client,
     redis: Option<RedisWorkload>,
-    recorder: Arc<HistoryRecorder>,
+    recorder: Arc<EventRecorder>,
 }
 
 impl Soak {
@@ -79,22 +76,21 @@ impl Soak {
         let interrupted = Arc::new(AtomicBool::new(false));
         let mut lab = Lab::open(dir, Some(options.nodes), Some(REPLICAS), None, interrupted)?;
         let started = lab.start(say).and_then(|()| {
-            let connections = Connections::open(&lab, options.clients).map_err(LabError::Process)?;
+            let client = connect(&lab).map_err(LabError::Process)?;
             let redis = options.redis.then(|| RedisWorkload::open(&lab)).transpose();
             Ok((
-                connections,
+                client,
                 redis.map_err(|error| LabError::Process(format!("cannot start a gateway: {error}")))?,
             ))
         });
-        let (connections, redis) = match started {
+        let (client, redis) = match started {
             Ok(clients) => clients,
             Err(error) => {
                 lab.shutdown();
                 return Err(error);
             }
         };
-        let replicas = usize::from(options.nodes).min(usize::from(REPLICAS));
-        Ok(Soak { options, lab, connections, redis, recorder: HistoryRecorder::begin(replicas) })
+        Ok(Soak { options, lab, redis, recorder: EventRecorder::begin(&client), client })
     }
 
     /// The options of this run.
@@ -105,55 +101,60 @@ impl Soak {
 
     /// The recorder, for showing progress during the run.
     #[must_use]
-    pub fn recorder(&self) -> &Arc<HistoryRecorder> {
+    pub fn recorder(&self) -> &Arc<EventRecorder> {
         &self.recorder
     }
 
     /// Injects faults under client load until the duration has elapsed or `stop` is set. Then heals the
-    /// cluster, reads every key from all of its replicas, stops the nodes and checks the history.
+    /// cluster, requires it to serve the clients' final operations, stops the nodes and checks the history.
     pub fn run(self, stop: &AtomicBool) -> SoakReport {
-        let Soak { options, lab, connections, redis, recorder } = self;
+        let Soak { options, lab, client, redis, recorder } = self;
         let mut rng = Rng::from_number(options.seed);
         let (nemesis_rng, load_rng) = (rng.fork(), rng.fork());
-        let load = RunningWorkload::start(&connections, &recorder, options.workload(), load_rng);
+        let replicas_change = options.faults.contains(&FaultKind::Members);
+        // A cluster with fewer nodes than replicas may grow.
+        let replicas = if replicas_change { REPLICAS.into() } else { options.nodes.min(REPLICAS.into()) };
+        let history = History { replicas: replicas.into(), replicas_change, ..History::default() };
+        let load_began = recorder.now();
         let redis = redis.map(|redis| redis.start(&recorder, &mut rng));
-        let begun = Instant::now();
         let mut nemesis = Nemesis::new(lab, Arc::clone(&recorder), options.faults.clone(), nemesis_rng);
-        nemesis.run(begun + options.duration, stop);
-        nemesis.heal();
-        let load_end = Instant::now() + LOAD_AFTER_HEALING;
-        while Instant::now() < load_end && !stop.load(Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let mut workload =
+            load::run_during(&client, options.workload(), history, load_rng, &recorder, || {
+                nemesis.run(Instant::now() + options.duration, stop);
+                nemesis.heal();
+                let load_end = Instant::now() + LOAD_AFTER_HEALING;
+                while Instant::now() < load_end && !stop.load(Ordering::Relaxed) {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+            });
+        let load = load_began..recorder.now();
         recorder.set_status("waiting for the clients to finish");
-        load.stop();
+        block_on(workload.stop());
+        let (registers, redis_result) = redis.map_or((Vec::new(), Ok(())), RunningRedisWorkload::finish);
+        recorder.set_status("waiting for hints to be delivered");
+        workload.history().hints = nemesis.await_hints();
+        workload.history().set_replica_count(recorder.now(), nemesis.member_count().min(REPLICAS.into()));
         recorder.set_status("reading every key from all replicas");
-        let load_ended = recorder.now();
-        let redis = redis.map(RunningRedisWorkload::finish);
-        block_on(final_reads::read_all(
-            &recorder,
-            &connections.unpinned[0],
-            final_reads::FINAL_READ_DEADLINE,
-        ));
+        let (history, violations) = block_on(workload.finish());
+        block_on(client.close());
+
         recorder.set_status("checking the history");
-        let (mut history, events) = recorder.close();
-        history.replicas_change = options.faults.contains(&FaultKind::Members);
         let mut nemesis_report = nemesis.end();
-        if let Some((registers, result)) = redis {
-            history.registers = registers;
-            let violation = |error| {
-                Violation::general(Invariant::Liveness, format!("the Redis workload failed: {error}"))
-            };
-            nemesis_report.violations.extend(result.err().map(violation));
-        }
-        block_on(connections.close());
-        SoakReport::of(Evidence { options: options.to_string(), history, events }, nemesis_report, load_ended)
+        let violation =
+            |error| Violation::general(Invariant::Liveness, format!("the Redis workload failed: {error}"));
+        nemesis_report.violations.extend(violations.into_iter().chain(redis_result.err().map(violation)));
+        let (events, lost_disks) = recorder.recorded();
+        let (history, redis) =
+            (History { lost_disks, ..history }, History { registers, ..History::default() });
+        SoakReport::of(
+            Evidence { options: options.to_string(), history, redis, events },
+            nemesis_report,
+            load,
+        )
     }
 }
 
-/// Connects a client to the lab. With `via`, it sends every request through that node.
-fn connect(lab: &Lab, via: Option<&str>) -> Result<Client, String> {
-    let mut options = lab.connect_options(lab.record().addresses())?;
-    options.via = via.map(Name::new).transpose()?;
-    block_on(Client::connect(options)).map_err(|error| error.to_string())
+fn connect(lab: &Lab) -> Result<Client, String> {
+    block_on(Client::connect(lab.connect_options(lab.record().addresses())?))
+        .map_err(|error| error.to_string())
 }

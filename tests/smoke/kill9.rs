@@ -12,10 +12,10 @@ use async_std::task::block_on;
 use starling::check::history::{Ending, History, Seen};
 use starling::check::invariants;
 use starling::client::{Client, Level};
-use starling::lab::soak::final_reads;
-use starling::lab::soak::history_recorder::HistoryRecorder;
-use starling::lab::soak::workload::{Connections, RunningWorkload, Workload};
+use starling::lab::soak::event_recorder::EventRecorder;
+use starling::lab::soak::load;
 use starling::protocol::rng::Rng;
+use starling::sim::live::LiveOptions;
 
 /// Finds a key of which `node` is a replica.
 fn key_with_replicas(client: &Client, node: &str) -> String {
@@ -55,33 +55,34 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
     let mut rng = Rng::from_number(seed);
     let lab = TestLab::start(5);
     let client = lab.client();
-    let recorder = HistoryRecorder::begin(3);
-    let demand = Workload { think_max: Duration::ZERO, ..Workload::default() };
-    let load = RunningWorkload::start(&Connections::of(&client), &recorder, demand, rng.fork());
+    let recorder = EventRecorder::begin(&client);
+    let options =
+        LiveOptions { clients: 8, keys: 200, value_size: 0, think_max: Duration::ZERO, has_features: false };
+    let history = History { replicas: 3, ..History::default() };
     let acknowledged = || recorder.counts().committed;
 
     let mut recovery_times = Vec::new();
-    for kill in 0..kills {
-        let node = format!("n{}", rng.between(1, 5));
-        let pid = lab.pid_of(&node).expect("the node is running");
-        let before = acknowledged();
-        lab.command(&format!("kill {node}")).ok();
-        assert!(!runs(pid));
-        // Wait for writes to the remaining nodes, or the next kill would test little.
-        let more = rng.between(20, 200);
-        poll("writes while the node is down", || (acknowledged() >= before + more).then_some(()));
-        if kill % 4 == 3 {
-            kill_during_start(&lab, &node, &mut rng);
+    let mut workload = load::run_during(&client, options, history, rng.fork(), &recorder, || {
+        for kill in 0..kills {
+            let node = format!("n{}", rng.between(1, 5));
+            let pid = lab.pid_of(&node).expect("the node is running");
+            let before = acknowledged();
+            lab.command(&format!("kill {node}")).ok();
+            assert!(!runs(pid));
+            // Wait for writes to the remaining nodes, or the next kill would test little.
+            let more = rng.between(20, 200);
+            poll("writes while the node is down", || (acknowledged() >= before + more).then_some(()));
+            if kill % 4 == 3 {
+                kill_during_start(&lab, &node, &mut rng);
+            }
+            recovery_times.push(restart(&lab, &client, &node));
+            let before = acknowledged();
+            let more = rng.between(20, 200);
+            poll("writes after the node restarts", || (acknowledged() >= before + more).then_some(()));
         }
-        recovery_times.push(restart(&lab, &client, &node));
-        let before = acknowledged();
-        let more = rng.between(20, 200);
-        poll("writes after the node restarts", || (acknowledged() >= before + more).then_some(()));
-    }
-    load.stop();
-
-    block_on(final_reads::read_all(&recorder, &client, final_reads::FINAL_READ_DEADLINE));
-    let (history, _) = recorder.close();
+    });
+    block_on(workload.stop());
+    let (history, mut violations) = block_on(workload.finish());
     let ended = |wanted: fn(&Ending) -> bool| history.operations.iter().filter(|o| wanted(&o.ending)).count();
     println!(
         "{kills} kills, {} operations: {} writes acknowledged, {} of unknown outcome, {} not applied; {} keys read from \
@@ -98,7 +99,7 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
         let (median, max) = (recovery_times.get(recovery_times.len() / 2), recovery_times.last());
         println!("a restarted node {what} again after {median:?} (median), {max:?} (max)");
     }
-    let violations = invariants::check(&history);
+    violations.extend(invariants::check(&history));
     let messages: Vec<String> = violations.iter().map(ToString::to_string).collect();
     assert!(messages.is_empty(), "seed {seed}: {}", messages.join("\n"));
     assert!(ended(|ending| matches!(ending, Ending::Committed(_))) > 40 * kills as usize);
@@ -108,10 +109,15 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
 /// Asserts that the checker would notice a loss: the same history without one of the final values must violate the
 /// invariants. Otherwise an incomplete history would pass unnoticed.
 fn assert_checker_detects_a_lost_value(mut history: History) {
-    let last = history.final_reads.values().map(|remains| remains.read);
-    let answers = |read: &usize| matches!(&history.operations[*read].ending, Ending::Answered(seen) if !seen.values.is_empty());
-    let read = last.clone().find(answers).unwrap();
-    assert!(last.count() > 100, "most keys were read at the end");
+    assert!(history.final_reads.len() > 100, "most keys were read at the end");
+    // Only a delete could excuse the loss of all values.
+    let must_have_a_value = |operations: &Vec<usize>| {
+        let mut writes = operations.iter().filter_map(|index| history.operations[*index].as_write(*index));
+        writes.clone().all(|write| !write.deletes) && writes.any(|write| history.is_at_majority(&write))
+    };
+    let (key, _) =
+        history.by_key().into_iter().find(|(_, operations)| must_have_a_value(operations)).unwrap();
+    let read = history.final_reads[key].read;
     history.operations[read].ending = Ending::Answered(Seen::default());
     assert!(!invariants::no_lost_write::check(&history).is_empty());
     assert!(!invariants::regular_reads::check(&history).is_empty());

@@ -4,12 +4,14 @@
 //! `STARLING_SEED` selects different faults. For a long run, use
 //! `cargo run --release -- soak --minutes 60 --dir DIR`.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 
 use crate::program::{Place, eventually, signal};
 use starling::check::history::{Action, Basis, Ending, History, RegisterResult, Seen};
 use starling::check::invariants::{self, Invariant};
 use starling::lab::soak::evidence::Evidence;
+use starling::lab::soak::report::SoakReport;
 use starling::protocol::wire::client::Level;
 
 fn count(history: &History, wanted: impl Fn(&Action, &Ending) -> bool) -> usize {
@@ -33,6 +35,8 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
     assert!(faults.len() >= 3, "expected several kinds of fault: {faults:?}");
     assert_eq!(result["judged"].as_array().unwrap().len(), invariants::CHECKERS.len());
 
+    assert_every_checker_examined_something(&result);
+
     // The saved history gives the same verdict, through both the library and the binary.
     let history = Evidence::load(dir.as_ref()).unwrap().history;
     assert_eq!(invariants::check(&history), []);
@@ -40,6 +44,13 @@ fn soak_finds_no_violation_and_would_find_a_loss() {
     assert_every_operation_was_tried(&history);
     assert_checkers_detect_a_loss(&history);
     assert_program_reports_a_violation(&place, &dir);
+}
+
+/// A checker that examined nothing has proved nothing.
+fn assert_every_checker_examined_something(result: &serde_json::Value) {
+    let checked = result["checked"].as_object().unwrap();
+    assert_eq!(checked.len(), invariants::CHECKERS.len());
+    assert!(checked.values().all(|count| count.as_u64().unwrap() > 0), "{checked:#?}");
 }
 
 /// The checkers can only find violations in operations that the clients attempted.
@@ -107,7 +118,7 @@ fn assert_checkers_detect_a_loss(history: &History) {
         violations.filter(|v| v.key.as_ref().is_some_and(|k| k == key)).map(|v| v.invariant).collect()
     };
     let mut planted = 0;
-    for (key, final_reads) in history.final_reads.iter().take(20) {
+    for (key, final_reads) in history.final_reads.iter().rev().take(20) {
         let answered = &history.operations[final_reads.read].ending;
         let is_committed = |o: &starling::check::history::Operation| {
             o.key == *key && matches!(o.ending, Ending::Committed(_))
@@ -128,13 +139,14 @@ fn assert_checkers_detect_a_loss(history: &History) {
 fn assert_program_reports_a_violation(place: &Place, dir: &str) {
     let mut evidence = Evidence::load(dir.as_ref()).unwrap();
     let history = &mut evidence.history;
-    // Pick a key that was written once, and remove its only value. Nothing can excuse that except a wiped
+    // Pick a key of a bulk insert, which is never deleted, and remove its values. Nothing can excuse that except a wiped
     // disk, and then only if a single replica had acknowledged the write.
     let binding = history.after_lost_disks().into_owned();
     let is_committed = |key: &[u8]| {
         binding.operations.iter().any(|o| o.key == key && matches!(o.ending, Ending::Committed(_)))
     };
-    let mut fresh = history.final_reads.iter().filter(|(key, _)| key.starts_with(b"c") && is_committed(key));
+    let mut fresh =
+        history.final_reads.iter().filter(|(key, _)| key.starts_with(b"new ") && is_committed(key));
     let (key, read) = fresh.next().map(|(key, final_reads)| (key.clone(), final_reads.read)).unwrap();
     history.operations[read].ending = Ending::Answered(Seen::default());
     let lost = place.path("lost");
@@ -177,15 +189,42 @@ fn interrupted_soak_still_checks_and_cleans_up() {
 }
 
 #[test]
-fn redis_commands_are_linearizable_and_a_lost_write_would_be_found() {
+fn every_feature_is_checked_and_a_lost_write_would_be_found() {
     let place = Place::new();
     let dir = place.text("soak");
-    let flags = "soak --redis --seed 5 --seconds 10 --nodes 3 --clients 1 --faults kill,cut,pause --dir";
-    place.run(&Vec::from_iter(flags.split(' ').chain([dir.as_str()]))).ok();
-    let mut history = Evidence::load(dir.as_ref()).unwrap().history;
-    assert_eq!(invariants::check(&history), []);
-    for register in &mut history.registers {
+    let flags =
+        "soak --redis --seed 5 --seconds 10 --nodes 3 --clients 2 --faults kill,cut,pause --json --dir";
+    let [_, result] = place
+        .run(&Vec::from_iter(flags.split(' ').chain([dir.as_str()])))
+        .ok()
+        .json_lines()
+        .try_into()
+        .unwrap();
+    assert_every_checker_examined_something(&result);
+    // The saved history is complete.
+    let [again] = place.run(&["soak", "--json", "--judge", &dir]).ok().json_lines().try_into().unwrap();
+    assert_eq!(
+        (&again["checked"], &again["redis_commands"]),
+        (&result["checked"], &result["redis_commands"])
+    );
+
+    let mut evidence = Evidence::load(dir.as_ref()).unwrap();
+    let violated = |evidence: &Evidence| {
+        BTreeSet::from_iter(
+            SoakReport::again(evidence.clone()).violations.iter().map(|found| found.invariant),
+        )
+    };
+    for register in &mut evidence.redis.registers {
         register.operations.last_mut().unwrap().result = RegisterResult::Shown(Vec::new());
     }
-    assert!(invariants::check(&history).iter().any(|violation| violation.invariant == Invariant::Registers));
+    assert_eq!(violated(&evidence), BTreeSet::from([Invariant::Registers]));
+    // The checker must not excuse a missed write as garbage-collected, although a soak cannot observe GC.
+    evidence.history.watch.as_mut().unwrap().keys.clear();
+    assert_eq!(violated(&evidence), BTreeSet::from([Invariant::Registers, Invariant::Watches]));
+    // The healed cluster must accept writes.
+    let mut required =
+        evidence.history.operations.iter_mut().filter(|operation| operation.must_succeed_by.is_some());
+    required.find(|operation| matches!(operation.action, Action::Write { .. })).unwrap().ending =
+        Ending::Unknown;
+    assert!(violated(&evidence).contains(&Invariant::Liveness));
 }

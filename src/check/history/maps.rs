@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use starling_core::causality::Dot;
 use starling_core::id::NodeId;
 use starling_core::time::Moment;
@@ -15,7 +16,7 @@ pub type MapEntry = (Bytes, Bytes);
 /// The entries that a read returned, with their dots.
 pub type MapEntries = BTreeMap<MapEntry, Dot>;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MapHistory {
     pub key: Bytes,
     pub writes: Vec<MapWrite>,
@@ -23,7 +24,7 @@ pub struct MapHistory {
     pub reads: Vec<MapRead>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MapWrite {
     pub kind: MapWriteKind,
     pub adds: Vec<MapEntry>,
@@ -36,7 +37,7 @@ pub struct MapWrite {
     pub outcome: Outcome,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MapWriteKind {
     /// A put or removal of this field.
     Field(Bytes),
@@ -50,14 +51,14 @@ pub enum MapWriteKind {
 }
 
 /// How many replicas took part in an operation, not counting hints.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum QuorumSize {
     Minority,
     Majority,
     All,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MapRead {
     pub entries: MapEntries,
     /// Only the final read of the healed cluster uses [`QuorumSize::All`].

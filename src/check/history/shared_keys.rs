@@ -6,6 +6,7 @@
 //! multiple of 4^[`SHARED_OPERATIONS_MAX`] or a string.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use starling_core::time::Moment;
 use starling_core::wire::client::Outcome;
 
@@ -15,7 +16,7 @@ use super::Counter;
 pub const SHARED_OPERATIONS_MAX: usize = 26;
 
 /// A shared key and the operations of all clients on it, in the order in which they started.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct SharedKey {
     pub key: Bytes,
@@ -23,7 +24,7 @@ pub struct SharedKey {
 }
 
 /// An operation with all of its attempts. Reads and writes use majority quorums.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedOperation {
     /// When the first attempt was sent.
     pub started: Moment,
@@ -39,7 +40,7 @@ pub struct SharedOperation {
 }
 
 /// The request of an operation on a shared key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SharedAction {
     /// A read through a coordinator, or a direct read.
     Read {
@@ -60,7 +61,7 @@ pub enum SharedAction {
 }
 
 /// The values that a put or a delete may replace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Replaces {
     /// A put without a context.
     Nothing,

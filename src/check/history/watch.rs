@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use starling_core::causality::{ContextToken, Dot, VersionVector};
 use starling_core::time::Moment;
 use starling_core::wire::client::ReadAnswer;
 
 /// The history of a watch. All fields except `sessions` cover the time since its last reset.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Watched {
     /// When the watch received its first page, or was last reset.
     pub since: Moment,
@@ -22,7 +23,7 @@ pub struct Watched {
 }
 
 /// A change that a watch delivered.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub at: Moment,
     pub key: Bytes,
@@ -31,7 +32,7 @@ pub struct Report {
 }
 
 /// A watch's events for one key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct WatchedKey {
     /// The join of the contexts of all reports for this key.
     pub covered: VersionVector,
@@ -42,7 +43,7 @@ pub struct WatchedKey {
 }
 
 /// The state of a key, as a client sees it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct KeyVersion {
     pub context: VersionVector,
     /// The values, sorted.

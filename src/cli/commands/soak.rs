@@ -10,11 +10,13 @@ use serde::Serialize;
 use starling_check::invariants;
 use starling_core::units;
 use starling_lab::soak::Soak;
+use starling_lab::soak::counts::Counts;
+use starling_lab::soak::event_recorder::EventRecorder;
 use starling_lab::soak::evidence::{Evidence, FILE};
 use starling_lab::soak::fault::FaultKind;
-use starling_lab::soak::history_recorder::{Counts, HistoryRecorder};
 use starling_lab::soak::options::SoakOptions;
 use starling_lab::soak::report::SoakReport;
+use starling_sim::check_counts;
 use starling_text::to_line;
 
 use super::lab::{TemporaryDirectory, catch_signals};
@@ -25,13 +27,14 @@ use crate::output::{self, Columns};
 /// Inject faults into a real cluster under load, and check the client history
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Starts real node processes, and runs clients that read, write and delete through the client library. \
+Starts real node processes, and runs the simulator's clients on them: plain values, maps, TTLs, \
+counters, CAS, leases, watches, listings and bulk inserts. \
 Meanwhile it injects faults: it kills nodes (sometimes a majority, and sometimes again during startup), \
 stops and pauses them, wipes disks, changes the membership, drops links in one or both directions, and \
 delays and drops datagrams.
 
-At the end it heals the cluster and reads every key from all of its replicas. The simulator's checkers \
-then search the history for lost writes, resurrected values, stale reads and wrongly reported outcomes. \
+At the end it heals the cluster, which must then accept writes and serve every key from all of its replicas. \
+The simulator's checkers search the history for lost writes, stale reads and other broken guarantees. \
 Each violation is printed as a timeline, and the exit code is then 1.
 
 The seed determines the faults and requests, but not their timing, so a run cannot be reproduced exactly. \
@@ -64,13 +67,13 @@ pub(crate) struct SoakArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=50))]
     nodes: u16,
-    /// Number of concurrent clients
+    /// Number of clients for plain values; the other features have their own
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     clients: u32,
-    /// Number of keys that the clients share
+    /// Number of keys that those clients share
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keys: u64,
-    /// Size of each value, in bytes
+    /// Size of each plain value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = units::size_within(0..=1_048_576))]
     value_size: u32,
     /// Kinds of fault to inject: kill, stop, pause, cut, oneway, delay, loss, wipe, members; or none
@@ -247,7 +250,7 @@ fn summary(report: &SoakReport) -> String {
         evidence.history.final_reads.len().to_string(),
     ]);
     if let Some(Counts { committed, unknown, not_applied, answered, unavailable }) =
-        Counts::of_redis(&evidence.history)
+        Counts::of_redis(&evidence.redis)
     {
         let (succeeded, failed) = (committed + answered, not_applied + unavailable);
         rest.row([
@@ -255,20 +258,16 @@ fn summary(report: &SoakReport) -> String {
             format!("{succeeded} succeeded, {unknown} unknown, {failed} failed"),
         ]);
     }
-    let judged: Vec<String> =
-        invariants::CHECKERS.iter().map(|(invariant, _)| invariant.name().to_owned()).collect();
+    let mut checked = Columns::new(&["checked", ">count", ""]);
+    for (invariant, count, unit) in check_counts::of_history(&evidence.history) {
+        checked.row([invariant.name().to_owned(), count.to_string(), unit.to_owned()]);
+    }
     let result = match report.violations.len() {
         0 => "no violations".to_owned(),
         1 => "1 VIOLATION".to_owned(),
         many => format!("{many} VIOLATIONS"),
     };
-    format!(
-        "{}\n\n{}\n\n{}\n\nchecked: {}\n{result}",
-        operations.text(),
-        faults.text(),
-        rest.text(),
-        judged.join("; ")
-    )
+    format!("{}\n\n{}\n\n{}\n\n{}\n\n{result}", operations.text(), faults.text(), rest.text(), checked.text())
 }
 
 /// A thread that shows progress on a terminal.
@@ -278,7 +277,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn begin(recorder: &Arc<HistoryRecorder>, duration: Duration) -> Watch {
+    fn begin(recorder: &Arc<EventRecorder>, duration: Duration) -> Watch {
         let over = Arc::new(AtomicBool::new(false));
         if !std::io::stderr().is_terminal() {
             return Watch { over, thread: None };
@@ -341,6 +340,8 @@ struct ResultJson {
     longest_of_one_client_ms: u64,
     keys_read_at_the_end: usize,
     judged: Vec<&'static str>,
+    /// The number of items that each checker examined, with the same keys as in `starling sim`.
+    checked: std::collections::BTreeMap<String, u64>,
     remarks: Vec<String>,
     violations: Vec<ViolationJson>,
     evidence: Option<String>,
@@ -370,7 +371,7 @@ impl ResultJson {
             ok: report.is_ok(),
             seconds: report.loaded.as_secs_f64(),
             operations: report.counts,
-            redis_commands: Counts::of_redis(&report.evidence.history),
+            redis_commands: Counts::of_redis(&report.evidence.redis),
             faults: report
                 .nemesis_report
                 .faults
@@ -384,6 +385,12 @@ impl ResultJson {
             longest_of_one_client_ms: millis(report.gaps.of_one),
             keys_read_at_the_end: report.evidence.history.final_reads.len(),
             judged: invariants::CHECKERS.iter().map(|(invariant, _)| invariant.json_name()).collect(),
+            checked: check_counts::of_history(&report.evidence.history)
+                .into_iter()
+                .map(|(invariant, count, _)| {
+                    (format!("{} {}", invariant.number(), invariant.json_name()), count)
+                })
+                .collect(),
             remarks: report.nemesis_report.remarks.clone(),
             violations: report.timelines().into_iter().map(violation).collect(),
             evidence: kept.map(|dir| dir.display().to_string()),

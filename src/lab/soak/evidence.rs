@@ -8,10 +8,12 @@
 //! {"what":"operation","at":3210000,"until":3212300,"client":1,"key":"k17","asks":"get","level":"all","ending":"answered","values":[[812,"5f..:3a.."]]}
 //! {"what":"redis_key","key":"redis4","commands":[{"at":510,"until":2950,"writes":"9c..","ending":"committed"}]}
 //! {"what":"remains","key":"k17","read":90211,"held":[["8c..",{"record":"base64"}],["11..","absent"]]}
+//! {"what":"features","data":"base64"}
 //! ```
 //!
-//! Times are in microseconds since the clients started. A `remains` line refers to the final read of a key by
-//! its zero-based index among the operations.
+//! Times are in microseconds since the lab started. A `remains` line refers to the final read of a key by
+//! its zero-based index among the operations. The `features` line holds the rest of the [`History`] as
+//! MessagePack: maps, leases, watches and so on.
 
 mod redis_command;
 
@@ -34,7 +36,7 @@ use starling_core::time::{Moment, Timestamp};
 use starling_core::wire::client::Level;
 
 use self::redis_command::RedisCommand;
-use super::history_recorder::ClusterEvent;
+use super::event_recorder::ClusterEvent;
 
 /// The name of the history file in a soak's directory.
 pub const FILE: &str = "history.jsonl";
@@ -46,6 +48,9 @@ pub struct Evidence {
     pub options: String,
     /// The client operations and their results.
     pub history: History,
+    /// The Redis commands, as operations on registers. They are apart from `history`, whose listings and watch cannot
+    /// be compared with them: the gateway has its own format for values.
+    pub redis: History,
     /// The faults and other cluster events.
     pub events: Vec<ClusterEvent>,
 }
@@ -83,6 +88,9 @@ enum Line {
         read: usize,
         held: Vec<(String, Held)>,
     },
+    Features {
+        data: String,
+    },
 }
 
 /// A replica's final state for a key: no reply, no record, or a base64-encoded record.
@@ -111,9 +119,14 @@ struct OperationLine {
     /// Whether the context was invalid, so that the write must be rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     must_be_refused: bool,
+    /// Whether the client library read the context of a delete. A delete without this or `shown` is blind.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    reads_first: bool,
     level: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     atomic: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    sloppy: bool,
     ending: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     dot: Option<String>,
@@ -156,12 +169,15 @@ impl Evidence {
         for (key, final_reads) in &self.history.final_reads {
             write(&final_reads_line(key, final_reads))?;
         }
-        for Register { key, operations, .. } in &self.history.registers {
+        for Register { key, operations, .. } in &self.redis.registers {
             write(&Line::RedisKey {
                 key: text(key),
                 commands: operations.iter().map(RedisCommand::of).collect(),
             })?;
         }
+        let mut features = Vec::new();
+        codec::encode_named_into(&self.history, &mut features);
+        write(&Line::Features { data: STANDARD.encode(features) })?;
         out.flush()
     }
 
@@ -204,7 +220,7 @@ impl Evidence {
             Line::RedisKey { commands, .. } if commands.len() > REGISTER_OPERATIONS_MAX => return None,
             Line::RedisKey { key, commands } => {
                 let operations = commands.into_iter().map(RedisCommand::into_operation).collect();
-                self.history.registers.push(Register { key: key.into(), operations });
+                self.redis.registers.push(Register { key: key.into(), operations });
             }
             Line::FinalReads { key, read, held } => {
                 let replicas = held.into_iter().map(|(node, held)| {
@@ -217,6 +233,18 @@ impl Evidence {
                 });
                 let final_reads = FinalReads { read, replicas: replicas.collect::<Option<_>>()? };
                 self.history.final_reads.insert(Bytes::from(key), final_reads);
+            }
+            Line::Features { data } => {
+                let features: History = codec::decode_named(&STANDARD.decode(data).ok()?).ok()?;
+                if features
+                    .registers
+                    .iter()
+                    .any(|register| register.operations.len() > REGISTER_OPERATIONS_MAX)
+                {
+                    return None;
+                }
+                let History { operations, lost_disks, final_reads, .. } = std::mem::take(&mut self.history);
+                self.history = History { operations, lost_disks, final_reads, ..features };
             }
         }
         Some(())
@@ -247,7 +275,8 @@ impl OperationLine {
             ..OperationLine::default()
         };
         line.asks = match &operation.action {
-            Action::Write { id, deletes, basis, w, .. } => {
+            Action::Write { id, deletes, basis, w, sloppy } => {
+                (line.sloppy, line.reads_first) = (*sloppy, *basis == Basis::CurrentValues);
                 line.write = Some(id.0);
                 line.level = show_level(*w);
                 line.shown = match basis {
@@ -300,11 +329,11 @@ impl OperationLine {
                 basis: match self.shown {
                     None if self.must_be_refused => Basis::Nothing,
                     Some(shown) => Basis::Shown(shown.into_iter().map(WriteId).collect()),
-                    None => Basis::CurrentValues,
+                    None if self.reads_first => Basis::CurrentValues,
+                    None => Basis::Blind,
                 },
                 w: level?,
-                // A soak has no sloppy writes.
-                sloppy: false,
+                sloppy: self.sloppy,
             },
             _ => return None,
         };
@@ -370,6 +399,7 @@ fn level(text: &str) -> Option<Level> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use starling_check::history::{RegisterAction, RegisterOperation, RegisterResult};
     use starling_core::causality::Record;
 
     use super::*;
@@ -378,7 +408,7 @@ mod tests {
     fn evidence_round_trips_through_a_file() {
         let dot = Dot { actor: Actor(u64::MAX), at: Timestamp(7) };
         let write = |id, deletes, basis, ending| {
-            (Action::Write { id: WriteId(id), deletes, basis, w: Level::All, sloppy: false }, ending)
+            (Action::Write { id: WriteId(id), deletes, basis, w: Level::All, sloppy: deletes }, ending)
         };
         let shown = Basis::Shown([WriteId(1), WriteId(2)].into());
         let seen = Seen {
@@ -393,6 +423,7 @@ mod tests {
             write(4, false, Basis::Nothing, Ending::NotApplied),
             (Action::Read { r: Level::Count(2), atomic: true }, Ending::Answered(seen)),
             (Action::Read { r: Level::One, atomic: false }, Ending::Unavailable),
+            write(5, true, Basis::Blind, Ending::Unknown),
         ];
         let operation = |(at, (action, ending)): (u64, (Action, Ending))| Operation {
             client: at as u32,
@@ -406,18 +437,27 @@ mod tests {
         };
         let replicas =
             vec![(NodeId(1), None), (NodeId(2), Some(None)), (NodeId(3), Some(Some(Record::default())))];
+        let cas = |expects| RegisterOperation {
+            started: Moment(1),
+            ended: Moment::NEVER,
+            action: RegisterAction::Write { expects, value: None, expires: None },
+            result: RegisterResult::Unknown,
+        };
         let history = History {
             replicas: 3,
             operations: (0..).zip(told).map(operation).collect(),
             lost_disks: vec![LostDisk { from: Moment(5), ..LostDisk::at(Moment(7), 2) }],
             replicas_change: true,
             retries_are_exact: true,
+            registers: vec![Register { key: "r".into(), operations: [None, Some(None)].map(cas).into() }],
+            collected: Some(BTreeMap::from([(Bytes::from_static(b"k1"), [dot].into())])),
             final_reads: BTreeMap::from([(Bytes::from_static(b"k1"), FinalReads { read: 4, replicas })]),
             ..History::default()
         };
         let event = |at, what: &str| ClusterEvent { at: Moment(at), what: what.to_owned() };
         let events = vec![event(3, "kill n1"), event(900, "n1 answers again\nafter a while")];
-        let evidence = Evidence { options: "starling soak".to_owned(), history, events };
+        let evidence =
+            Evidence { options: "starling soak".to_owned(), history, events, ..Evidence::default() };
 
         let dir = tempfile::tempdir().unwrap();
         evidence.save(dir.path()).unwrap();

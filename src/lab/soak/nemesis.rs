@@ -12,8 +12,8 @@ use starling_core::wire::count::Count;
 
 use super::super::cluster::{Lab, NodeReport};
 use super::super::process::State;
+use super::event_recorder::EventRecorder;
 use super::fault::{Fault, FaultKind, ScheduledFault};
-use super::history_recorder::HistoryRecorder;
 
 /// How often the nemesis checks for faults that are due to start or end.
 const TICK: Duration = Duration::from_millis(10);
@@ -24,7 +24,7 @@ const RECOVERY_POLL: Duration = Duration::from_millis(200);
 /// The maximum number of simultaneous faults. With more, hardly any write would commit.
 const ACTIVE_FAULTS_MAX: usize = 4;
 
-/// How long a healed cluster may take to reconnect and recover.
+/// How long a healed cluster may take to reconnect, to rebuild lost data, and to deliver its hints.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 /// Replaces [`RECOVERY_MAX`] while a membership change is pending. It is longer because the cluster may wait
@@ -44,7 +44,7 @@ const EVENTS_BEFORE: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Nemesis {
     lab: Lab,
-    recorder: Arc<HistoryRecorder>,
+    recorder: Arc<EventRecorder>,
     /// The nodes that faults may target.
     nodes: Vec<String>,
     /// The initial number of nodes. The cluster never shrinks below it.
@@ -90,7 +90,7 @@ pub struct NemesisReport {
 impl Nemesis {
     /// Creates a nemesis that injects these kinds of faults into a running lab.
     #[must_use]
-    pub fn new(mut lab: Lab, recorder: Arc<HistoryRecorder>, kinds: Vec<FaultKind>, rng: Rng) -> Nemesis {
+    pub fn new(mut lab: Lab, recorder: Arc<EventRecorder>, kinds: Vec<FaultKind>, rng: Rng) -> Nemesis {
         let nodes = lab.record().names();
         let (active, abandoned, report) = (Vec::new(), BTreeSet::new(), NemesisReport::default());
         lab.skip_change_waits();
@@ -143,9 +143,34 @@ impl Nemesis {
         self.restart_failed_nodes();
     }
 
+    /// Waits for the healed cluster to deliver its hints, and returns how many each node still holds. A node that is
+    /// still scanning its disk for hints counts as holding one.
+    pub fn await_hints(&mut self) -> Vec<(String, u64)> {
+        let deadline = Instant::now() + RECOVERY_MAX;
+        let count = |status: Status| {
+            let is_scanning = status.count(Count::HintSlotsToScan) != Some(0);
+            status.count(Count::Hints).unwrap_or_default().max(u64::from(is_scanning))
+        };
+        loop {
+            let running = self.lab.report().into_iter().filter(|report| report.state.is_running());
+            let hints = Vec::from_iter(running.map(|report| (report.name, report.status.map_or(1, count))));
+            if hints.iter().all(|(_, count)| *count == 0) || Instant::now() > deadline {
+                return hints;
+            }
+            std::thread::sleep(RECOVERY_POLL);
+        }
+    }
+
+    /// The number of nodes that have not left.
+    pub fn member_count(&mut self) -> usize {
+        self.lab.members().len()
+    }
+
     /// Stops the nodes and returns the report.
     #[must_use]
-    pub fn end(self) -> NemesisReport {
+    pub fn end(mut self) -> NemesisReport {
+        // Nodes may have exited during the final reads.
+        self.restart_failed_nodes();
         let mut report = self.report;
         let killed = self.lab.shutdown();
         if !killed.is_empty() {

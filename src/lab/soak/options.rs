@@ -3,8 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use starling_sim::live::LiveOptions;
+
 use super::fault::FaultKind;
-use super::workload::Workload;
 
 /// The options of a soak. The seed determines everything else, except timing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,9 +16,9 @@ pub struct SoakOptions {
     pub duration: Duration,
     /// The number of nodes.
     pub nodes: u16,
-    /// The number of clients.
+    /// The number of clients that read and write plain values.
     pub clients: u32,
-    /// The number of keys that all clients share.
+    /// The number of keys that they share.
     pub keys: u64,
     /// The size of a value in bytes. A value is always at least long enough to hold its write ID.
     pub value_size: usize,
@@ -43,12 +44,13 @@ impl SoakOptions {
         }
     }
 
-    pub(super) fn workload(&self) -> Workload {
-        Workload {
+    pub(super) fn workload(&self) -> LiveOptions {
+        LiveOptions {
             clients: self.clients,
-            keys: self.keys,
+            keys: u32::try_from(self.keys).unwrap_or(u32::MAX),
             value_size: self.value_size,
-            ..Workload::default()
+            think_max: Duration::from_millis(50),
+            has_features: true,
         }
     }
 }

@@ -17,11 +17,11 @@ use starling_check::history::{
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_redis::{Address, Listener, Options, Pipelines};
+use starling_sim::live::REQUIRED_WITHIN;
 
 use self::client::RedisClient;
 use self::commands::Key;
-use super::final_reads::FINAL_READ_DEADLINE;
-use super::history_recorder::HistoryRecorder;
+use super::event_recorder::EventRecorder;
 use crate::cluster::Lab;
 
 const GATEWAYS: usize = 3;
@@ -40,7 +40,7 @@ pub(super) struct RunningRedisWorkload {
 }
 
 struct Shared {
-    clock: Arc<HistoryRecorder>,
+    clock: Arc<EventRecorder>,
     registers: Mutex<Vec<Register>>,
     is_over: AtomicBool,
 }
@@ -58,7 +58,7 @@ impl RedisWorkload {
         Ok(RedisWorkload(clients))
     }
 
-    pub(super) fn start(self, clock: &Arc<HistoryRecorder>, rng: &mut Rng) -> RunningRedisWorkload {
+    pub(super) fn start(self, clock: &Arc<EventRecorder>, rng: &mut Rng) -> RunningRedisWorkload {
         let shared = Arc::new(Shared {
             clock: Arc::clone(clock),
             registers: Mutex::default(),
@@ -73,7 +73,7 @@ impl RedisWorkload {
 }
 
 fn start_gateway(lab: &Lab) -> io::Result<SocketAddr> {
-    let client = super::connect(lab, None).map_err(io::Error::other)?;
+    let client = super::connect(lab).map_err(io::Error::other)?;
     let listener = Listener::bind(&Address::Tcp((Ipv4Addr::LOCALHOST, 0).into()))?;
     let &Address::Tcp(address) = listener.address() else { unreachable!("the listener has a TCP address") };
     async_std::task::spawn(starling_redis::serve(
@@ -143,7 +143,7 @@ impl Shared {
 
     fn read_all(&self, client: &mut RedisClient) -> io::Result<()> {
         for (index, register) in self.registers().iter_mut().enumerate() {
-            let (started, deadline) = (self.clock.now(), Instant::now() + FINAL_READ_DEADLINE);
+            let (started, deadline) = (self.clock.now(), Instant::now() + REQUIRED_WITHIN);
             let result = loop {
                 match client.read(Key(index))? {
                     shown @ RegisterResult::Shown(_) => break shown,

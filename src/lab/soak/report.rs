@@ -1,14 +1,15 @@
 //! The result of a soak.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use starling_check::history::{Ending, History};
 use starling_check::invariants::{self, Violation};
 use starling_core::time::Moment;
 
+use super::counts::Counts;
 use super::evidence::Evidence;
-use super::history_recorder::Counts;
 use super::nemesis::NemesisReport;
 use super::violation_timeline::ViolationTimeline;
 
@@ -19,7 +20,7 @@ pub struct SoakReport {
     pub evidence: Evidence,
     /// The injected faults, and any node failures.
     pub nemesis_report: NemesisReport,
-    /// Operation counts by outcome, excluding the final reads.
+    /// Operations on plain values by outcome, excluding the final reads.
     pub counts: Counts,
     /// How long the load ran.
     pub loaded: Duration,
@@ -39,24 +40,27 @@ pub struct Gaps {
 }
 
 impl SoakReport {
-    /// Checks the history. `loaded` is the time at which the load stopped.
+    /// Checks the history. `load` is the time from the start of the clients until they were stopped.
     #[must_use]
-    pub fn of(evidence: Evidence, nemesis_report: NemesisReport, loaded: Moment) -> SoakReport {
+    pub fn of(evidence: Evidence, nemesis_report: NemesisReport, load: Range<Moment>) -> SoakReport {
         let history = &evidence.history;
         let mut violations = nemesis_report.violations.clone();
         violations.extend(invariants::check(history));
-        let under_load = history.operations.partition_point(|operation| operation.invoked < loaded);
+        violations.extend(invariants::registers::check(&evidence.redis));
+        let under_load = history.operations.partition_point(|operation| operation.invoked < load.end);
         let counts = Counts::of(&history.operations[..under_load]);
-        let gaps = Gaps::of(history, loaded);
-        let loaded = loaded.since(Moment(0));
+        let (loaded, gaps) = (load.end.since(load.start), Gaps::of(history, load));
         SoakReport { evidence, nemesis_report, counts, loaded, gaps, violations }
     }
 
     /// Checks saved evidence again.
     #[must_use]
     pub fn again(evidence: Evidence) -> SoakReport {
-        let last = evidence.history.operations.last().map_or(Moment(0), |operation| operation.ended);
-        SoakReport::of(evidence, NemesisReport::default(), last)
+        let operations = &evidence.history.operations;
+        let first = operations.first().map_or(Moment(0), |operation| operation.invoked);
+        let ends = operations.iter().map(|operation| operation.ended).filter(|at| *at != Moment::NEVER);
+        let load = first..ends.max().unwrap_or(first);
+        SoakReport::of(evidence, NemesisReport::default(), load)
     }
 
     /// Whether no invariant was violated.
@@ -74,9 +78,10 @@ impl SoakReport {
 }
 
 impl Gaps {
-    /// Computes the gaps in a history up to `until`.
+    /// Computes the gaps in a history during the load.
     #[must_use]
-    pub fn of(history: &History, until: Moment) -> Gaps {
+    pub fn of(history: &History, load: Range<Moment>) -> Gaps {
+        let Range { start, end: until } = load;
         let went_well = |ending: &Ending| matches!(ending, Ending::Committed(_) | Ending::Answered(_));
         let mut ended: Vec<(Moment, u32)> = history
             .operations
@@ -86,9 +91,9 @@ impl Gaps {
             .collect();
         ended.sort_unstable();
         let mut gaps = Gaps::default();
-        let mut last = Moment(0);
+        let mut last = start;
         let mut last_of: BTreeMap<u32, Moment> =
-            history.operations.iter().filter(|o| o.invoked < until).map(|o| (o.client, Moment(0))).collect();
+            history.operations.iter().filter(|o| o.invoked < until).map(|o| (o.client, start)).collect();
         for (at, client) in ended {
             gaps.of_all = gaps.of_all.max(at.since(last));
             let before = last_of.insert(client, at).unwrap_or(at);
@@ -123,7 +128,7 @@ mod tests {
             must_succeed_by: None,
         };
         let of = |operations| {
-            let gaps = Gaps::of(&History { operations, ..History::default() }, Moment(100));
+            let gaps = Gaps::of(&History { operations, ..History::default() }, Moment(0)..Moment(100));
             (gaps.of_all.as_micros(), gaps.of_one.as_micros())
         };
         assert_eq!(of(vec![read(1, 10, true), read(2, 30, true), read(1, 40, false)]), (70, 90));

@@ -7,7 +7,7 @@ use starling_check::history::{Action, Basis, Ending, History, Operation, WriteId
 use starling_check::invariants::Violation;
 use starling_core::time::Moment;
 
-use super::history_recorder::ClusterEvent;
+use super::event_recorder::ClusterEvent;
 
 /// The timeline begins this long before the violation and ends this long after it.
 const MARGIN: Duration = Duration::from_secs(5);
@@ -95,7 +95,7 @@ impl Line {
 
 fn asked(action: &Action) -> String {
     match action {
-        Action::Write { id, deletes, basis, w, .. } => {
+        Action::Write { id, deletes, basis, w, sloppy } => {
             let verb = if *deletes { "delete" } else { "put" };
             let basis = match basis {
                 Basis::Shown(shown) if shown.is_empty() => "in place of nothing".to_owned(),
@@ -103,7 +103,7 @@ fn asked(action: &Action) -> String {
                 Basis::CurrentValues | Basis::Blind => "in place of the current values".to_owned(),
                 Basis::Nothing => "with an invalid context".to_owned(),
             };
-            format!("{verb} {id} {basis}, w={}", show_level(*w))
+            format!("{verb} {id} {basis}, w={}{}", show_level(*w), if *sloppy { ", sloppy" } else { "" })
         }
         Action::Read { r, atomic } => {
             format!("{}get, r={}", if *atomic { "atomic " } else { "" }, show_level(*r))
