@@ -182,6 +182,12 @@ bugs! {
     StallsUnnoticed,
     /// Not in the catalogue: found by the simulator's test of slow nodes.
     SlowNodesUnnoticed,
+    /// Not in the catalogue: this bug and the next two are found by the simulator's load tests.
+    TimeoutsEndStalls,
+    DeadClientsHoldTheBudget,
+    LateRepliesSent,
+    /// Not in the catalogue: found by a scenario.
+    BackoffIgnoresSyncs,
     /// Not in the catalogue: found by the record tests.
     ClosedPartialSumsReturn,
     /// Not in the catalogue: found by the `consensus` tests.

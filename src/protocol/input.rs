@@ -1,6 +1,7 @@
 //! Inputs of the node's state machine.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use starling_core::config::NodeConfig;
 use starling_core::id::{NodeId, SessionId};
@@ -50,4 +51,18 @@ pub enum Input {
     Reconfigure(Box<NodeConfig>),
     /// Starts a graceful shutdown: the node notifies the other members and stops accepting new work.
     Stop,
+}
+
+impl Input {
+    /// Shortens a request's deadline, and keeps the wait from looking like an error in the client's clock.
+    pub fn account_for_wait(&mut self, waited: Duration) {
+        if let Input::Client { deadline_ms, request, .. }
+        | Input::Peer { message: PeerMessage::Forward { deadline_ms, ask: request, .. }, .. } = self
+        {
+            *deadline_ms = deadline_ms.saturating_sub(waited.as_millis().try_into().unwrap_or(u32::MAX));
+            if let Request::Write(write) = request {
+                write.sent = write.sent.map(|sent| sent.plus(waited));
+            }
+        }
+    }
 }

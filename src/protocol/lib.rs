@@ -24,6 +24,7 @@ pub mod peers;
 pub mod recovery;
 pub mod repair_budget;
 pub mod replication;
+pub mod reply_budget;
 pub mod ring_change;
 pub mod slots;
 pub mod storage;

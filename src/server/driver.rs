@@ -24,6 +24,7 @@ use starling_core::wire::run_history::RunHistory;
 use starling_protocol::input::Input;
 use starling_protocol::node::Node;
 use starling_protocol::output::Output;
+use starling_protocol::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use starling_protocol::storage::op::DiskReply;
 use starling_store::{Disk, DiskOptions, Poisoned};
 use starling_transport::link::LinkSender;
@@ -36,7 +37,6 @@ use super::client_faults::ClientFaults;
 use super::clock::Clock;
 use super::lab_tap::LabTap;
 use super::peers::Peers;
-use super::reply_budget::{ReplyBudget, SMALL_REPLY_BYTES_MAX};
 use super::waiting_inputs::WaitingInputs;
 
 /// Outputs are executed in groups of this many, so that a group's records fit in the CPU cache.

@@ -53,7 +53,6 @@ mod metrics;
 mod peer_frames;
 mod peers;
 mod process_status;
-mod reply_budget;
 mod reset_secret;
 mod self_checks;
 mod sessions;

@@ -76,7 +76,7 @@ impl WaitingInputs {
             loads.iter().filter_map(|load| self.by_load.remove(load)).flatten()
         {
             self.bytes -= bytes;
-            account_for_wait(&mut input, now.since(since));
+            input.account_for_wait(now.since(since));
             inputs.push(input);
         }
         inputs
@@ -110,18 +110,6 @@ impl WaitingInputs {
     pub(super) fn close(&mut self, now: Moment) -> Vec<Input> {
         self.is_closed = true;
         self.release(&Vec::from_iter(self.by_load.keys().cloned()), now)
-    }
-}
-
-/// Shortens a request's deadline, and keeps the wait from looking like an error in the client's clock.
-pub(super) fn account_for_wait(input: &mut Input, waited: Duration) {
-    if let Input::Client { deadline_ms, request, .. }
-    | Input::Peer { message: PeerMessage::Forward { deadline_ms, ask: request, .. }, .. } = input
-    {
-        *deadline_ms = deadline_ms.saturating_sub(waited.as_millis().try_into().unwrap_or(u32::MAX));
-        if let Request::Write(write) = request {
-            write.sent = write.sent.map(|sent| sent.plus(waited));
-        }
     }
 }
 

@@ -13,6 +13,7 @@
 mod aim;
 mod backups;
 mod checkers;
+mod client_links;
 mod clients;
 mod clock_faults;
 mod cluster;
@@ -63,6 +64,7 @@ use crate::options::Options;
 use crate::schedules::Step;
 use aim::Aim;
 use backups::Backups;
+use client_links::ClientLinks;
 use clients::Clients;
 use cluster::Cluster;
 use coverage_meter::CoverageMeter;
@@ -99,6 +101,7 @@ const EVENTS_PER_HELD_EVENT: usize = 3;
 struct World {
     cluster: Cluster,
     clients: Clients,
+    client_links: Option<ClientLinks>,
     connections: Connections,
     nemesis: Nemesis,
     schedule: ScheduleRunner,
@@ -124,6 +127,7 @@ impl World {
         World {
             cluster,
             clients,
+            client_links: None,
             connections: Connections::default(),
             nemesis,
             schedule: ScheduleRunner::default(),
@@ -261,7 +265,7 @@ impl World {
                     clients.acknowledge(id);
                     cluster.hash_event(b'q', host, id);
                     let session = SessionId(client as u64);
-                    self.input(host, Input::Client { session, id, deadline_ms, request: *request });
+                    self.admit(host, Input::Client { session, id, deadline_ms, request: *request });
                 }
                 if changes_ring {
                     self.apply_fault(Fault::Ring { host });
@@ -271,6 +275,8 @@ impl World {
                 clients.receive(cluster, id, *answer);
                 self.clients_acted();
             }
+            Event::Acknowledged { host, session, bytes } => self.acknowledge(host, session, bytes),
+            Event::SessionClosed { host, session } => self.close_session(host, session),
             Event::Reset(connection) => {
                 connection.close();
                 self.clients_acted();
@@ -575,9 +581,7 @@ impl World {
             }
             match output {
                 Output::Send { to, message } => self.send(index, &to, message),
-                Output::Respond { session, id, answer } => {
-                    self.clients.respond(cluster, index, session, id, answer)
-                }
+                Output::Respond { session, id, answer } => self.respond(index, session, id, answer),
                 Output::Disk { ticket, request } => {
                     self.schedule.saw_disk_request(index, ticket, &request);
                     disk_io::submit(cluster, index, ticket, request);

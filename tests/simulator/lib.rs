@@ -5,10 +5,12 @@
 
 mod antientropy;
 mod campaign;
+mod large_reads;
 mod load;
 mod membership;
 mod reports;
 mod ring_agreement;
+
 mod shrink;
 
 /// The same allocator as the binary, which makes the simulator faster.

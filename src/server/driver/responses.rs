@@ -1,4 +1,4 @@
-//! Sends the node's responses to clients, within the [reply budget](crate::reply_budget).
+//! Sends the node's responses to clients, within the [reply budget](starling_protocol::reply_budget).
 
 use std::sync::Weak;
 
@@ -6,12 +6,12 @@ use async_std::channel::Sender;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, AnswerFrame, Code, Problem, Written};
+use starling_protocol::reply_budget::SMALL_REPLY_BYTES_MAX;
 use starling_transport::link::{CloseCode, PushError};
 
 use super::{Driver, DriverState, Released, Session};
 use crate::activity::ClientRequestId;
 use crate::client_faults;
-use crate::reply_budget::SMALL_REPLY_BYTES_MAX;
 
 /// Even small reads are refused while a connection has this many bytes of unsent responses. At twice this amount, the
 /// send queue is full and the connection is closed.
@@ -91,7 +91,7 @@ impl Driver {
         while let Ok((session, bytes)) = released.recv().await
             && let Some(driver) = driver.upgrade()
         {
-            driver.lock().reply_budget.release(session, bytes);
+            driver.lock().reply_budget.on_acknowledged(session, bytes, driver.clock.now().monotonic);
             if released.is_empty() {
                 driver.handle([]);
             }

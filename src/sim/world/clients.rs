@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::id::SessionId;
@@ -136,9 +137,9 @@ impl Clients {
         &self,
         cluster: &mut Cluster,
         from: usize,
-        session: SessionId,
-        id: u64,
+        (session, id): (SessionId, u64),
         answer: Answer,
+        queued_for: Duration,
     ) {
         #[cfg(feature = "planted-bugs")]
         let answer = cluster.planted.alter_answer(answer);
@@ -146,7 +147,7 @@ impl Clients {
         self.trace_answer(cluster, from, id, &answer);
         if !is_lost(cluster) {
             let delay = cluster.random_micros(DELAY_MICROS) + cluster.hosts[from].slowdown.outbound();
-            cluster.queue.push_after(delay, Event::Answered { id, answer: Box::new(answer) });
+            cluster.queue.push_after(queued_for + delay, Event::Answered { id, answer: Box::new(answer) });
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_core::id::NodeId;
+use starling_core::id::{NodeId, SessionId};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Answer, Request};
 use starling_core::wire::peer::PeerMessage;
@@ -104,6 +104,17 @@ pub(super) enum Event {
         id: u64,
         deadline_ms: u32,
         request: Box<Request>,
+    },
+    /// A client's transport acknowledges a large reply.
+    Acknowledged {
+        host: usize,
+        session: SessionId,
+        bytes: usize,
+    },
+    /// A node gives up on a dead client.
+    SessionClosed {
+        host: usize,
+        session: SessionId,
     },
     Answered {
         id: u64,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_client::platform::Platform;
 use starling_client::{Client, Deadlines};
+use starling_core::id::SessionId;
 use starling_core::ring::replicas::Replicas;
 use starling_core::time::Moment;
 use starling_core::wire::client::Fault;
@@ -13,6 +14,7 @@ use starling_protocol::node::Node;
 use super::scenario::FOREVER;
 use super::{Event, World};
 use crate::options::Options;
+use crate::platform::TaskId;
 use crate::workload::Plan;
 
 /// A way in which a node stops working, or slows down.
@@ -32,6 +34,8 @@ pub enum Failure {
 /// A serving cluster with three replicas per key. Its hosts are numbered from 0.
 pub struct HealthyCluster {
     world: World,
+    /// The main task of each client.
+    clients: Vec<TaskId>,
 }
 
 impl HealthyCluster {
@@ -47,7 +51,7 @@ impl HealthyCluster {
         (0..nodes.into()).for_each(|host| world.cluster.queue.push(Moment::default(), Event::Start { host }));
         world.run_for(Duration::from_secs(10));
         assert!(world.cluster.hosts.all_serve());
-        HealthyCluster { world }
+        HealthyCluster { world, clients: Vec::new() }
     }
 
     #[must_use]
@@ -82,6 +86,24 @@ impl HealthyCluster {
         self.world.cluster.network.bytes_per_second = bytes_per_second;
     }
 
+    /// Limits the link of each client to this rate, and makes the nodes keep to their reply budgets.
+    pub fn set_client_bandwidth(&mut self, bytes_per_second: u64) {
+        self.world.client_links.get_or_insert_default().bytes_per_second = bytes_per_second;
+    }
+
+    /// Ends a client, counted from 0, without telling the nodes.
+    pub fn kill_client(&mut self, number: usize) {
+        self.world.clients.workload.executor.cancel(self.clients[number], self.world.cluster.now());
+        self.world.client_links.iter_mut().for_each(|links| _ = links.dead.insert(SessionId(number as u64)));
+    }
+
+    /// Ends a host's failure.
+    pub fn recover(&mut self, host: usize) {
+        let cluster = &mut self.world.cluster;
+        (cluster.hosts[host].has_hung_disk, cluster.hosts[host].slowdown) = Default::default();
+        cluster.heal(&Vec::from_iter(0..cluster.hosts.len()));
+    }
+
     pub fn fail(&mut self, host: usize, failure: Failure) {
         let cluster = &mut self.world.cluster;
         match failure {
@@ -104,13 +126,14 @@ impl HealthyCluster {
         task: impl FnOnce(Client, Arc<dyn Platform>) -> F + 'static,
     ) {
         let Deadlines { patience, request, .. } = Deadlines::default();
-        let plan = Plan::new(0, (0..self.world.cluster.hosts.len()).collect(), patience, request);
+        let plan =
+            Plan::new(self.clients.len(), (0..self.world.cluster.hosts.len()).collect(), patience, request);
         let workload = &mut self.world.clients.workload;
         let mut connector = workload.connector(plan);
-        workload.executor.spawn(async move {
+        self.clients.push(workload.executor.spawn(async move {
             let connected = connector.connect().await.expect("the cluster serves");
             task(connected.client.clone(), connected.platform.clone()).await;
-        });
+        }));
         self.world.flush_clients();
     }
 

@@ -10,18 +10,22 @@ use bytes::Bytes;
 use starling_core::id::SessionId;
 use starling_core::time::Moment;
 use starling_core::wire::client::{Replace, Request};
-use starling_protocol::input::Input;
 
-use crate::activity::ClientRequestId;
-use crate::waiting_inputs::account_for_wait;
+use crate::input::Input;
 
-pub(super) const SMALL_REPLY_BYTES_MAX: usize = 4 << 10;
+pub const SMALL_REPLY_BYTES_MAX: usize = 4 << 10;
+
+/// A client may always use this much, so that its reads of moderate size never depend on other clients, dead or alive.
+const CLIENT_BYTES_MIN: usize = 256 << 10;
 
 /// The second half is only for clients that use none of it.
 const TOTAL_BYTES_MAX: usize = 64 << 20;
 
 /// Twice QUIC's send window, which is enough to keep a connection busy.
 const CLIENT_BYTES_MAX: usize = 8 << 20;
+
+/// A client may use as much as it has acknowledged within this time. More would only queue up on its link.
+const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Further reads of a client are shed.
 const CLIENT_WAITING_MAX: usize = 4_096;
@@ -32,8 +36,8 @@ const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often to look for reads whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-pub(super) struct ReplyBudget {
+#[derive(Debug, Default)]
+pub struct ReplyBudget {
     /// The clients that use some of the budget, or wait for it.
     clients: BTreeMap<SessionId, Share>,
     bytes: usize,
@@ -41,14 +45,18 @@ pub(super) struct ReplyBudget {
     swept_at: Moment,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Share {
     bytes: usize,
     /// The expected size of each read in progress, by request id.
     reserved: BTreeMap<u64, usize>,
     waiting: VecDeque<Waiting>,
+    /// The time and size of the acknowledgements within the last [`WINDOW_INTERVAL`], and their total.
+    acknowledged: VecDeque<(Moment, usize)>,
+    window: usize,
 }
 
+#[derive(Debug)]
 struct Waiting {
     input: Input,
     id: u64,
@@ -62,11 +70,29 @@ impl Share {
         let total_max = if self.bytes == 0 { TOTAL_BYTES_MAX } else { TOTAL_BYTES_MAX / 2 };
         self.bytes < CLIENT_BYTES_MAX && total_bytes < total_max
     }
+
+    /// Whether the oldest waiting read may start.
+    fn is_ready(&self, total_bytes: usize) -> bool {
+        let Some(next) = self.waiting.front() else { return false };
+        let is_guaranteed = self.bytes + next.bytes <= CLIENT_BYTES_MIN;
+        planted!(DeadClientsHoldTheBudget => let is_guaranteed = false);
+        let fits_link = self.bytes <= self.window;
+        planted!(DeadClientsHoldTheBudget | LateRepliesSent => let fits_link = true);
+        is_guaranteed || fits_link && self.has_room(total_bytes)
+    }
+
+    fn shrink_window(&mut self, now: Moment) {
+        while let Some((_, bytes)) =
+            self.acknowledged.pop_front_if(|(at, _)| now.since(*at) > WINDOW_INTERVAL)
+        {
+            self.window -= bytes;
+        }
+    }
 }
 
 impl ReplyBudget {
     /// Returns the input, unless it is a large read that has yet to come out of [`next`](ReplyBudget::next).
-    pub(super) fn admit(
+    pub fn admit(
         &mut self,
         input: Input,
         record_bytes: impl FnOnce(&Bytes) -> usize,
@@ -90,7 +116,10 @@ impl ReplyBudget {
             return Some(input);
         }
         if share.waiting.len() < CLIENT_WAITING_MAX {
-            share.waiting.push_back(Waiting { input, id, bytes, since: now, deadline: now + timeout });
+            // The other half of the time is for the reply.
+            let deadline = now + timeout / 2;
+            planted!(LateRepliesSent => let deadline = now + timeout);
+            share.waiting.push_back(Waiting { input, id, bytes, since: now, deadline });
         } else {
             self.shed.push(input);
         }
@@ -98,18 +127,15 @@ impl ReplyBudget {
     }
 
     /// Reserves room for the next read that fits, and returns it.
-    pub(super) fn next(&mut self, now: Moment) -> Option<Input> {
+    pub fn next(&mut self, now: Moment) -> Option<Input> {
         loop {
-            let ready = self
-                .clients
-                .values_mut()
-                .filter(|share| !share.waiting.is_empty() && share.has_room(self.bytes));
+            let ready = self.clients.values_mut().filter(|share| share.is_ready(self.bytes));
             let share = ready.min_by_key(|share| (share.bytes, share.waiting[0].since))?;
             let Waiting { mut input, id, bytes, since, deadline } = share.waiting.pop_front()?;
             if now < deadline {
                 *share.reserved.entry(id).or_default() += bytes;
                 (share.bytes, self.bytes) = (share.bytes + bytes, self.bytes + bytes);
-                account_for_wait(&mut input, now.since(since));
+                input.account_for_wait(now.since(since));
                 return Some(input);
             }
             self.shed.push(input);
@@ -117,21 +143,22 @@ impl ReplyBudget {
     }
 
     /// The reads that are waiting for room.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = ClientRequestId> {
+    pub fn waiting(&self) -> impl Iterator<Item = (SessionId, u64)> {
         self.clients
             .iter()
             .flat_map(|(session, share)| share.waiting.iter().map(|waiting| (*session, waiting.id)))
     }
 
     /// Returns the reads that found no room before their deadline. The node must not see them.
-    pub(super) fn take_shed(&mut self, now: Moment) -> Vec<Input> {
+    pub fn take_shed(&mut self, now: Moment) -> Vec<Input> {
         if now.since(self.swept_at) >= SWEEP_INTERVAL {
             self.swept_at = now;
             self.clients.retain(|_, share| {
                 while let Some(late) = share.waiting.pop_front_if(|waiting| now >= waiting.deadline) {
                     self.shed.push(late.input);
                 }
-                share.bytes > 0 || !share.waiting.is_empty()
+                share.shrink_window(now);
+                share.bytes > 0 || share.window > 0 || !share.waiting.is_empty()
             });
         }
         std::mem::take(&mut self.shed)
@@ -139,25 +166,34 @@ impl ReplyBudget {
 
     /// Ends a request's reservation, and returns whether there is room for a large reply to it. A read has no
     /// reservation if its size was unknown, for example because it was forwarded.
-    pub(super) fn on_reply(&mut self, session: SessionId, id: u64) -> bool {
+    pub fn on_reply(&mut self, session: SessionId, id: u64) -> bool {
         let Some(share) = self.clients.get_mut(&session) else { return self.bytes < TOTAL_BYTES_MAX };
         let Some(bytes) = share.reserved.remove(&id) else { return share.has_room(self.bytes) };
         self.release(session, bytes);
         true
     }
 
-    pub(super) fn charge(&mut self, session: SessionId, bytes: usize) {
+    pub fn charge(&mut self, session: SessionId, bytes: usize) {
         self.clients.entry(session).or_default().bytes += bytes;
         self.bytes += bytes;
     }
 
-    pub(super) fn release(&mut self, session: SessionId, bytes: usize) {
+    /// The client has acknowledged a reply of this size, or its connection has ended.
+    pub fn on_acknowledged(&mut self, session: SessionId, bytes: usize, now: Moment) {
+        self.release(session, bytes);
+        if let Some(share) = self.clients.get_mut(&session) {
+            share.acknowledged.push_back((now, bytes));
+            share.window += bytes;
+        }
+    }
+
+    fn release(&mut self, session: SessionId, bytes: usize) {
         let Some(share) = self.clients.get_mut(&session) else { return };
         let bytes = bytes.min(share.bytes);
         (share.bytes, self.bytes) = (share.bytes - bytes, self.bytes - bytes);
     }
 
-    pub(super) fn close_session(&mut self, session: SessionId) {
+    pub fn close_session(&mut self, session: SessionId) {
         let share = self.clients.remove(&session).unwrap_or_default();
         self.bytes -= share.bytes;
         // Every request needs a response, or it would count as in flight for ever.
@@ -179,8 +215,10 @@ mod tests {
         Input::Client { session: SessionId(session), id, deadline_ms: 500, request }
     }
 
-    /// Sends 100 reads of 1 MiB, and returns how many of them start.
+    /// Sends 100 reads of 1 MiB from a client on a fast link, and returns how many of them start.
     fn flood(budget: &mut ReplyBudget, session: u64) -> usize {
+        budget.charge(SessionId(session), 8 * MIB);
+        budget.on_acknowledged(SessionId(session), 8 * MIB, START);
         (0..100).for_each(|id| assert_eq!(budget.admit(read(session, id), |_| MIB, START), None));
         std::iter::from_fn(|| budget.next(START)).count()
     }
@@ -199,10 +237,18 @@ mod tests {
     }
 
     #[test]
+    fn full_budget_still_admits_reads_of_moderate_size() {
+        let mut budget = ReplyBudget::default();
+        (0..40).for_each(|session| _ = flood(&mut budget, session));
+        (0..9).for_each(|id| _ = budget.admit(read(40, id), |_| CLIENT_BYTES_MIN / 8, START));
+        assert_eq!(std::iter::from_fn(|| budget.next(START)).count(), 8);
+    }
+
+    #[test]
     fn late_reads_are_shed_and_a_closed_session_frees_its_share() {
         let mut budget = ReplyBudget::default();
         flood(&mut budget, 1);
-        assert_eq!(budget.take_shed(START + Duration::from_millis(500)).len(), 92);
+        assert_eq!(budget.take_shed(START + Duration::from_millis(250)).len(), 92);
         budget.close_session(SessionId(1));
         budget.release(SessionId(1), MIB);
         assert_eq!((budget.bytes, budget.clients.len()), (0, 0));
