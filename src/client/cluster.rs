@@ -67,8 +67,6 @@ pub(super) struct Cluster {
     pub(super) large_write_throttle: Throttle,
     pub(super) response_sizes: Arc<ResponseSizes>,
     pub(super) atomic_queues: Queues,
-    /// Counts the running operations that prefer a key's first replica: each of them holds a clone.
-    pub(super) first_replica_operations: Arc<()>,
     pub(super) time: Mutex<Estimator>,
     /// Issues the operation ids of atomic updates.
     session: Mutex<Session>,
@@ -146,7 +144,6 @@ impl Cluster {
             large_write_throttle: Throttle::for_large_writes(),
             response_sizes: Arc::default(),
             atomic_queues: Queues::default(),
-            first_replica_operations: Arc::default(),
             time: Mutex::new(time),
             session: Mutex::default(),
             platform,

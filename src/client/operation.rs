@@ -27,9 +27,6 @@ use super::cluster::Cluster;
 use super::cluster::connection::Attempt;
 use super::options::CommonOptions;
 
-/// This many concurrent operations [count as a batch](routing::ignore_finished_batches).
-const BATCH_OPERATIONS_MIN: usize = 8;
-
 /// A kind of operation: the requests it sends and how it interprets their responses.
 pub(super) trait Operation {
     /// The result of a successful operation.
@@ -162,8 +159,6 @@ pub(super) async fn run_admitted<O: Operation>(
     started: Moment,
     mut operation: O,
 ) -> Result<Success<O::Output>, Failure> {
-    let _counted =
-        (policy.preference == Some(Preference::First)).then(|| Arc::clone(&cluster.first_replica_operations));
     let (schedule, replies) = (Schedule::new(policy, started), ReplyReceiver::new());
     let mut run = Run { cluster, schedule, replies, check_at: Moment::NEVER, is_trial: false };
     // A success and its attempt. A provisional one stays here until it counts.
@@ -246,7 +241,6 @@ impl Run<'_> {
             request,
             deadline: self.schedule.deadline,
             replies: Arc::clone(self.replies.sender()),
-            is_batched: Arc::strong_count(&self.cluster.first_replica_operations) > BATCH_OPERATIONS_MIN,
         };
         self.check_at = now + STALLED_AFTER_MIN;
         match chosen {
@@ -330,9 +324,6 @@ impl Run<'_> {
     /// The best node, and when its response counts as late.
     fn choose_node(&mut self, now: Moment) -> Option<(NodeId, Option<Duration>)> {
         let mut candidates = self.candidates(self.schedule.policy.avoided, now);
-        if self.schedule.policy.preference == Some(Preference::First) {
-            routing::ignore_finished_batches(&mut candidates);
-        }
         if self.schedule.policy.effect == Effect::Increment {
             routing::postpone_trials(&mut candidates);
         }

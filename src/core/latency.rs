@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::time::Moment;
+use crate::wire::client::Code;
 
 /// The number of samples that the tail latency is taken from.
 const SAMPLES: usize = 32;
@@ -21,8 +22,8 @@ const MEDIAN_SPACING: Duration = Duration::from_millis(50);
 /// The tail latency assumed for a peer without samples.
 const UNTIMED_TAIL: Duration = Duration::from_millis(10);
 
-/// Keeps fast peers from counting as [slow](is_slow) because of queues and syncs.
-const SLOW_MARGIN: Duration = Duration::from_millis(3);
+/// A peer's [peak](Pace::peak) is forgotten after this many samples.
+const PEAK_SAMPLES: u32 = 128;
 
 /// A single request must wait this much longer to make its peer count as slow.
 const HICCUP: Duration = Duration::from_millis(20);
@@ -79,7 +80,14 @@ impl Stall {
         self.until = now + STALL_EXPIRES_AFTER;
     }
 
-    /// Records a response. If it was late, the peer now counts as [slow](is_slow) instead.
+    /// Records a response, with its error code if it has one. A timeout is as bad as no response: a node that has resumed
+    /// from a pause reports one for every request, for a second.
+    pub fn on_response(&mut self, code: Option<Code>, now: Moment) {
+        planted!(TimeoutsEndStalls => return self.end());
+        if code == Some(Code::Timeout) { self.begin(now) } else { self.end() }
+    }
+
+    /// Records that the peer works. If its response was late, it now counts as [slow](Pace::is_slow) instead.
     pub fn end(&mut self) {
         *self = Stall::default();
     }
@@ -95,30 +103,33 @@ impl Stall {
 pub struct Pace {
     /// Zero if the peer has not been timed.
     pub expected: Duration,
+    /// The highest expected time after any recent sample.
+    pub peak: Duration,
     /// Whether the estimate is old. A slow peer then gets one request, a *trial*, to show whether it has recovered.
     pub is_due_for_trial: bool,
 }
 
 impl Pace {
-    /// The time that other peers are compared with. A peer that was slow long ago must not excuse one that is slow now.
+    /// Whether the peer is *slow*: it has taken over twice as long as the `fastest` one plus a `margin` for noise, and has
+    /// not nearly caught up since. A node that is short of CPU speeds up as soon as it is bypassed, so being no longer slow is
+    /// not enough. The time that its `distance` explains does not count.
     #[must_use]
-    pub fn baseline(self) -> Duration {
-        if self.is_due_for_trial { self.expected.min(UNTIMED_TAIL) } else { self.expected }
+    pub fn is_slow(self, fastest: Duration, distance: Duration, margin: Duration) -> bool {
+        planted!(SlowNodesUnnoticed => return false);
+        let [expected, peak] = [self.expected, self.peak].map(|time| time.saturating_sub(distance));
+        let has_caught_up = expected.saturating_sub(fastest) <= fastest / 4;
+        !has_caught_up && expected.max(peak) > fastest.saturating_mul(2).saturating_add(margin)
     }
 }
 
-/// Whether a peer is *slow*: it takes over twice as long as the `fastest` one.
-#[must_use]
-pub fn is_slow(expected: Duration, fastest: Duration) -> bool {
-    planted!(SlowNodesUnnoticed => return false);
-    expected > fastest.saturating_mul(2).saturating_add(SLOW_MARGIN)
-}
-
-/// Whether a [slow](is_slow) peer is nearly as fast as the `fastest` one again. Being no longer slow is not enough to
-/// recover, because a node that is short of CPU speeds up as soon as it is bypassed.
-#[must_use]
-pub fn has_caught_up(expected: Duration, fastest: Duration) -> bool {
-    expected.saturating_sub(fastest) <= fastest / 4
+/// What a response time says about a peer's [pace](Pace).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sample {
+    Ordinary,
+    /// A refusal skips most of the work, so it does not make a fast peer look faster.
+    Refusal,
+    /// Nothing, because the other peers get no such requests.
+    Incomparable,
 }
 
 /// A peer's recent response times for one kind of request.
@@ -134,6 +145,8 @@ pub struct Latency {
     median: Median,
     /// The median, or the newest sample if it is as long as a stall.
     typical: u32,
+    peak: u32,
+    samples_since_peak: u32,
     trial_at: Moment,
     timed: Option<Timed>,
     answered_at: Moment,
@@ -185,12 +198,12 @@ impl Latency {
         self.timed.is_some_and(|timed| now.since(timed.sent) < STALL_EXPIRES_AFTER)
     }
 
-    /// Returns whether this request was being timed, and takes a sample if so. A refusal skips most of the work, so it
-    /// does not make a fast peer look faster.
-    pub fn on_response(&mut self, id: u64, is_refusal: bool, now: Moment) -> bool {
+    /// Returns whether this request was being timed, and takes a sample if so.
+    pub fn on_response(&mut self, id: u64, sample: Sample, now: Moment) -> bool {
         let Some(Timed { sent, .. }) = self.timed.take_if(|timed| timed.id == id) else { return false };
-        let least = if is_refusal { micros(self.typical).min(UNTIMED_TAIL) } else { Duration::ZERO };
-        self.record(sent.min(now - least), now);
+        let least =
+            if sample == Sample::Refusal { micros(self.typical).min(UNTIMED_TAIL) } else { Duration::ZERO };
+        self.add_sample(now.since(sent).max(least), sample != Sample::Incomparable, now);
         true
     }
 
@@ -203,19 +216,31 @@ impl Latency {
     pub fn record(&mut self, sent: Moment, now: Moment) {
         // A request that has been overtaken may be lost.
         self.timed.take_if(|timed| timed.sent <= sent);
-        let took = now.since(sent);
+        self.add_sample(now.since(sent), true, now);
+    }
+
+    fn add_sample(&mut self, took: Duration, is_comparable: bool, now: Moment) {
+        let sample = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         self.samples.rotate_right(1);
-        self.samples[0] = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
+        self.samples[0] = sample;
         self.count = SAMPLES.min(self.count + 1);
-        self.median.add(self.samples[0], now);
-        let (mut samples, median) = (self.samples, self.median.get());
+        let mut samples = self.samples;
         self.tail = *samples[..self.count].select_nth_unstable(self.count.saturating_sub(2)).1;
-        let is_stall = took > Stall::limit(micros(median) * 2);
-        self.typical = if is_stall { self.samples[0] } else { median };
-        let pause = (micros(median) * TRIAL_FACTOR).max(took * OUTLIER_TRIAL_FACTOR);
-        // The first samples may come from cold caches or a single burst.
-        self.trial_at =
-            if self.median.count < MAJORITY_OF_SAMPLES { now } else { now + pause.min(TRIAL_INTERVAL_MAX) };
+        if !is_comparable {
+            return;
+        }
+        self.median.add(sample, now);
+        let median = self.median.get();
+        self.typical = if took > Stall::limit(micros(median) * 2) { sample } else { median };
+        // The first samples may come from cold caches or a single burst, so the next trial stays due.
+        if self.median.count >= MAJORITY_OF_SAMPLES {
+            let pause = (micros(median) * TRIAL_FACTOR).max(took * OUTLIER_TRIAL_FACTOR);
+            self.trial_at = now + pause.min(TRIAL_INTERVAL_MAX);
+            self.samples_since_peak += 1;
+            if self.typical >= self.peak || self.samples_since_peak >= PEAK_SAMPLES {
+                (self.peak, self.samples_since_peak) = (self.typical, 0);
+            }
+        }
     }
 
     /// How long the timed request has been waiting.
@@ -228,6 +253,7 @@ impl Latency {
     pub fn pace(&self, now: Moment) -> Pace {
         Pace {
             expected: micros(self.typical).max(self.waited(now).saturating_sub(HICCUP)),
+            peak: micros(self.peak),
             is_due_for_trial: now >= self.trial_at && !self.is_timing(now),
         }
     }
@@ -287,10 +313,18 @@ mod tests {
 
     #[test]
     fn peer_is_slow_after_three_slow_samples_or_a_stall_and_needs_three_to_recover() {
-        let is_slow = |samples: &[u64]| is_slow(timed(samples).pace(NOW).expected, millis(2));
+        let is_slow =
+            |samples: &[u64]| timed(samples).pace(NOW).is_slow(millis(2), Duration::ZERO, millis(3));
         assert!(!is_slow(&[2, 2, 2, 30, 30]) && is_slow(&[2, 2, 30, 30, 30]));
         assert!(is_slow(&[2, 2, 2, 900]) && !is_slow(&[2, 2, 2, 900, 2]));
         assert!(is_slow(&[30, 30, 30, 2, 2]) && !is_slow(&[30, 30, 30, 2, 2, 2]));
+    }
+
+    #[test]
+    fn peak_ignores_the_first_samples_and_is_forgotten() {
+        let peak = |parts: &[&[u64]]| timed(&parts.concat()).pace(NOW).peak.as_millis();
+        assert_eq!(peak(&[&[50; 2], &[2; 5]]), 2);
+        assert_eq!([9, 140].map(|count| peak(&[&[30; 3], &vec![2; count]])), [30, 2]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_client::{Client, Condition, Deadlines, Decided, WriteError};
 use starling_core::planted::{self, Planted};
+use starling_core::rng::Rng;
 use starling_core::time::Moment;
 use starling_sim::{Failure, HealthyCluster};
 
@@ -38,25 +39,31 @@ const KINDS: [Kind; 6] =
 struct Load {
     cluster: HealthyCluster,
     samples: Rc<RefCell<Vec<Sample>>>,
+    round_trip: Duration,
 }
 
 impl Load {
     fn new(seed: u64, nodes: u16) -> Load {
-        Load { cluster: HealthyCluster::new(seed, nodes), samples: Rc::default() }
+        Load { cluster: HealthyCluster::new(seed, nodes), samples: Rc::default(), round_trip: Duration::ZERO }
     }
 
     fn across_sites(mut self, round_trip_ms: u32) -> Load {
         self.cluster.set_round_trip(round_trip_ms);
         self.run_for(5);
-        self
+        Load { round_trip: Duration::from_millis(round_trip_ms.into()), ..self }
     }
 
     /// Starts a client that sends a request at fixed intervals, whether or not the earlier ones have ended.
     fn start_requests(&mut self, interval: Duration) {
+        self.start_requests_at(0, interval);
+    }
+
+    /// Clients with different values of `first` meet only on the hot key.
+    fn start_requests_at(&mut self, first: u64, interval: Duration) {
         let samples = Rc::clone(&self.samples);
         self.cluster.start_client(move |client, platform| async move {
             let (sender, receiver) = std::sync::mpsc::channel();
-            for (number, kind) in (0..).zip(KINDS.into_iter().cycle()) {
+            for (number, kind) in (first..).zip(KINDS.into_iter().cycle()) {
                 let (client, clock, sender) = (client.clone(), platform.clone(), sender.clone());
                 platform.spawn(Box::pin(async move {
                     let (started, error) = (clock.now(), request(&client, kind, number).await.err());
@@ -94,18 +101,23 @@ async fn request(client: &Client, kind: Kind, number: u64) -> Result<(), String>
 
 const FAILURES: [Failure; 4] = [Failure::Killed, Failure::Paused, Failure::CutOff, Failure::DiskHangs];
 
-/// Makes a node fail at 1,000 requests a second. Returns the slowest request, or one that failed.
+/// Makes a node fail and recover, at 1,000 requests a second. Returns the slowest request, or one that failed.
 ///
 /// A counter increment cannot move to another node, so those that the node received around the time of its
 /// failure are left out.
 fn worst_request(mut load: Load, host: usize, failure: Failure) -> Sample {
-    load.start_requests(Duration::from_millis(1));
+    // Between sites, the hot key could not keep up with two clients that take turns.
+    let clients = if load.round_trip.is_zero() { 2 } else { 1 };
+    (0..clients).for_each(|client| load.start_requests_at(500 * client, Duration::from_millis(clients)));
     load.run_for(1);
     load.cluster.fail(host, failure);
-    let sent_until = load.cluster.now() + Duration::from_millis(100);
+    let sent_until = load.cluster.now() + Duration::from_millis(100) + 3 * load.round_trip;
+    // Longer than a deadline, so that a node that resumes finds every request too old.
     load.run_for(6);
+    load.cluster.recover(host);
+    load.run_for(5);
     let samples = load.samples.borrow();
-    assert!(samples.len() > 6_000);
+    assert!(samples.len() > 11_000);
     let counts = |sample: &&Sample| sample.kind != Kind::CounterIncrement || sample.started > sent_until;
     samples.iter().filter(counts).max_by_key(|sample| (sample.error.is_some(), sample.took)).unwrap().clone()
 }
@@ -145,6 +157,44 @@ fn without_stall_detection_a_killed_node_delays_requests_for_the_whole_patience(
     let load = Load::new(1, 3);
     let _planted = planted::plant(Some(Planted::StallsUnnoticed));
     assert!(worst_request(load, 0, Failure::Killed).took >= Deadlines::default().patience);
+}
+
+/// Two clients increment 30 keys at random, while each node in turn is paused for longer than a deadline. Returns the
+/// slowest increment after a resume.
+fn slowest_after_resumes(bug: Option<Planted>) -> Duration {
+    let (mut cluster, _planted) = (HealthyCluster::new(1, 3), planted::plant(bug));
+    let (sender, times) = std::sync::mpsc::channel();
+    for seed in 0..2 {
+        let (sender, mut rng) = (sender.clone(), Rng::from_number(seed));
+        cluster.start_client(move |client, platform| async move {
+            loop {
+                let (key, clock, sender) =
+                    (client.atomic(rng.below(30).to_string()), platform.clone(), sender.clone());
+                platform.spawn(Box::pin(async move {
+                    let started = clock.now();
+                    key.increment(1, None).await.unwrap();
+                    let _ = sender.send(clock.now().since(started));
+                }));
+                platform.sleep(Duration::from_micros(rng.below(20_000))).await;
+            }
+        });
+    }
+    let after_resume = |host| {
+        cluster.run_for(Duration::from_secs(2));
+        cluster.fail(host, Failure::Paused);
+        cluster.run_for(Duration::from_secs(8));
+        times.try_iter().for_each(drop);
+        cluster.recover(host);
+        cluster.run_for(Duration::from_secs(3));
+        times.try_iter().max().unwrap()
+    };
+    (0..3).map(after_resume).max().unwrap()
+}
+
+#[test]
+fn updates_avoid_a_resumed_node_while_it_refuses_them() {
+    let [fixed, broken] = [None, Some(Planted::TimeoutsEndStalls)].map(slowest_after_resumes);
+    assert!(fixed < UNNOTICED && broken > UNNOTICED, "{fixed:?}, and {broken:?} with the bug");
 }
 
 #[test]
@@ -273,28 +323,6 @@ fn healthy_first_replica_keeps_its_writes_through_a_short_delay() {
         writes.take().iter().filter(|(_, has_bypassed)| *has_bypassed).count()
     };
     assert_eq!([(0, 0, 0), (0, 40, 20), (500, 6, 80)].map(bypasses), [0; 3]);
-}
-
-#[test]
-fn healthy_first_replica_keeps_its_writes_after_a_batch() {
-    let mut cluster = HealthyCluster::new(1, 3);
-    // The batch queues up on these links.
-    cluster.set_bandwidth(2_000_000);
-    let bypasses = Rc::<RefCell<Vec<bool>>>::default();
-    let results = Rc::clone(&bypasses);
-    cluster.start_client(move |client, _| async move {
-        let first = client.owners("0")[0];
-        let mut keys =
-            (0..).map(|number: u32| number.to_string()).filter(|key| client.owners(key)[0] == first);
-        let create = |key| client.put_if(key, Condition::Absent, vec![7; 1_024]);
-        assert!(client.batch(keys.by_ref().take(500).map(create)).await.iter().all(Result::is_ok));
-        for key in keys.take(100) {
-            let Decided::Done(receipt) = create(key).await.unwrap() else { panic!("the condition failed") };
-            results.borrow_mut().push(receipt.coordinator != first);
-        }
-    });
-    cluster.run_for(Duration::from_secs(5));
-    assert_eq!(bypasses.take(), [false; 100]);
 }
 
 #[test]

@@ -99,8 +99,6 @@ pub(crate) struct Attempt {
     pub(crate) request: Request,
     pub(crate) deadline: Moment,
     pub(crate) replies: Arc<ReplySender>,
-    /// Whether many of this client's operations are competing for first replicas.
-    pub(crate) is_batched: bool,
 }
 
 impl Attempt {
@@ -182,7 +180,7 @@ impl Connection {
             state.unacknowledged_since.get_or_insert_with(|| (now, self.sender.datagrams_received()));
             state.used_at = now;
             let kind = RequestKind::of(&attempt.request);
-            state.response_times.on_sent(kind, id, attempt.is_batched, now);
+            state.response_times.on_sent(kind, id, now);
             let request = PendingRequest {
                 replies: Arc::clone(&attempt.replies),
                 attempt: attempt.number,
@@ -327,12 +325,13 @@ impl Connection {
         {
             let mut state = self.state();
             state.unacknowledged_since = None;
-            state.stall.end();
             state.distance.on_round_trip();
             for frame in frames.drain(..) {
                 let request = state.pending.remove(&frame.id);
                 // A node that is cut off refuses new requests at once, while its earlier ones still hang.
-                let is_progress = frame.answer.problem().is_none_or(|problem| !is_retryable(problem.code));
+                let code = frame.answer.problem().map(|problem| problem.code);
+                let is_progress = !code.is_some_and(is_retryable);
+                state.stall.on_response(code, now);
                 let completed =
                     request.as_ref().filter(|_| is_progress).map(|request| (request.kind, request.sent));
                 state.response_times.on_response(frame.id, completed, frame.answer.is_refusal(), now);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_core::latency::{Latency, Pace, ROUND_TRIPS_MAX, Stall};
+use starling_core::latency::{Latency, Pace, ROUND_TRIPS_MAX, Sample, Stall};
 use starling_core::time::Moment;
 use starling_core::wire::client::{Level, Mutation, Request, Write};
 use starling_core::wire::frame::LARGE_BYTES;
@@ -13,11 +13,8 @@ const HANDSHAKE_ERROR: Duration = Duration::from_millis(25);
 /// A measured distance is reliable after this many round trips with requests.
 const ROUND_TRIPS_TO_CONFIRM: u32 = 32;
 
-/// A [`Peak`] is forgotten after this many samples.
-const PEAK_SAMPLES: u32 = 32;
-
 /// A trial is overdue once it has been due for this long.
-const TRIAL_OVERDUE_AFTER: Duration = Duration::from_secs(1);
+const TRIAL_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
 /// The network round trip to a node.
 ///
@@ -86,67 +83,16 @@ pub(crate) struct ResponseTimes(Vec<Timing>);
 struct Timing {
     kind: RequestKind,
     latency: Latency,
-    peak: Peak,
-    /// The same without the samples from batches.
-    unbatched_latency: Latency,
-    unbatched_peak: Peak,
-    /// When the timed request was sent.
-    timed_since: Option<Moment>,
-    /// Whether it, or a request that was sent after it, is part of a batch.
-    is_batched: bool,
     answered_through: Moment,
 }
 
 impl Timing {
     fn new(kind: RequestKind) -> Timing {
-        Timing {
-            kind,
-            latency: Latency::default(),
-            peak: Peak::default(),
-            unbatched_latency: Latency::default(),
-            unbatched_peak: Peak::default(),
-            timed_since: None,
-            is_batched: false,
-            answered_through: Moment::default(),
-        }
-    }
-
-    fn on_sent(&mut self, id: u64, is_batched: bool, now: Moment) {
-        self.is_batched = is_batched || (self.is_batched && self.timed_since.is_some());
-        self.timed_since.get_or_insert(now);
-        self.latency.on_sent(id, now);
-    }
-
-    fn on_sample(&mut self, now: Moment) {
-        self.peak.on_sample(self.latency.pace(now));
-        if let Some(sent) = self.timed_since.take().filter(|_| !self.is_batched) {
-            self.unbatched_latency.record(sent, now);
-            self.unbatched_peak.on_sample(self.unbatched_latency.pace(now));
-        }
+        Timing { kind, latency: Latency::default(), answered_through: Moment::default() }
     }
 
     fn late_after(&self) -> Option<Duration> {
         self.latency.usual().map(|_| self.latency.late_after())
-    }
-}
-
-/// The highest recent [expected time](Pace::expected).
-#[derive(Debug, Default)]
-struct Peak {
-    time: Duration,
-    samples_since: u32,
-}
-
-impl Peak {
-    fn on_sample(&mut self, pace: Pace) {
-        // Right after a sample, a trial is due only if there are too few to rely on.
-        if pace.is_due_for_trial {
-            return;
-        }
-        self.samples_since += 1;
-        if pace.expected >= self.time || self.samples_since >= PEAK_SAMPLES {
-            *self = Peak { time: pace.expected, samples_since: 0 };
-        }
     }
 }
 
@@ -156,10 +102,6 @@ pub(crate) struct Responses {
     pub(crate) pace: Pace,
     /// See [`TRIAL_OVERDUE_AFTER`].
     pub(crate) is_trial_overdue: bool,
-    /// See [`Peak`].
-    pub(crate) peak: Duration,
-    /// The pace and the peak outside this client's batches. `None` while a timed request is unanswered.
-    pub(crate) unbatched: Option<(Pace, Duration)>,
     /// When a response counts as late. A small request of a kind without samples is judged by the slowest kind.
     pub(crate) late_after: Option<Duration>,
     /// When the newest request that the node has completed was sent.
@@ -167,14 +109,14 @@ pub(crate) struct Responses {
 }
 
 impl ResponseTimes {
-    pub(crate) fn on_sent(&mut self, kind: RequestKind, id: u64, is_batched: bool, now: Moment) {
+    pub(crate) fn on_sent(&mut self, kind: RequestKind, id: u64, now: Moment) {
         if kind != RequestKind::Other && self.of(kind).is_none() {
             self.0.push(Timing::new(kind));
         }
         self.0
             .iter_mut()
             .filter(|timing| timing.kind == kind)
-            .for_each(|timing| timing.on_sent(id, is_batched, now));
+            .for_each(|timing| timing.latency.on_sent(id, now));
     }
 
     /// `completed` has the request's kind and when it was sent, unless it has failed or was abandoned.
@@ -186,9 +128,7 @@ impl ResponseTimes {
         now: Moment,
     ) {
         for timing in &mut self.0 {
-            if timing.latency.on_response(id, is_refusal, now) {
-                timing.on_sample(now);
-            }
+            timing.latency.on_response(id, if is_refusal { Sample::Refusal } else { Sample::Ordinary }, now);
             if let Some((_, sent)) = completed.filter(|(kind, _)| *kind == timing.kind) {
                 timing.latency.on_progress(now);
                 timing.answered_through = timing.answered_through.max(sent);
@@ -203,10 +143,6 @@ impl ResponseTimes {
             pace: timing.map(|timing| timing.latency.pace(now)).unwrap_or_default(),
             is_trial_overdue: timing
                 .is_some_and(|timing| timing.latency.pace(now - TRIAL_OVERDUE_AFTER).is_due_for_trial),
-            peak: timing.map(|timing| timing.peak.time).unwrap_or_default(),
-            unbatched: timing
-                .filter(|timing| timing.timed_since.is_none())
-                .map(|timing| (timing.unbatched_latency.pace(now), timing.unbatched_peak.time)),
             late_after: timing.and_then(Timing::late_after).or_else(slowest),
             answered_through: timing.map(|timing| timing.answered_through).unwrap_or_default(),
         }
@@ -263,45 +199,18 @@ mod tests {
     #[test]
     fn fast_read_does_not_make_the_first_conditional_write_to_a_distant_node_stall() {
         let (mut times, start) = (ResponseTimes::default(), Moment(0));
-        times.on_sent(LOCAL, 1, false, start);
+        times.on_sent(LOCAL, 1, start);
         times.on_response(1, None, false, start + millis(40));
         let limits = [LOCAL, RequestKind::ConditionalWrite].map(|kind| times.stall_limit(kind, millis(40)));
         assert_eq!(limits, [140, 200].map(millis));
     }
 
     #[test]
-    fn peak_ignores_the_first_samples_and_is_forgotten() {
-        let (mut times, mut now) = (ResponseTimes::default(), Moment(0));
-        let mut peak_after = |count, took| {
-            for _ in 0..count {
-                times.on_sent(LOCAL, 1, false, now);
-                times.on_response(1, None, false, now + millis(took));
-                now = now + millis(100);
-            }
-            times.responses(LOCAL, now).peak.as_millis()
-        };
-        let samples = [(2, 50), (5, 2), (3, 30), (9, 2), (PEAK_SAMPLES, 2)];
-        assert_eq!(samples.map(|(count, took)| peak_after(count, took)), [0, 2, 30, 30, 2]);
-    }
-
-    #[test]
-    fn unbatched_pace_leaves_out_batches() {
-        let expected_after = |requests| {
-            let (mut times, start) = (ResponseTimes::default(), Moment(0));
-            (0..requests).for_each(|id| times.on_sent(LOCAL, id, id >= 8, start));
-            assert_eq!(times.responses(LOCAL, start).unbatched, None);
-            times.on_response(0, None, false, start + millis(30));
-            times.responses(LOCAL, start + millis(30)).unbatched.unwrap().0.expected
-        };
-        assert_eq!([1, 2, 16].map(expected_after), [30, 30, 0].map(millis));
-    }
-
-    #[test]
     fn each_kind_of_request_has_its_own_estimate() {
         let (mut times, start) = (ResponseTimes::default(), Moment(0));
         assert_eq!(times.responses(LOCAL, start).late_after, None);
-        times.on_sent(MAJORITY, 1, false, start);
-        times.on_sent(LOCAL, 2, false, start);
+        times.on_sent(MAJORITY, 1, start);
+        times.on_sent(LOCAL, 2, start);
         times.on_response(2, None, false, start + millis(1));
         times.on_response(1, None, false, start + millis(40));
         let late_after =

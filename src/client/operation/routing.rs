@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use starling_core::id::NodeId;
-use starling_core::latency::{self, ROUND_TRIPS_MAX, Stall, is_as_near};
+use starling_core::latency::{ROUND_TRIPS_MAX, Stall, is_as_near};
 use starling_core::rng::Rng;
 use starling_core::time::Moment;
 
@@ -90,9 +90,8 @@ const DOWN_HANDICAP: u32 = 6;
 /// Under [`Preference::Together`], a replica is preferred until it has this many pending requests.
 const TOGETHER_MAX: usize = 64;
 
-/// Under [`Preference::Together`], a node counts as slow this much sooner. The slower it is, the more requests it has
-/// pending, which attracts further ones.
-const TOGETHER_HANDICAP: Duration = Duration::from_millis(2);
+/// Keeps fast nodes from counting as slow because of queues and syncs.
+const SLOW_MARGIN: Duration = Duration::from_millis(3);
 
 /// Under [`Preference::First`], no replica counts as faster than this, not even an untimed one. A second coordinator
 /// preempts the first one's ballots, so a gain of a sync or two is not worth it.
@@ -132,36 +131,21 @@ fn lowest(candidates: &[Candidate], latency: impl Fn(&Candidate) -> Duration) ->
     candidates.iter().filter(|candidate| candidate.refused == 0).map(latency).min().unwrap_or(Duration::MAX)
 }
 
-/// Returns a test for whether a node is [slow](latency::is_slow) next to these candidates. For the first replica, the
+/// Returns a test for whether a node is [slow](starling_core::latency::Pace::is_slow) next to these candidates. For the first replica, the
 /// time that the distances between sites explain does not count.
 pub(crate) fn slow_among(
     candidates: &[Candidate],
     preference: Preference,
 ) -> impl Fn(&Candidate) -> bool + use<> {
-    let fastest =
-        lowest(candidates, |candidate| candidate.distance().max(candidate.responses.pace.baseline()));
+    let fastest = lowest(candidates, |candidate| candidate.distance().max(candidate.responses.pace.expected));
     let fastest = if preference == Preference::First { fastest.max(FIRST_BASELINE_MIN) } else { fastest };
     let distant =
         candidates.iter().filter(|candidate| candidate.may_be_distant && preference == Preference::First);
     let allowance =
         distant.map(Candidate::distance).max().unwrap_or_default().saturating_mul(ROUND_TRIPS_MAX);
-    let handicap = if preference == Preference::Together { TOGETHER_HANDICAP } else { Duration::ZERO };
-    move |candidate| {
-        let Responses { pace, peak, .. } = candidate.responses;
-        let [expected, peak] = [pace.expected, peak].map(|time| time.saturating_sub(allowance));
-        !latency::has_caught_up(expected, fastest) && latency::is_slow(expected.max(peak) + handicap, fastest)
-    }
-}
-
-/// A batch makes its first replica look slow next to the idle others. Once this client has no requests pending, the
-/// replicas are therefore compared without their batches.
-pub(crate) fn ignore_finished_batches(candidates: &mut [Candidate]) {
-    if candidates.iter().all(|candidate| candidate.pending == 0) {
-        for Candidate { responses, .. } in candidates {
-            (responses.pace, responses.peak) =
-                responses.unbatched.unwrap_or((responses.pace, responses.peak));
-        }
-    }
+    // A slower node has more requests pending, which would attract further ones.
+    let margin = if preference == Preference::Together { SLOW_MARGIN / 3 } else { SLOW_MARGIN };
+    move |candidate| candidate.responses.pace.is_slow(fastest, allowance, margin)
 }
 
 /// An increment cannot move if its node is still slow, so it serves as a trial only if no other write has.
@@ -220,6 +204,8 @@ pub(crate) fn choose(candidates: &[Candidate], preference: Preference, rng: &mut
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use starling_core::latency;
 
     use super::Reachability::{Doubtful, Down, Good};
     use super::*;
@@ -328,7 +314,7 @@ mod tests {
     /// A replica with this distance and response time, in milliseconds.
     fn at(node: u64, distance: u64, response_time: u64) -> Candidate {
         let [distance, response_time] = [distance, response_time].map(Duration::from_millis);
-        let pace = latency::Pace { expected: response_time, is_due_for_trial: false };
+        let pace = latency::Pace { expected: response_time, ..Default::default() };
         let responses = Responses { pace, late_after: Some(response_time * 2), ..Responses::default() };
         Candidate { distance: Some(distance), responses, ..candidate(node, true, Good, 0) }
     }
@@ -366,7 +352,7 @@ mod tests {
     fn slow_node_recovers_only_when_it_has_nearly_caught_up() {
         let chosen_at = |response_time, peak| {
             let mut node = at(1, 0, response_time);
-            node.responses.peak = Duration::from_millis(peak);
+            node.responses.pace.peak = Duration::from_millis(peak);
             chosen(&[node, at(2, 0, 4)]).contains(&1)
         };
         assert_eq!([chosen_at(8, 8), chosen_at(8, 30), chosen_at(5, 30)], [true, false, true]);

@@ -123,7 +123,7 @@ impl DirectRequests {
             let request =
                 Request::DirectRead(DirectRead { key: key.clone(), wants_values: number == 1, atomic });
             let replies = Arc::clone(replies.sender());
-            cluster.send(*replica, Attempt { number, request, deadline, replies, is_batched: false }, now);
+            cluster.send(*replica, Attempt { number, request, deadline, replies }, now);
         }
         DirectRequests { replicas, replies }
     }

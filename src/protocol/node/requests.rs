@@ -49,7 +49,6 @@ impl Node {
                 });
                 if let Some(sent) = ping_sent {
                     self.reads.latencies.record(from, sent, now.monotonic);
-                    self.reads.forwards.on_ping(from, sent, now.monotonic);
                 }
                 if is_ping {
                     self.notify_removed_node(from, out);

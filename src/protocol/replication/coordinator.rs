@@ -206,7 +206,7 @@ impl Coordinator {
         if write.is_some_and(|write| write.mutation.is_conditional())
             && view.read_set().first() != Some(&env.node.id)
         {
-            env.reads.forwards.compare_replicas(key, &mut env.node);
+            env.reads.latencies.compare_replicas(key, &mut env.node);
         }
         let request = self.next_request();
         let mut turn = None;
@@ -352,11 +352,8 @@ impl Coordinator {
         if let Event::Fetched { from, .. } | Event::Equal { from, .. } | Event::Refused { from, .. } = &event
         {
             env.reads.latencies.on_reply(*from, request, env.node.now.monotonic);
-        } else if let Event::Forwarded { from, .. } = &event {
-            env.reads.forwards.on_answer(*from, request, env.node.now.monotonic);
-        }
-        if let Event::Fetched { from, .. } = &event {
-            env.reads.forwards.on_reply(*from);
+        } else if let Event::Forwarded { from, answer } = &event {
+            env.reads.latencies.on_forwarded(*from, request, answer, env.node.now.monotonic);
         }
         let mut next = self.hand_over(request, event, env);
         while let Some((request, state)) = next {

@@ -1,7 +1,6 @@
 //! The state that outlives a single operation.
 
 pub(super) mod dot_issuer;
-mod forward_progress;
 pub(super) mod increments;
 mod insert_acks;
 pub(super) mod keyed_reads;
@@ -14,7 +13,6 @@ use starling_core::id::{Actor, Lsn, NodeId};
 use starling_core::time::Now;
 
 use self::dot_issuer::DotIssuer;
-use self::forward_progress::ForwardProgress;
 use self::increments::RecentIncrements;
 use self::insert_acks::PendingAcks;
 use self::keyed_reads::KeyedReads;
@@ -54,8 +52,6 @@ impl WriteState {
 pub struct ReadState {
     /// The latency of each peer.
     pub latencies: PeerLatencies,
-    /// Which replicas respond to forwarded requests.
-    pub forwards: ForwardProgress,
     /// Statistics on stale single-replica reads.
     pub staleness: Staleness,
     /// The log position that was last reported to each peer for an atomic direct read.

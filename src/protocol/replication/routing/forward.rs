@@ -138,9 +138,8 @@ impl Forward {
     fn check_progress(&mut self, env: &mut ReplicationEnv<'_>) {
         self.check_at = Moment::NEVER;
         let Some(&Asked { replica, has_answered: false, .. }) = self.asked.last() else { return };
-        let limit_min = env.reads.latencies.round_trip_to(replica) * ROUND_TRIPS_MAX;
         let now = env.node.now.monotonic;
-        let stalled_at = env.reads.forwards.check(replica, self.sent_at, limit_min, now);
+        let stalled_at = env.reads.latencies.check_progress(replica, self.sent_at, now);
         if now < stalled_at {
             self.check_at = stalled_at;
         } else if let Some(next) = self.next_unasked(env).filter(|next| !is_stalled(*next, env)) {
@@ -174,7 +173,7 @@ impl Forward {
         self.sends = self.sends.saturating_add(1);
         let round_trip = env.reads.latencies.round_trip_to(replica);
         self.next_send_at = now + self.pause.max(round_trip * ROUND_TRIPS_MAX);
-        env.reads.forwards.on_sent(replica, self.request, now);
+        env.reads.latencies.on_forward_sent(replica, self.request, now);
         // Progress can be judged only if the distance is known, and the time to send the request does not matter.
         let is_large = matches!(&self.operation, KeyRequest::Write(write)
             if write.mutation.value_bytes() > LARGE_BYTES);
@@ -350,7 +349,7 @@ pub(crate) fn has_queue_elsewhere(write: &Write, env: &ReplicationEnv<'_>) -> bo
 pub(crate) fn learn_from_retry(write: &Write, env: &mut ReplicationEnv<'_>) {
     if write.mutation.as_replace().is_some_and(|replace| write.attempt != replace.first_attempt()) {
         for replica in earlier_replicas(write, env) {
-            env.reads.forwards.on_bypass(replica, env.node.now.monotonic);
+            env.reads.latencies.on_bypass(replica, env.node.now.monotonic);
         }
     }
 }
@@ -362,11 +361,11 @@ fn earlier_replicas<'a>(write: &Write, env: &ReplicationEnv<'a>) -> impl Iterato
 }
 
 fn is_stalled(node: NodeId, env: &ReplicationEnv<'_>) -> bool {
-    env.reads.forwards.is_stalled(node, env.node.now.monotonic)
+    env.reads.latencies.is_stalled(node, env.node.now.monotonic)
 }
 
 fn is_bypassed(node: NodeId, env: &ReplicationEnv<'_>) -> bool {
-    env.reads.forwards.is_bypassed(node, env.node.now.monotonic)
+    env.reads.latencies.is_bypassed(node, env.node.now.monotonic)
 }
 
 /// Whether a request that was refused with this code might succeed on another replica.

@@ -1,4 +1,5 @@
-//! Tracks the latency of each peer, to ask the nearest replicas and to decide when a reply is late.
+//! Tracks the latency of each peer, to ask the nearest replicas, to decide when a reply is late, and to forward no
+//! requests to a replica that is stalled or slow.
 //!
 //! The samples are the round trips of reads and of the failure detector's pings. Reads show how fast the
 //! replicas in use really respond. Pings cover the others, so that no client request has to explore them. Only a
@@ -10,8 +11,9 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use starling_core::id::{NodeId, RequestId};
-use starling_core::latency::{Latency, is_as_near};
+use starling_core::latency::{Latency, ROUND_TRIPS_MAX, Sample, Stall, is_as_near};
 use starling_core::time::Moment;
+use starling_core::wire::client::Answer;
 
 use crate::local_node::LocalNode;
 use crate::replication::quorum::{Quorum, ReplicaIds};
@@ -26,6 +28,12 @@ const REFRESH_AFTER: Duration = Duration::from_secs(2);
 /// The minimum interval between such pings, whatever the size of the cluster.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The replicas of one key are compared at most this often, whatever the number of keys.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A third of the clients' margin, because a forwarded update takes as long as three pings.
+const SLOW_MARGIN: Duration = Duration::from_millis(1);
+
 /// Peers that have not been sampled for this long are forgotten; they may have left the cluster.
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
@@ -34,6 +42,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 pub struct PeerLatencies {
     peers: BTreeMap<NodeId, Peer>,
     next_ping_at: Moment,
+    next_comparison_at: Moment,
     next_cleanup_at: Moment,
 }
 
@@ -43,6 +52,14 @@ struct Peer {
     refresh_at: Moment,
     /// When a read last chose this peer. All inputs of a batch have the same time.
     chosen_at: Option<Moment>,
+    /// The shortest ping so far.
+    distance: Option<Duration>,
+    is_slow: bool,
+    /// Forwarded requests take several round trips, and wait in their key's queue, so they are timed apart.
+    forwards: Latency,
+    stall: Stall,
+    /// Active from when this node takes over an update from the peer, until the peer replies to a ballot or a read.
+    bypass: Stall,
 }
 
 impl Peer {
@@ -66,6 +83,7 @@ impl PeerLatencies {
     pub fn record(&mut self, from: NodeId, sent: Moment, now: Moment) {
         let peer = self.peers.entry(from).or_default();
         peer.latency.record(sent, now);
+        peer.distance = Some(now.since(sent).min(peer.distance.unwrap_or(Duration::MAX)));
         peer.refresh_at = now + REFRESH_AFTER;
         if now >= self.next_cleanup_at {
             self.next_cleanup_at = now + FORGET_AFTER;
@@ -79,11 +97,70 @@ impl PeerLatencies {
     }
 
     pub(crate) fn on_reply(&mut self, from: NodeId, request: RequestId, now: Moment) {
-        if let Some(peer) = self.peers.get_mut(&from)
-            && peer.latency.on_response(request.0, false, now)
-        {
+        let Some(peer) = self.peers.get_mut(&from) else { return };
+        peer.bypass.end();
+        if peer.latency.on_response(request.0, Sample::Incomparable, now) {
             peer.refresh_at = now + REFRESH_AFTER;
         }
+    }
+
+    pub(crate) fn on_forward_sent(&mut self, to: NodeId, request: RequestId, now: Moment) {
+        self.peers.entry(to).or_default().forwards.on_sent(request.0, now);
+    }
+
+    pub(crate) fn on_forwarded(&mut self, from: NodeId, request: RequestId, answer: &Answer, now: Moment) {
+        let Some(peer) = self.peers.get_mut(&from) else { return };
+        peer.stall.on_response(answer.problem().map(|problem| problem.code), now);
+        peer.forwards.on_progress(now);
+        peer.forwards.on_response(request.0, Sample::Incomparable, now);
+    }
+
+    /// When the peer counts as [stalled](Stall) if it responds neither to the request that was forwarded at `sent` nor
+    /// to another. If that time has come, marks it as stalled.
+    pub(crate) fn check_progress(&mut self, id: NodeId, sent: Moment, now: Moment) -> Moment {
+        let peer = self.peers.entry(id).or_default();
+        let limit = Stall::limit(peer.forwards.late_after()).max(peer.usual() * ROUND_TRIPS_MAX);
+        let stalled_at = peer.forwards.silent_since(sent) + limit;
+        if now >= stalled_at {
+            peer.stall.begin(now);
+        }
+        stalled_at
+    }
+
+    pub(crate) fn is_stalled(&self, id: NodeId, now: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.stall.is_active(now))
+    }
+
+    pub(crate) fn on_bypass(&mut self, id: NodeId, now: Moment) {
+        self.peers.entry(id).or_default().bypass.begin(now);
+    }
+
+    /// Whether a key's updates should skip this peer.
+    pub(crate) fn is_bypassed(&self, id: NodeId, now: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_slow || peer.bypass.is_active(now))
+    }
+
+    /// Decides which of a key's other replicas are slow, and has them pinged. Forwarded requests cannot show that,
+    /// because only one replica gets them.
+    pub(crate) fn compare_replicas(&mut self, key: &[u8], node: &mut LocalNode<'_>) {
+        let now = node.now.monotonic;
+        if now < self.next_comparison_at {
+            return;
+        }
+        self.next_comparison_at = now + COMPARISON_INTERVAL;
+        let mut replicas = node.slots.of_key(key).read_set().to_vec();
+        replicas.retain(|id| *id != node.id && node.can_reach(*id));
+        let pinged =
+            replicas.iter().filter_map(|id| self.peers.get(id)).filter(|peer| peer.distance.is_some());
+        let fastest = pinged.map(|peer| peer.latency.pace(now).expected).min().unwrap_or(Duration::MAX);
+        let zone = |id| node.peers.entry(id).map(|entry| entry.zone);
+        for id in &replicas {
+            let peer = self.peers.entry(*id).or_default();
+            // A replica in another zone may just be far away.
+            let allowance = 2 * peer.distance.filter(|_| zone(*id) != zone(node.id)).unwrap_or_default();
+            peer.is_slow = peer.latency.pace(now).is_slow(fastest, allowance, SLOW_MARGIN);
+        }
+        node.reports.unmeasured.extend(replicas);
     }
 
     /// Sorts the reachable `replicas` by latency, starting with this node. Equally near ones keep their order,
