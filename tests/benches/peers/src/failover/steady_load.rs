@@ -75,17 +75,18 @@ async fn call(stream: &mut BufReader<TcpStream>, command: &str) -> Result<(), Er
     if reply.starts_with(['+', ':']) { Ok(()) } else { Err(format!("{command}: {}", reply.trim()).into()) }
 }
 
-/// Runs one worker per key, and injects the fault after [`BEFORE`].
+/// Runs one worker per key for `span` after the fault, which `inject` starts after [`BEFORE`].
 pub(super) async fn run(
     workers: Vec<Worker>,
-    fault: impl FnOnce() -> Result<(), Error>,
+    span: Duration,
+    inject: impl AsyncFnOnce() -> Result<(), Error>,
 ) -> Result<Vec<Sample>, Error> {
     let start = Instant::now();
     let spawn = |(mut worker, key): (Worker, u32)| {
         tokio::spawn(async move {
             let mut samples = Vec::new();
             let schedule = (0..).map(|number| PERIOD * key / DATA.keys + PERIOD * number);
-            for due in schedule.take_while(|due| *due < BEFORE + AFTER) {
+            for due in schedule.take_while(|due| *due < BEFORE + span) {
                 sleep_until(start + due).await;
                 let error = worker.request(key).await.err().map(|error| error.to_string());
                 samples.push(Sample { due, latency: start.elapsed() - due, error });
@@ -95,7 +96,7 @@ pub(super) async fn run(
     };
     let tasks: Vec<_> = workers.into_iter().zip(0..).map(spawn).collect();
     sleep_until(start + BEFORE).await;
-    fault()?;
+    inject().await?;
     let mut samples = Vec::new();
     for task in tasks {
         samples.extend(task.await?);
