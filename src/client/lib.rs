@@ -421,7 +421,8 @@ impl Client {
     /// too, and need a majority whatever their consistency level.
     ///
     /// To reset a counter, subtract the value you read. A delete, or a put with the context of a read,
-    /// discards the counter along with any concurrent increments. A put without a context is rejected.
+    /// discards the counter along with any concurrent increments. Unless they are [strict](Put::strict), that includes
+    /// later increments on the small side of a partition. A put without a context is rejected.
     ///
     /// ```no_run
     /// # async fn run(client: starling::client::Client) -> Result<(), Box<dyn std::error::Error>> {

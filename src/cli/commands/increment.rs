@@ -20,7 +20,8 @@ value starts at 0.
 
 Increments use a sloppy quorum by default: hints on other nodes count towards --w, so reads and backups \
 can miss a committed increment until its hints are delivered. With --strict or --w all, only replicas of \
-the key count.
+the key count. Use --strict for a counter that you delete or overwrite: otherwise the increments on the \
+small side of a partition are lost with it, even later ones.
 
 An increment is never applied twice. If the coordinator fails before it replies, the outcome is `unknown`: \
 the increment may or may not have been applied.
