@@ -11,6 +11,7 @@ mod membership;
 mod reports;
 mod ring_agreement;
 
+mod scenarios;
 mod shrink;
 
 /// The same allocator as the binary, which makes the simulator faster.

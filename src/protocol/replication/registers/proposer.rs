@@ -389,6 +389,7 @@ impl RegisterProposer {
             // The rival needs at least a round trip to finish. If syncs are slow, it needs much longer, which only
             // the duration of this phase shows (`paxos_duel_on_slow_disks`).
             let elapsed = env.node.now.monotonic.since(self.phase_began);
+            planted!(BackoffIgnoresSyncs => let elapsed = Duration::ZERO);
             self.backoff = self.backoff.max((elapsed * BACKOFF_PHASES).min(BACKOFF_MAX));
             let voters = voters(&self.key, Level::Majority, env);
             self.backoff = self.backoff.max(env.reads.latencies.round_trip(&voters, &mut env.node));
