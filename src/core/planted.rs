@@ -178,6 +178,7 @@ bugs! {
     LateIncrementsDropped,
     LateIncrementsRepeated,
     DeletesReadInEachAttempt,
+    SweepSkipsScheduledSlots,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
     /// Not in the catalogue: found by the simulator's test of slow nodes.

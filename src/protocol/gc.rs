@@ -616,9 +616,11 @@ impl Collector {
             (RequestPurpose::Sums, DiskReply::Sums { sums, .. }) => {
                 for (slot, sum) in sums {
                     self.backlog.refresh(slot);
-                    let is_new = !self.candidates.contains_key(&slot) && !self.rounds.contains_key(&slot);
+                    planted!(SweepSkipsScheduledSlots if self.candidates.contains_key(&slot) => continue);
+                    // A candidate's due time covers only the records that this process has seen change
+                    // (`expiry_after_a_restart`).
                     if sum.is_some_and(|sum| sum.count > 0)
-                        && is_new
+                        && !self.rounds.contains_key(&slot)
                         && self.is_driver(slot, env.view, env.peers)
                     {
                         self.schedule(slot, env.now, RETRY_MIN, GcCause::Due);
