@@ -18,12 +18,12 @@
 //! | 11 | | `repair_only_adds` | every change to a record, and every issued dot |
 //! | 12 | | `views_agree` | membership views and rings, during the run and after healing |
 //! | 13 | | | no checker of its own: 1, 7 and 8 in runs with ring changes |
-//! | 14 | | `incarnations` | every start, message and issued dot |
+//! | 14 | | `incarnations` | every start |
 //! | 15 | [`durable_reads`] | | reads from all replicas |
 //! | 16 | [`liveness`] | | operations that a healthy cluster must complete |
 //! | 17 | | `bounds` | every record and response, and every node's queues and hints |
 //! | 18 | | `determinism` | the trace hashes of two runs |
-//! | 19 | | `deletions_forgotten` | every disk at the end, in some seeds |
+//! | 19 | | `no_garbage` | every disk at the end, in some seeds |
 //! | 20 | | `requests_end` | every node's queues at the end |
 //! | 21 | | `hints_known` | every disk at the end |
 //! | 22 | | `honest_answers` | every write response, against the disks of the nodes it names |
@@ -31,7 +31,7 @@
 //! | 24 | | `common_time` | every node's time at the end |
 //! | 25 | | `one_process` | old processes of nodes that were recovered elsewhere |
 //! | 26 | [`listed_keys`] | | every listing page, and a full listing at the end |
-//! | 27 | [`expiry`] | `agreed_expiry` | reads of values with a TTL; every map edit |
+//! | 27 | [`expiry`] | | reads of values with a TTL |
 //! | 28 | [`counters`] | | every read of a counter |
 //! | 29 | [`registers`] | | all operations on a CAS key |
 //! | 30 | [`watches`] | | the changes that a watch reported, against the final reads |
@@ -39,6 +39,8 @@
 //! | 32 | [`shared_keys`] | | reads, conditional writes, inserts and listings of keys that combine features |
 //! | 33 | [`leases`] | | the terms of leases |
 //! | 34 | [`maps`] | | every read of a map |
+//! | 35 | | `durable_outputs` | every message and response, against the sender's synced log |
+//! | 36 | | `preconditions` | every output of a node, against the messages that it has received |
 //!
 //! Each checker's tests include histories that violate its invariant: a checker that cannot fail is
 //! worthless.
@@ -114,7 +116,7 @@ pub enum Invariant {
     Bounds,
     /// 18: a seed always produces the same trace.
     Determinism,
-    /// 19: tombstones are garbage-collected once every replica is back.
+    /// 19: all garbage is collected once every replica is back.
     DeletionsForgotten,
     /// 20: every request completes.
     RequestsEnd,
@@ -146,6 +148,10 @@ pub enum Invariant {
     Leases,
     /// 34: a map has exactly the entries that were added and not removed.
     Maps,
+    /// 35: nothing leaves a node before it is durable.
+    DurableOutputs,
+    /// 36: a node acts only once it has the replies that the action needs.
+    Preconditions,
 }
 
 impl Invariant {
@@ -187,6 +193,8 @@ impl Invariant {
             Invariant::SharedKeys => 32,
             Invariant::Leases => 33,
             Invariant::Maps => 34,
+            Invariant::DurableOutputs => 35,
+            Invariant::Preconditions => 36,
         }
     }
 
@@ -213,7 +221,7 @@ impl Invariant {
             Invariant::Incarnations => "a node raises its incarnation before its first dot or message",
             Invariant::Liveness => "a healthy cluster serves requests",
             Invariant::Determinism => "a seed always produces the same trace",
-            Invariant::DeletionsForgotten => "tombstones are garbage-collected",
+            Invariant::DeletionsForgotten => "all garbage is collected",
             Invariant::RequestsEnd => "every request completes",
             Invariant::HintsKnown => "a node knows about every hint on its disk",
             Invariant::HonestAnswers => "every node named in a write response has the write on disk",
@@ -229,6 +237,8 @@ impl Invariant {
             Invariant::SharedKeys => "features that share a key keep their guarantees",
             Invariant::Leases => "a lease has one holder, and its tokens increase",
             Invariant::Maps => "a map has the fields that were added and not removed",
+            Invariant::DurableOutputs => "nothing leaves a node before it is durable",
+            Invariant::Preconditions => "a node waits for the replies that it needs",
         }
     }
 
@@ -271,6 +281,8 @@ impl Invariant {
             Invariant::SharedKeys => "features that share a key keep their guarantees",
             Invariant::Leases => "a lease has one holder, and its tokens increase",
             Invariant::Maps => "a map has the fields that were added and not removed",
+            Invariant::DurableOutputs => "nothing leaves a node before it is durable",
+            Invariant::Preconditions => "a node waits for the replies that it needs",
         }
     }
 }

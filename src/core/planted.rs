@@ -179,6 +179,9 @@ bugs! {
     LateIncrementsRepeated,
     DeletesReadInEachAttempt,
     SweepSkipsScheduledSlots,
+    HintsBeforeTheirHolder,
+    DirectReadsBeforeDurable,
+    RetriesReadOneReplica,
     /// Not in the catalogue: found by the simulator's failover test.
     StallsUnnoticed,
     /// Not in the catalogue: found by the simulator's test of slow nodes.

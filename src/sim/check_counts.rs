@@ -82,6 +82,8 @@ pub(super) fn count(history: &History, seen: &ObserverCounts) -> CheckCounts {
             Invariant::HintsKnown,
             Invariant::ZonesSpread,
             Invariant::CommonTime,
+            Invariant::DurableOutputs,
+            Invariant::Preconditions,
         ]
         .map(|invariant| (invariant, 1)),
     );

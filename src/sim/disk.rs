@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_core::causality::{Record, Refusal};
-use starling_core::id::{Lsn, NodeId};
+use starling_core::id::Lsn;
 use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::rng::Rng;
@@ -48,9 +48,9 @@ pub(super) struct Disk {
     writing: Option<Writing>,
     /// The position and low-water mark of a checkpoint entry that has not been synced yet.
     checkpoint: Option<(Lsn, Lsn)>,
-    durable_start: Option<Bytes>,
-    /// The boot records in the synced log: this node's and those of its peers.
-    durable_boot_records: BTreeMap<MetaKey, Bytes>,
+    journal: journal::Journal,
+    /// The metadata in the synced log when the directory was closed.
+    closed_meta: BTreeMap<MetaKey, Bytes>,
     suspect_slots: SuspectSlots,
     /// Whether the store has corruption that has not been detected or repaired yet.
     is_rotten: bool,
@@ -85,9 +85,6 @@ struct Segment {
 struct Writing {
     through: Lsn,
     begin: usize,
-    start: Option<Bytes>,
-    /// `None` if the boot records have not changed.
-    boot_records: Option<BTreeMap<MetaKey, Bytes>>,
 }
 
 /// The effect of a crash on the log group that was being written.
@@ -119,8 +116,8 @@ impl Disk {
             found_equal: BTreeMap::new(),
             writing: None,
             checkpoint: None,
-            durable_start: None,
-            durable_boot_records: BTreeMap::new(),
+            journal: journal::Journal::default(),
+            closed_meta: BTreeMap::new(),
             suspect_slots: SuspectSlots::default(),
             is_rotten: false,
             #[cfg(feature = "planted-bugs")]
@@ -159,8 +156,7 @@ impl Disk {
         }
         self.begin_segment(end);
         let meta = engine.meta().clone();
-        self.durable_start = meta.get(&MetaKey::Start).cloned();
-        self.durable_boot_records = owned(boot_records(&meta));
+        self.journal = journal::Journal::default();
         // A new segment starts with an end marker, which lets recovery distinguish a torn tail from a
         // truncated log.
         self.append(Group::end_marker(end).finish(self.name()));
@@ -184,11 +180,6 @@ impl Disk {
             }
             Content::Closed(_) => None,
         }
-    }
-
-    /// The durable boot records of this node and its peers.
-    pub(super) fn durable_boot_records(&self) -> &BTreeMap<MetaKey, Bytes> {
-        &self.durable_boot_records
     }
 
     /// Queues a request for the next batch.
@@ -235,7 +226,9 @@ impl Disk {
                 DiskRequest::Compare { records, .. } => records.iter().map(|(key, _)| key.clone()).collect(),
                 _ => Vec::new(),
             };
+            self.journal.add(&request, engine);
             engine.submit(ticket, request, &mut replies).map_err(|error| error.to_string())?;
+            self.journal.records.pop_if(|(lsn, ..)| *lsn > engine.last());
             if let Some(DiskReply::Compared { is_equal, .. }) = replies.last() {
                 let equal = compared.into_iter().zip(is_equal).filter(|(_, is_equal)| **is_equal);
                 let equal = equal.filter_map(|(key, _)| contents::read(engine, key)).collect();
@@ -306,31 +299,25 @@ impl Disk {
         let Content::Open(engine) = &mut self.content else { return None };
         let group = engine.take_group()?;
         let through = group.through();
-        let start = engine.meta().get(&MetaKey::Start).cloned();
-        let have_changed = !boot_records(engine.meta()).eq(&self.durable_boot_records);
-        let boot_records = have_changed.then(|| owned(boot_records(engine.meta())));
         let synced = engine.synced_through();
         if self.segments.last().is_none_or(|segment| segment.bytes.len() >= SEGMENT_BYTES) {
             self.begin_segment(synced);
         }
         let begin = self.segments.last().map_or(0, |segment| segment.bytes.len());
         self.append(group.finish(self.name()));
-        self.writing = Some(Writing { through, begin, start, boot_records });
+        self.writing = Some(Writing { through, begin });
         Some(through)
     }
 
     /// Makes the written group durable. Sometimes also flushes the memtable and writes a checkpoint.
     pub(super) fn sync(&mut self, rng: &mut Rng) -> Result<Vec<DiskReply>, String> {
         let mut replies = Vec::new();
-        let Some(Writing { through, start, boot_records, .. }) = self.writing.take() else {
+        let Some(Writing { through, .. }) = self.writing.take() else {
             return Ok(replies);
         };
         let Content::Open(engine) = &mut self.content else { return Ok(replies) };
+        self.journal.forget_through(engine.synced_through());
         engine.synced(through, &mut replies);
-        self.durable_start = start;
-        if let Some(boot_records) = boot_records {
-            self.durable_boot_records = boot_records;
-        }
         if let Some(segment) = self.segments.last_mut() {
             segment.through = through;
         }
@@ -450,12 +437,6 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether the incarnation and the actor of the running process are in the synced log.
-    pub(super) fn start_is_durable(&self) -> bool {
-        let Content::Open(engine) = &self.content else { return false };
-        self.durable_start.is_some() && engine.meta().get(&MetaKey::Start) == self.durable_start.as_ref()
-    }
-
     /// Copies the directory. If the node is running, the copy looks as if the node had crashed.
     pub(super) fn copy(&self, rng: &mut Rng) -> Disk {
         let store = match &self.content {
@@ -466,8 +447,7 @@ impl Disk {
             segments: self.segments.clone(),
             content: Content::Closed(store),
             writing: self.writing.clone(),
-            durable_start: self.durable_start.clone(),
-            durable_boot_records: self.durable_boot_records.clone(),
+            closed_meta: self.all_durable_meta(),
             is_rotten: self.is_rotten,
             page_keys: self.page_keys,
             ..Disk::empty(self.log, self.flush_per_mille)
@@ -479,6 +459,7 @@ impl Disk {
     }
 
     fn close(&mut self, spoil: impl FnOnce(&mut MemoryStore)) {
+        self.closed_meta = self.all_durable_meta();
         let content = std::mem::replace(&mut self.content, Content::Closed(MemoryStore::default()));
         let mut store = match content {
             Content::Open(engine) => {
@@ -522,21 +503,12 @@ impl Disk {
     }
 }
 
-/// Extracts the boot records of this node and its peers from the metadata.
-fn boot_records(meta: &BTreeMap<MetaKey, Bytes>) -> impl Iterator<Item = (&MetaKey, &Bytes)> {
-    let others = meta.range(MetaKey::BootRecord(NodeId(0))..=MetaKey::BootRecord(NodeId(u64::MAX)));
-    meta.get_key_value(&MetaKey::OwnBootRecord).into_iter().chain(others)
-}
-
-fn owned<'a>(meta: impl Iterator<Item = (&'a MetaKey, &'a Bytes)>) -> BTreeMap<MetaKey, Bytes> {
-    meta.map(|(key, bytes)| (key.clone(), bytes.clone())).collect()
-}
-
 fn all_slots() -> (Slot, Slot) {
     (Slot::of_hash(0), Slot::of_hash(u64::MAX))
 }
 
 mod contents;
+mod journal;
 #[cfg(feature = "planted-bugs")]
 pub(super) mod planted_faults;
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod messages;
 mod meter;
 mod nemesis;
 mod outage;
+mod output_checks;
 mod processes;
 mod quorum_check;
 pub(super) mod recorder;
@@ -39,6 +40,7 @@ mod run;
 pub(super) mod scale;
 pub(super) mod scenario;
 mod schedule_runner;
+mod sessions;
 mod setup;
 mod taps;
 #[cfg(test)]
@@ -465,7 +467,6 @@ impl World {
         else {
             return;
         };
-        cluster.checkers.reported_times.received(to, from, &message);
         cluster.hash_event(b'>', to, from.0);
         cluster.trace.received(now, to, cluster.hosts.index_of(from), &message);
         self.aim.on_message(cluster, to, &message);
@@ -567,6 +568,7 @@ impl World {
         let mut outputs = std::mem::take(&mut self.outputs);
         process.node.handle(host.clock.now(queue.now()), input, &mut outputs);
         checkers.check_bounds(index, &process.node, admission, &outputs);
+        checkers.check_outputs(index, host, queue.now(), &outputs);
         self.backups.record_dependencies(hosts, index, cause, &outputs);
         self.execute_outputs(index, outputs);
         self.backups.check_detected(&mut self.cluster, index);
@@ -604,9 +606,6 @@ impl World {
     fn send(&mut self, from: usize, destination: &Destination, message: PeerMessage) {
         let cluster = &mut self.cluster;
         let Some(process) = &cluster.hosts[from].process else { return };
-        if !cluster.checkers.may_send(from, process.has_started) {
-            return;
-        }
         let sender = process.node.id();
         #[cfg(feature = "planted-bugs")]
         let Some(message) = cluster.planted.alter_message(&process.node, destination, message) else {

@@ -190,6 +190,7 @@ impl HintHolders {
         }
         let entries = vec![self.slot_entry(slot)];
         node.ask_disk(DiskPurpose::AddHintHolder(slot, holder, request), DiskRequest::Meta { entries });
+        planted!(HintsBeforeTheirHolder => return true);
         false
     }
 

@@ -1,5 +1,7 @@
 //! Read-only access to an open disk, for checkers and fault injection.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use starling_core::causality::Record;
 use starling_core::id::Lsn;
@@ -7,7 +9,7 @@ use starling_core::ring::disk_space::DiskSpace;
 use starling_core::ring::slot::Slot;
 use starling_core::stored_value::StoredValue;
 use starling_protocol::storage::engine::Engine;
-use starling_protocol::storage::op::{DiskReply, DiskRequest, Stored, Ticket};
+use starling_protocol::storage::op::{DiskReply, DiskRequest, MetaKey, Stored, Ticket};
 use starling_protocol::storage::store::{MemoryStore, Store};
 
 use super::{Content, Disk, all_slots};
@@ -77,7 +79,7 @@ impl Disk {
 
     /// Whether no node has ever started on this disk.
     pub(in super::super) fn is_blank(&self) -> bool {
-        self.segments.is_empty() && self.durable_start.is_none()
+        self.segments.is_empty()
     }
 
     /// The keys of all records, in the store or in the log.
@@ -104,13 +106,14 @@ impl Disk {
         keys
     }
 
-    /// The number of tombstones and expiring values on the disk. Expiring values count too, because they have
-    /// all expired by the end of a run.
-    pub(in super::super) fn tombstones(&mut self) -> usize {
+    /// All intact records.
+    pub(crate) fn records(&mut self) -> Vec<(Bytes, Record)> {
         let keys = self.keys().into_iter();
-        let stored = keys.filter_map(|(slot, key)| self.look(slot, &key));
-        stored
-            .filter(|stored| matches!(stored, Stored::Present(record) if record.gone_from().is_some()))
-            .count()
+        keys.filter_map(|(_, key)| Some((key.clone(), self.peek(&key)??.open(&key).ok()?))).collect()
+    }
+
+    pub(crate) fn all_durable_meta(&self) -> BTreeMap<MetaKey, Bytes> {
+        let Content::Open(engine) = &self.content else { return self.closed_meta.clone() };
+        engine.meta().keys().filter_map(|key| Some((key.clone(), self.durable_meta(key)?.clone()))).collect()
     }
 }

@@ -18,11 +18,11 @@ fn synced_entries_survive_a_crash_others_are_kept_torn_or_lost() {
         let mut disk = Disk::new(300, &mut rng);
         assert!(disk.open().unwrap().is_empty());
         note(&mut disk, b"one");
-        assert!(!disk.start_is_durable());
+        assert_eq!(disk.durable_meta(&MetaKey::Start), None);
         disk.write().unwrap();
         assert!(disk.write().is_none(), "one group at a time");
         assert!(matches!(disk.sync(&mut rng).unwrap()[..], [DiskReply::Durable { through: Lsn(1) }]));
-        assert!(disk.start_is_durable());
+        assert!(disk.durable_meta(&MetaKey::Start).is_some());
         note(&mut disk, b"two");
         disk.write().unwrap();
         let outcome = disk.crash(&mut rng);

@@ -6,29 +6,16 @@
 //! scanned its disk, each node must track as a hint every record that it holds outside the slots that it
 //! replicates.
 
-use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
 
-/// `unknown` lists, for each node, the keys on its disk that it neither replicates nor tracks as hints.
-#[must_use]
-pub fn check(unknown: &[(String, Vec<Bytes>)]) -> Option<Violation> {
-    let (node, keys) = unknown.iter().find(|(_, keys)| !keys.is_empty())?;
-    let first = String::from_utf8_lossy(&keys[0]);
-    let evidence = format!("{node} has untracked hints on its disk: {}, starting with {first}", keys.len());
+use crate::host::Host;
+
+/// Reports a key on the host's disk that its node neither replicates nor tracks as a hint.
+pub(crate) fn check(host: &mut Host) -> Option<Violation> {
+    let (mut keys, node) = (host.disk.keys().into_iter(), host.node()?);
+    let view = node.ring_view()?;
+    let (_, key) =
+        keys.find(|(slot, key)| !view.is_holder(node.id(), *slot) && !node.hints().keeps(*slot, key))?;
+    let evidence = format!("{} has an untracked hint on its disk: {key:?}", host.config.name);
     Some(Violation::general(Invariant::HintsKnown, evidence))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reports_unknown_hints() {
-        let (one, two) = ("n1".to_owned(), "n2".to_owned());
-        assert_eq!(check(&[(one.clone(), vec![]), (two.clone(), vec![])]), None);
-        let violation = check(&[(one, vec![]), (two, vec![Bytes::from_static(b"k7")])]).unwrap();
-        assert!(
-            violation.evidence.starts_with("n2 has") && violation.evidence.ends_with("1, starting with k7")
-        );
-    }
 }

@@ -1,5 +1,5 @@
-//! Invariant 14: a node durably raises its incarnation before its first dot or message, and keeps its
-//! identity.
+//! Invariant 14: a node raises its incarnation at every start, and keeps its identity. Invariant 35 checks that the
+//! incarnation is durable before the node's first dot or message.
 //!
 //! A node that restarts without its disk asks a majority of the other nodes for its last incarnation, and
 //! picks a higher one. An earlier process that never reached any of those nodes may have used an even higher
@@ -17,17 +17,6 @@ pub struct Starts {
     last: BTreeMap<usize, (NodeId, Incarnation)>,
     /// Hosts that have lost their disk since their last start.
     lost: BTreeSet<usize>,
-}
-
-/// An action that a node may take only once its incarnation and actor are durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeAction {
-    /// It reports that it has started.
-    Start,
-    /// It sends a message.
-    Send,
-    /// It issues a dot.
-    Issue,
 }
 
 impl Starts {
@@ -65,18 +54,6 @@ impl Starts {
         };
         Some(Violation::general(Invariant::Incarnations, evidence))
     }
-
-    /// Checks an action of a node; `is_durable` says whether its incarnation and actor are in the synced log.
-    #[must_use]
-    pub fn check_action(&self, host: usize, action: NodeAction, is_durable: bool) -> Option<Violation> {
-        (!is_durable).then(|| {
-            let evidence = format!(
-                "the node on host {} acted before its incarnation and actor were durable: {action:?}",
-                host + 1
-            );
-            Violation::general(Invariant::Incarnations, evidence)
-        })
-    }
 }
 
 #[cfg(test)]
@@ -102,12 +79,5 @@ mod tests {
         assert!(starts.started(0, NodeId(7), Incarnation(3)).is_some(), "once");
         starts.lost(0);
         assert!(starts.started(0, NodeId(7), Incarnation(3)).is_some());
-    }
-
-    #[test]
-    fn reports_action_before_the_start_is_durable() {
-        let starts = Starts::default();
-        assert_eq!(starts.check_action(0, NodeAction::Send, true), None);
-        assert!(starts.check_action(0, NodeAction::Issue, false).is_some());
     }
 }

@@ -15,7 +15,7 @@ use super::ContextSecret;
 use crate::invariants::read_replies::Replies;
 
 /// The origin of a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Origin {
     /// A client.
     Client(SessionId, u64),

@@ -68,10 +68,10 @@ impl Entry {
 }
 
 use Invariant::{
-    AtomicReads, Bounds, CommonTime, Convergence, DeletionsForgotten, DurableReads, ExactSiblings,
-    HintsDrain, HintsKnown, HonestAnswers, HonestContexts, Incarnations, Liveness, NoLostWrite,
-    NoMalfunction, NoResurrection, OneDotOneValue, OneProcess, Outcomes, RegularReads, RequestsEnd,
-    ZonesSpread,
+    AtomicReads, Bounds, CommonTime, Convergence, DeletionsForgotten, DurableOutputs, DurableReads,
+    ExactSiblings, HintsDrain, HintsKnown, HonestAnswers, HonestContexts, Incarnations, Liveness,
+    NoLostWrite, NoMalfunction, NoResurrection, OneDotOneValue, OneProcess, Outcomes, Preconditions,
+    RegularReads, RequestsEnd, ZonesSpread,
 };
 
 const OWN: &str = "our own model";
@@ -272,7 +272,7 @@ entries! {
         name: "a forwarded request is forwarded again, in a cycle",
         seen_in: OWN,
         profile: profiles::MINORITY_SKEW,
-        checkers: &[NoMalfunction, Liveness],
+        checkers: &[Preconditions],
         budget: 100,
     }
     StrangersAnswer {
@@ -486,6 +486,34 @@ entries! {
         profile: profiles::ZOMBIES,
         checkers: &[OneProcess],
         budget: 50,
+    }
+    SweepSkipsScheduledSlots {
+        name: "after a restart, a write with a long TTL hides its slot from the GC sweep",
+        seen_in: "Starling 0.5.0",
+        profile: profiles::SWARM,
+        checkers: &[DeletionsForgotten],
+        budget: 20,
+    }
+    HintsBeforeTheirHolder {
+        name: "a hint is sent before its holder is durably listed",
+        seen_in: OWN,
+        profile: profiles::HINTS,
+        checkers: &[DurableOutputs],
+        budget: 20,
+    }
+    DirectReadsBeforeDurable {
+        name: "a direct read returns a record before it is durable",
+        seen_in: OWN,
+        profile: profiles::SWARM,
+        checkers: &[DurableOutputs],
+        budget: 100,
+    }
+    RetriesReadOneReplica {
+        name: "a retry, or a delete without a context, reads only one replica first",
+        seen_in: OWN,
+        profile: profiles::FAILOVERS,
+        checkers: &[Preconditions],
+        budget: 20,
     }
 }
 

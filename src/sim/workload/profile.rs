@@ -76,12 +76,17 @@ pub(crate) struct Profile {
     pub(crate) map_editors: bool,
     /// Whether the run waits for all tombstones to be garbage-collected, which takes minutes of virtual time.
     pub(crate) awaits_gc_rounds: bool,
+    /// Whether the run ends with values that live for hours, and with restarts.
+    pub(crate) ends_with_sessions: bool,
     /// Whether faults are aimed at the keys in use.
     pub(crate) is_aimed: bool,
 }
 
 /// The fraction of seeds that wait for tombstone GC.
 const GC_AWAITED_PER_MILLE: u32 = 100;
+
+/// The fraction of seeds that end with sessions.
+const SESSIONS_PER_MILLE: u32 = 150;
 
 /// The fraction of seeds that run the clients of any given feature.
 const FEATURE_PER_MILLE: u32 = 150;
@@ -165,6 +170,7 @@ impl Profile {
             map_editors: rng.chance(FEATURE_PER_MILLE),
             keyed_per_mille: [0, 0, 100, 500][rng.index(4)],
             is_upgraded: rng.chance(UPGRADED_PER_MILLE),
+            ends_with_sessions: rng.chance(SESSIONS_PER_MILLE),
             awaits_gc_rounds,
             ..self
         }

@@ -313,7 +313,7 @@ impl Backups {
 fn boot_records(hosts: &Hosts, index: usize) -> impl Iterator<Item = BootRecord> {
     let id = hosts[index].id;
     hosts.others(index).filter_map(move |other| {
-        Recovered::parse(other.disk.durable_boot_records()).ok()?.boot_records.get(&id?).copied()
+        other.disk.durable_membership(MetaKey::BootRecord(id?)).boot_records.remove(&id?)
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
-use starling_core::causality::{Change, Dot, PutKind};
+use starling_core::causality::{Change, Dot};
 use starling_core::id::{NodeId, SessionId};
 use starling_core::ring::slot::Slot;
 use starling_core::time::Moment;
@@ -17,13 +17,12 @@ use starling_protocol::node::Node;
 use starling_protocol::output::Output;
 use starling_protocol::storage::op::{DiskRequest, Ticket};
 
+use super::output_checks::OutputChecks;
 use crate::host::{self, Host};
 use crate::hosts::Hosts;
-use crate::invariants::agreed_expiry::ReportedTimes;
 use crate::invariants::bounds;
-use crate::invariants::forward_loops::ForwardCounts;
 use crate::invariants::honest_answers::Named;
-use crate::invariants::incarnations::{NodeAction, Starts};
+use crate::invariants::incarnations::Starts;
 use crate::invariants::issued_dots::Dots;
 use crate::invariants::pinned_retries::PinnedRetries;
 use crate::invariants::ring_history::RingHistory;
@@ -38,10 +37,11 @@ pub(super) struct Checkers {
     pub(super) starts: Starts,
     pub(super) rings: RingHistory,
     pub(super) pins: PinnedRetries,
-    pub(super) reported_times: ReportedTimes,
     /// When a disk first stored a ballot for each key.
     pub(super) first_ballots: BTreeMap<Bytes, Moment>,
-    forward_counts: ForwardCounts,
+    /// By host, for its latest process.
+    outputs: BTreeMap<usize, OutputChecks>,
+    pub(super) has_awaited_gc: bool,
     /// The run stops once this is not empty.
     pub(super) violations: Vec<Violation>,
 }
@@ -76,12 +76,10 @@ impl Checkers {
         input: &Input,
     ) -> Option<Admission> {
         if let Some(view) = node.ring_view() {
-            if let Input::Client { request: Request::Write(write), .. } = input {
-                self.forward_counts.requested(write);
-            }
             self.observer.set_replica_count(view.fewest_replicas());
         }
         self.violations.extend(node.ring().and_then(|ring| self.rings.check(index, ring)));
+        self.outputs.entry(index).or_default().input(node, now, input);
         self.observer.input(index, now, input, &mut self.dots);
         let Input::Client { session, id, request, .. } = input else { return None };
         matches!(request, Request::Write(_) | Request::Read(_) | Request::Explain { .. })
@@ -115,29 +113,27 @@ impl Checkers {
         }
     }
 
-    /// A node reports that it has started.
-    pub(super) fn started(&mut self, index: usize, node: &Node, is_durable: bool) {
-        self.violations.extend(self.starts.started(index, node.id(), node.incarnation()));
-        self.report(self.starts.check_action(index, NodeAction::Start, is_durable));
+    /// Checks the outputs of an input, before any of them is executed.
+    pub(super) fn check_outputs(&mut self, index: usize, host: &Host, now: Moment, outputs: &[Output]) {
+        let checks = self.outputs.entry(index).or_default();
+        self.violations.extend(outputs.iter().filter_map(|output| checks.check(host, now, output)));
     }
 
-    /// A node issues a dot. `is_durable` is whether its start is durable.
-    pub(super) fn issued(&mut self, index: usize, dot: Dot, is_durable: bool) {
+    /// A node reports that it has started.
+    pub(super) fn started(&mut self, index: usize, node: &Node) {
+        self.outputs.remove(&index);
+        self.violations.extend(self.starts.started(index, node.id(), node.incarnation()));
+    }
+
+    /// A node issues a dot.
+    pub(super) fn issued(&mut self, index: usize, dot: Dot) {
         self.violations.extend(self.dots.issued(index, dot));
         self.observer.issued(index, dot);
-        self.report(self.starts.check_action(index, NodeAction::Issue, is_durable));
-    }
-
-    /// Checks that a node which sends a message has reported its start, and returns whether it has. A node
-    /// that switches to a new actor keeps its incarnation, and may keep sending.
-    pub(super) fn may_send(&mut self, index: usize, has_started: bool) -> bool {
-        let violation = self.starts.check_action(index, NodeAction::Send, has_started);
-        violation.map(|violation| self.violations.push(violation)).is_none()
     }
 
     /// A node sends a message to another.
     pub(super) fn sent(&mut self, hosts: &Hosts, from: usize, to: usize, now: Moment, message: &PeerMessage) {
-        let Checkers { dots, violations, forward_counts, observer, pins, .. } = self;
+        let Checkers { dots, violations, observer, pins, .. } = self;
         match message {
             PeerMessage::Replicate { key, record, .. } => {
                 // A node that has yet to learn that the upgrade is finished drops the marks outside the window.
@@ -150,9 +146,6 @@ impl Checkers {
             }
             PeerMessage::Insert(InsertMessage::Replicate { records, .. }) => {
                 violations.extend(records.iter().filter_map(|item| dots.passed(&item.key, &item.record)));
-            }
-            PeerMessage::Forward { ask: Request::Write(write), .. } => {
-                violations.extend(forward_counts.forwarded(write));
             }
             _ => {}
         }
@@ -214,16 +207,8 @@ impl Checkers {
                 self.first_ballots.entry(key.clone()).or_insert(now);
             }
         }
-        if let DiskRequest::Update { key, change: Change::Put(put), .. } = request {
+        if let DiskRequest::Update { change: Change::Put(put), .. } = request {
             self.pins.requested(put);
-            if let (PutKind::Map(edit), Some(node)) = (&put.kind, hosts[index].node())
-                && let Some(replicas) =
-                    node.ring_view().and_then(|view| view.slot(Slot::of_key(key)).quorum_sets().next())
-                && let Some(evidence) =
-                    self.reported_times.check((index, node.id()), replicas, edit.expired_by)
-            {
-                self.violations.push(Violation::of_key(Invariant::Expiry, key, (now, now), evidence));
-            }
         }
         if let DiskRequest::Update { key, change: Change::Compact(round), .. } = request
             && let Some(Ok(stored)) = hosts[index].disk.peek(key).flatten().map(|value| value.open(key))

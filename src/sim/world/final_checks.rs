@@ -10,21 +10,21 @@ use starling_core::time::Moment;
 use starling_core::wire::run_history::HistoryCheck;
 use starling_protocol::node::Node;
 
-use super::{World, liveness};
-use crate::host::{self, Process};
+use super::{World, liveness, sessions};
+use crate::host;
 use crate::hosts::Hosts;
 use crate::invariants::common_time::{self, NodeTimes};
-use crate::invariants::{deletions_forgotten, hints_known, requests_end, zones_spread};
+use crate::invariants::{hints_known, no_garbage, requests_end, zones_spread};
 
 /// How long a node may have work in progress after the last response. Longer than any client's deadline.
 const REQUESTS_MAX: Duration = Duration::from_secs(60);
 
-/// The time limit for garbage-collecting all tombstones: twice the longest pause between two GC rounds of a
+/// The time limit for collecting all garbage: twice the longest pause between two GC rounds of a
 /// slot, plus the sweep interval.
 const GC_MAX: Duration = Duration::from_secs(480);
 
-/// How often the disks are scanned for tombstones meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// How often the disks are scanned for garbage meanwhile.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Checks the invariants that clients cannot observe, and stops at the first that is violated.
 pub(super) fn run(world: &mut World) {
@@ -37,7 +37,7 @@ pub(super) fn run(world: &mut World) {
         cluster.checkers.report(requests_end::check(&usage.collect::<Vec<_>>()));
     }
     if cluster.is_ok() {
-        cluster.checkers.report(hints_known::check(&unknown_hints(&mut cluster.hosts)));
+        cluster.checkers.report(cluster.hosts.iter_mut().find_map(hints_known::check));
     }
     if cluster.is_ok() {
         cluster.checkers.report(check_zones(&cluster.hosts, &world.clients.workload.keys()));
@@ -49,33 +49,23 @@ pub(super) fn run(world: &mut World) {
     if cluster.is_ok() && cluster.hosts.iter().all(|host| host.process.is_some()) {
         cluster.checkers.report(common_time::check(&node_times(&cluster.hosts, cluster.queue.now())));
     }
-    if awaits_gc(world) {
-        liveness::poll(world, GC_MAX, LOOK_EVERY, |hosts| {
-            let hosts = hosts.iter_mut().enumerate();
-            let tombstones = hosts.map(|(index, host)| (host::name(index), host.disk.tombstones()));
-            deletions_forgotten::check(&tombstones.collect::<Vec<_>>())
-        });
+    // What GC removes from here on must not excuse anything that the clients have seen.
+    world.clients.workload.history().collected = Some(world.cluster.checkers.observer.collected());
+    // A tombstone with a timestamp an hour ahead is kept for that long.
+    if world.clients.workload.profile.awaits_gc_rounds && world.clients.workload.history().retries_are_exact {
+        await_gc(world);
+    }
+    if world.clients.workload.profile.ends_with_sessions && world.cluster.is_ok() {
+        sessions::run(world);
     }
 }
 
-/// Whether the run waits for tombstone GC to finish.
-pub(super) fn awaits_gc(world: &World) -> bool {
-    world.clients.workload.profile.awaits_gc_rounds && world.clients.workload.history().retries_are_exact
-}
-
-/// The keys on each node's disk that the node neither replicates nor tracks as hints.
-fn unknown_hints(hosts: &mut Hosts) -> Vec<(String, Vec<Bytes>)> {
-    let mut unknown = Vec::new();
-    for (index, host) in hosts.iter_mut().enumerate() {
-        let Some(Process { node, .. }) = &host.process else { continue };
-        let Some(view) = node.ring_view() else { continue };
-        let is_unknown =
-            |slot, key: &Bytes| !view.is_holder(node.id(), slot) && !node.hints().keeps(slot, key);
-        let keys = host.disk.keys().into_iter();
-        let keys = keys.filter(|(slot, key)| is_unknown(*slot, key)).map(|(_, key)| key).collect();
-        unknown.push((host::name(index), keys));
-    }
-    unknown
+/// Waits until no disk has garbage.
+pub(super) fn await_gc(world: &mut World) {
+    world.cluster.checkers.has_awaited_gc = true;
+    liveness::poll(world, GC_MAX, LOOK_EVERY, |hosts, now| {
+        hosts.iter_mut().find_map(|host| no_garbage::check(host, now))
+    });
 }
 
 /// The simulated network has no connections, so this checks only that real ones would not be refused by mistake.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_check::invariants::{Invariant, Violation};
 use starling_core::ring::version::{RingStage, RingVersion};
+use starling_core::time::Moment;
 use starling_protocol::node::Node;
 
 use super::World;
@@ -42,11 +43,11 @@ pub(super) fn poll(
     world: &mut World,
     limit: Duration,
     interval: Duration,
-    check: impl Fn(&mut Hosts) -> Option<Violation>,
+    check: impl Fn(&mut Hosts, Moment) -> Option<Violation>,
 ) {
     let deadline = world.cluster.now() + limit;
     while world.cluster.is_ok()
-        && let Some(violation) = check(&mut world.cluster.hosts)
+        && let Some(violation) = check(&mut world.cluster.hosts, world.cluster.queue.now())
     {
         if world.cluster.now() >= deadline {
             return world.cluster.checkers.report([violation]);
@@ -126,7 +127,7 @@ pub(super) fn hints(hosts: &Hosts) -> impl Iterator<Item = (String, u64)> {
 
 /// Waits for all membership views to converge.
 pub(super) fn await_equal_views(world: &mut World) {
-    poll(world, ONE_VIEW_MAX, COMPARE_EVERY, |hosts| {
+    poll(world, ONE_VIEW_MAX, COMPARE_EVERY, |hosts, _| {
         let violation = views_agree::check_healed(&views(hosts))?;
         let evidence = format!("{ONE_VIEW_MAX:?} after the final phase, {}", violation.evidence);
         Some(Violation { evidence, ..violation })
@@ -146,7 +147,7 @@ pub(super) fn await_idle_anti_entropy(world: &mut World) {
         world.cluster.hosts.nodes().map(|node| node.antientropy_counts().keys_sent).sum::<u64>()
     };
     while world.cluster.is_ok() {
-        poll(world, CONVERGENCE_MAX, COMPARE_EVERY, check_disks_equal);
+        poll(world, CONVERGENCE_MAX, COMPARE_EVERY, |hosts, _| check_disks_equal(hosts));
         world.run_for(SESSIONS_END_MAX);
         let (ring, before) = (versions(world), sent(world));
         world.run_for(IDLE_SPAN);

@@ -89,10 +89,10 @@ pub(super) fn handle_notice(
             process.has_started = true;
             let id = process.node.id();
             backups.node_started(index, &process.node);
-            cluster.checkers.started(index, &process.node, host.disk.start_is_durable());
+            cluster.checkers.started(index, &process.node);
             cluster.hosts.set_id(index, id);
         }
-        Notice::Issued(dot) => cluster.checkers.issued(index, *dot, host.disk.start_is_durable()),
+        Notice::Issued(dot) => cluster.checkers.issued(index, *dot),
         Notice::DeletesExpired(_, operation) => cluster.checkers.observer.started_write(index, *operation),
         Notice::Amnesia => cluster.counts.amnesia += 1,
         Notice::Stopped => stopped(cluster, backups, index),

@@ -114,11 +114,10 @@ fn liveness_phase(world: &mut World) {
 
 /// Checks the clients' history, and summarises the run.
 pub(super) fn report(world: World, options: &Options) -> Report {
-    let has_awaited_gc_rounds = final_checks::awaits_gc(&world);
     let World { cluster, clients, nemesis, coverage, .. } = world;
     let observer = &cluster.checkers.observer;
     let mut history = std::mem::take(&mut *clients.workload.history());
-    history.collected = Some(observer.collected());
+    history.collected.get_or_insert_with(|| observer.collected());
     history.clock_error = cluster.swarm.clock_error_within(cluster.now().since(Moment::default()));
     history.lost_disks = cluster.lost_disks;
     history.first_ballots = cluster.checkers.first_ballots;
@@ -153,7 +152,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
         hint_removals: observer.hint_removals,
         named_nodes: observer.acks_checked,
         zombies: injected.iter().filter(|fault| fault.kind == FaultKind::Zombie).count() as u64,
-        has_awaited_gc_rounds,
+        has_awaited_gc_rounds: cluster.checkers.has_awaited_gc,
     };
     Report {
         checked: check_counts::count(&history, &seen),

@@ -59,6 +59,7 @@ pub fn on_read(
     let Some(found) = found.filter(|found| !found.record.as_ref().is_some_and(needs_coordinator)) else {
         return respond(pending.session, pending.id, None, env);
     };
+    planted!(DirectReadsBeforeDurable => let lsn = Lsn(0));
     if let Some(SyncWaiter::DirectRead(pending, found)) =
         env.node.disk.wait(lsn, SyncWaiter::DirectRead(pending, found))
     {

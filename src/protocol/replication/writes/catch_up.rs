@@ -36,6 +36,7 @@ impl CatchUp {
         level: Level,
         env: &mut ReplicationEnv<'_>,
     ) -> Result<Box<CatchUp>, Failure> {
+        planted!(RetriesReadOneReplica => let level = Level::One);
         let keyed = pins::keyed_attempt(&attempt.write, env);
         let read = QuorumRead::start_for(keyed, attempt.request, &attempt.write.key, level, env)
             .map_err(not_applied)?;

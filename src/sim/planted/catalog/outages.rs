@@ -1,7 +1,7 @@
 //! Planted bugs that need a stranded attempt, a wrong machine clock or a partitioned counter.
 
 use starling_check::invariants::Invariant::{
-    CommonTime, Counters, ExactSiblings, Expiry, Leases, NoLostWrite, NoResurrection,
+    CommonTime, Counters, ExactSiblings, Expiry, Leases, NoLostWrite, NoResurrection, Preconditions,
 };
 
 use super::OWN;
@@ -61,7 +61,7 @@ entries! {
         name: "one replica destroys the values that have expired by its own time",
         seen_in: OWN,
         profile: profiles::SPLIT_FEATURES,
-        checkers: &[Expiry],
+        checkers: &[Preconditions],
         budget: 20,
     }
     LateIncrementsDropped {

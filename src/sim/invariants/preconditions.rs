@@ -1,0 +1,201 @@
+//! Invariant 36: a node acts only once it has the replies that the action needs, and serves no request that it must
+//! refuse.
+//!
+//! A missing reply harms a client only if the silent node happens to know better. This checker needs no such luck: it
+//! compares each output of one process with the messages that the process has received.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use starling_core::causality::{Change, OperationId, PutKind};
+use starling_core::id::{GcEpoch, NodeId, RequestId};
+use starling_core::ring::slot::Slot;
+use starling_core::ring::view::SlotDigest;
+use starling_core::time::{Moment, WallTime};
+use starling_core::wire::client::{Answer, Level, Outcome, Request};
+use starling_core::wire::gc::GcMessage::{Agreed, Commit, Propose};
+use starling_core::wire::gossip::Body;
+use starling_core::wire::peer::PeerMessage::{self, *};
+use starling_protocol::input::Input;
+use starling_protocol::node::Node;
+use starling_protocol::slots::table::SlotStatus::{Closed, Readable};
+use starling_protocol::storage::op::{DiskRequest, MetaKey};
+
+use crate::host::Host;
+use crate::trace::key_of_request;
+
+/// A description of the violation, if there is one.
+type Unmet = Option<&'static str>;
+
+/// What one process has sent and received.
+#[derive(Default)]
+pub(crate) struct Preconditions {
+    /// The key of each request to other nodes, when it was last sent, and under which digest.
+    sent: BTreeMap<RequestId, (Bytes, Moment, SlotDigest)>,
+    /// For each key, the latest of those requests that each node has served under each digest.
+    served: BTreeMap<Bytes, BTreeMap<(NodeId, u64), Moment>>,
+    /// When a request for each key was last forwarded.
+    forwarded: BTreeMap<Bytes, Moment>,
+    /// When each write arrived, if it must read a majority and has yet to be applied.
+    must_read: BTreeMap<OperationId, Option<Moment>>,
+    agreed: BTreeSet<(Slot, GcEpoch, NodeId)>,
+    /// The members that have replied to the boot claim, or that the operator has declared lost.
+    confirmed: BTreeSet<NodeId>,
+    /// The highest node time that each member has reported, and that this node has scanned for garbage at.
+    times: BTreeMap<NodeId, Option<WallTime>>,
+    /// The slot that the current input is about, if the node must refuse it.
+    refused: Option<Slot>,
+    is_serving_a_forward: bool,
+}
+
+impl Preconditions {
+    /// Called before the node handles an input. `replied` is the request that the input is a reply to.
+    pub(crate) fn input(&mut self, node: &Node, now: Moment, input: &Input, replied: Option<RequestId>) {
+        self.refused = slot_to_refuse(node, input);
+        self.is_serving_a_forward = matches!(input, Input::Peer { message: Forward { .. }, .. });
+        match input {
+            Input::Client { request: Request::Write(write), .. }
+            | Input::Peer { message: Forward { ask: Request::Write(write), .. }, .. } => {
+                let must_read =
+                    write.attempt > 1 && !write.mutation.is_increment() || write.mutation.is_blind_delete();
+                self.must_read.entry(write.operation).or_insert(Some(now)).take_if(|_| !must_read);
+            }
+            Input::Client { request: Request::Ring(request), .. } => {
+                self.confirmed.extend(request.edits.iter().filter_map(|edit| edit.given_up()));
+            }
+            &Input::Peer { from, message: Gc(Agreed { slot, epoch, .. }) } => {
+                self.agreed.insert((slot, epoch, from));
+            }
+            Input::Peer { from, message: Gossip(gossip) } => {
+                self.confirmed.extend(matches!(gossip.body, Body::Known { .. }).then_some(*from));
+                self.note_time(*from, gossip.time);
+            }
+            Input::Peer { from, message } if !matches!(message, Refused { .. }) => {
+                let Some((key, at, digest)) = replied.and_then(|id| self.sent.get(&id)) else { return };
+                let served =
+                    self.served.entry(key.clone()).or_default().entry((*from, digest.0)).or_default();
+                *served = (*at).max(*served);
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn check_message(&mut self, host: &Host, now: Moment, message: &PeerMessage) -> Unmet {
+        let node = host.node()?;
+        match message {
+            Replicate { request: RequestId(0), .. } => {}
+            Fetch { request, key, digest, .. }
+            | Replicate { request, key, digest, .. }
+            | Hint { request, key, digest, .. } => {
+                _ = self.sent.insert(*request, (key.clone(), now, *digest))
+            }
+            Forward { .. } if self.is_serving_a_forward => return Some("forwards a forwarded request"),
+            Forward { ask, .. } => _ = self.forwarded.insert(key_of_request(ask)?.clone(), now),
+            Gc(Commit { slot, digest, epoch, removed, marks_before, .. }) => {
+                let view = Some(node.ring_view()?.slot(*slot)).filter(|view| view.digest == *digest)?;
+                let is_due = self.has_reached(node.id(), marks_before.plus(host.config.gc.rest));
+                let is_agreed = |id: &NodeId| *id == node.id() || self.agreed.contains(&(*slot, *epoch, *id));
+                if !view.read_set().iter().all(is_agreed) || !is_due && !removed.is_empty() {
+                    return Some("commits a GC round too early, or without all replicas");
+                }
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Checks the response to a request that arrived at `since`.
+    pub(crate) fn check_answer(&self, node: &Node, since: Moment, ask: &Request, answer: &Answer) -> Unmet {
+        let key = key_of_request(ask).filter(|key| self.forwarded.get(*key) < Some(&since))?;
+        let (slot, nodes) = (node.ring_view()?.slot(Slot::of_key(key)), self.nodes_since(node, key, since));
+        let (old, new) = (slot.quorum_sets().next()?, slot.quorum_sets().last()?);
+        let has =
+            |level: Level, set: &[NodeId], hints: usize| count(&nodes, set) + hints >= level.of(set.len());
+        let is_allowed = match (ask, answer) {
+            // A read below a majority uses only the old replicas.
+            (Request::Read(read), Answer::Read(answer)) if answer.available => {
+                has(read.r, old, 0) && (has(read.r, new, 0) || 2 * read.r.of(old.len()) <= old.len())
+            }
+            // A coordinator answers the repetition of an increment from memory.
+            (Request::Write(write), _) if write.mutation.is_increment() && write.attempt > 1 => true,
+            (Request::Write(write), Answer::Written(answer)) if answer.outcome == Outcome::Committed => {
+                let is_plain = !write.mutation.is_conditional() && !write.mutation.is_blind_delete();
+                let w = if answer.found.is_some() { Level::Majority } else { write.w };
+                let hints = nodes.iter().filter(|id| write.sloppy && !slot.is_replica(**id)).count();
+                [old, new].iter().all(|set| has(w, set, hints) && (is_plain || has(Level::Majority, set, 0)))
+            }
+            (_, Answer::Direct(Some(_))) => node.slots().status(slot.slot) == Readable && old == new,
+            _ => true,
+        };
+        (!is_allowed).then_some("responds without a quorum under its current slot digest")
+    }
+
+    pub(crate) fn check_disk_request(&mut self, host: &Host, now: Moment, request: &DiskRequest) -> Unmet {
+        let (node, own) = (host.node()?, host.node()?.id());
+        if self.refused.is_some_and(|refused| request.slots().any(|slot| slot == refused)) {
+            return Some("serves a request although the slot is not open, or has another digest");
+        }
+        match request {
+            DiskRequest::ListDue(_) => self.note_time(own, Some(host.client_time(now))),
+            DiskRequest::Update { slot, key, change: Change::Put(put) } => {
+                let mut sets = node.ring_view()?.slot(*slot).quorum_sets();
+                if let PutKind::Map(edit) = &put.kind {
+                    let set = sets.next()?;
+                    let late =
+                        set.iter().filter(|id| **id != own && !self.has_reached(**id, edit.expired_by));
+                    return (2 * late.count() >= set.len()).then_some("drops entries too early");
+                }
+                let since = self.must_read.get_mut(&put.operation)?.take()?;
+                let nodes = self.nodes_since(node, key, since);
+                if sets.any(|set| 2 * count(&nodes, set) <= set.len()) {
+                    return Some("applies a write before reading a majority");
+                }
+            }
+            DiskRequest::Meta { entries } if matches!(entries[..], [(MetaKey::OwnBootRecord, _)]) => {
+                let ring = node.ring()?;
+                let mut silent = ring.members().ids().filter(|id| *id != own && !self.confirmed.contains(id));
+                // The margin allows for drift.
+                let is_early = now.since(host.started_at) < host.config.membership.silence_max * 9 / 10
+                    && silent.any(|id| !node.membership().is_gone(id) && !ring.given_up().contains(&id));
+                return is_early.then_some("trusts its data directory without waiting for a live member");
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn note_time(&mut self, node: NodeId, time: Option<WallTime>) {
+        self.times.entry(node).and_modify(|known| *known = time.max(*known)).or_insert(time);
+    }
+
+    fn has_reached(&self, node: NodeId, time: WallTime) -> bool {
+        self.times.get(&node).copied().flatten().unwrap_or_default() >= time
+    }
+
+    /// This node, and those that have served a request that it sent after `since` under the key's current digest.
+    fn nodes_since(&self, node: &Node, key: &Bytes, since: Moment) -> Vec<NodeId> {
+        let current = node.ring_view().map(|view| view.slot(Slot::of_key(key)).digest.0);
+        let served = self.served.get(key).into_iter().flatten();
+        let recent = served.filter(|((_, digest), at)| Some(*digest) == current && **at >= since);
+        recent.map(|((id, _), _)| *id).chain([node.id()]).collect()
+    }
+}
+
+fn count(nodes: &[NodeId], set: &[NodeId]) -> usize {
+    set.iter().filter(|id| nodes.contains(id)).count()
+}
+
+fn slot_to_refuse(node: &Node, input: &Input) -> Option<Slot> {
+    let (Input::Peer { message, .. }, Some(view)) = (input, node.ring_view()) else { return None };
+    let status = |key: &Bytes| node.slots().status(Slot::of_key(key));
+    let (slot, digest, is_open) = match message {
+        Fetch { key, digest, .. } => (Slot::of_key(key), digest, status(key) == Readable),
+        Replicate { key, digest, .. } => (Slot::of_key(key), digest, status(key) != Closed),
+        Hint { key, digest, .. } => (Slot::of_key(key), digest, true),
+        Gc(Propose { slot, digest, .. }) => {
+            (*slot, digest, node.slots().status(*slot) == Readable && !view.is_changing())
+        }
+        _ => return None,
+    };
+    (!is_open || view.slot(slot).digest != *digest).then_some(slot)
+}

@@ -1,0 +1,110 @@
+//! Pairs each output of a process with the request that it answers, for the checkers that examine outputs.
+
+use std::collections::BTreeMap;
+
+use starling_check::invariants::{Invariant, Violation};
+use starling_core::id::RequestId;
+use starling_core::ring::view::{RingView, SlotDigest};
+use starling_core::time::Moment;
+use starling_core::wire::peer::PeerMessage::{self, *};
+use starling_core::wire::{insert::InsertMessage, ring::RingMessage::*};
+use starling_protocol::output::{Destination, Output};
+use starling_protocol::{input::Input, node::Node};
+
+use crate::host::Host;
+use crate::invariants::{durable_outputs::*, preconditions::Preconditions};
+use crate::observer::Origin;
+use crate::trace::{key_of, key_of_request};
+
+/// The state of these checkers for one process.
+#[derive(Default)]
+pub(super) struct OutputChecks {
+    /// The unanswered requests, and when they arrived.
+    requests: BTreeMap<Origin, (Moment, Input)>,
+    preconditions: Preconditions,
+    /// The node's digest of the ring before the current input.
+    digest: Option<SlotDigest>,
+}
+
+impl OutputChecks {
+    /// Called before the node handles an input.
+    pub(super) fn input(&mut self, node: &Node, now: Moment, input: &Input) {
+        let (origin, replied) = match input {
+            Input::Client { session, id, .. } => (Some(Origin::Client(*session, *id)), None),
+            Input::Peer { from, message } => {
+                (request_in(message).map(|id| Origin::Node(*from, id)), replies_to(message))
+            }
+            _ => (None, None),
+        };
+        if let Some(origin) = origin {
+            self.requests.entry(origin).or_insert_with(|| (now, input.clone()));
+        }
+        self.preconditions.input(node, now, input, replied);
+        self.digest = node.ring_view().map(RingView::digest);
+    }
+
+    /// Checks an output of the current input.
+    pub(super) fn check(&mut self, host: &Host, now: Moment, output: &Output) -> Option<Violation> {
+        let (node, disk) = (host.node()?, &host.disk);
+        let (mut is_early, mut key) = (is_early_start(node, disk, output), None);
+        let (mut unmet, mut response) = (None, None);
+        match output {
+            Output::Send { to, message } => {
+                let to = if let Destination::Node { id, .. } = to { Some(*id) } else { None };
+                let origin = to.zip(replies_to(message)).map(|(to, id)| Origin::Node(to, id));
+                // Each duplicate of a forwarded read gets its own reply, so the first arrival is kept.
+                let asked = origin.and_then(|origin| match message {
+                    Forwarded { .. } => self.requests.get(&origin).cloned(),
+                    _ => self.requests.remove(&origin),
+                });
+                if let Some((_, Input::Peer { message: request, .. })) = &asked {
+                    is_early |= is_early_reply(disk, request, message);
+                    key = key_of(request).cloned();
+                }
+                is_early |= is_early_message(node, disk, to, message);
+                unmet = self.preconditions.check_message(host, now, message);
+                response =
+                    asked.zip(if let Forwarded { answer, .. } = message { Some(answer) } else { None });
+            }
+            Output::Respond { session, id, answer } => {
+                response = self.requests.remove(&Origin::Client(*session, *id)).zip(Some(answer))
+            }
+            Output::Disk { request, .. } => unmet = self.preconditions.check_disk_request(host, now, request),
+            Output::Notice(_) => {}
+        }
+        if let Some(((since, input), answer)) = response
+            && let Input::Client { request: ask, .. } | Input::Peer { message: Forward { ask, .. }, .. } =
+                &input
+        {
+            key = key_of_request(ask).cloned();
+            is_early |= key.as_ref().is_some_and(|key| is_early_answer(node.id(), disk, key, answer));
+            unmet = self.preconditions.check_answer(node, since, ask, answer);
+        }
+        // If the input has changed the ring, the output may date from before that.
+        let unmet = unmet.filter(|_| self.digest == node.ring_view().map(RingView::digest));
+        let early = is_early.then_some((Invariant::DurableOutputs, "is ahead of its synced log"));
+        let (invariant, what) = early.or(unmet.map(|what| (Invariant::Preconditions, what)))?;
+        let evidence = format!("{} {what}: {output:?}", host.config.name);
+        Some(Violation { invariant, key, span: Some((now, now)), evidence })
+    }
+}
+
+/// The id of a request that expects a reply.
+fn request_in(message: &PeerMessage) -> Option<RequestId> {
+    match message {
+        Replicate { request, .. } => Some(*request).filter(|id| *id != RequestId::default()),
+        Fetch { request, .. } | Hint { request, .. } | Forward { request, .. } => Some(*request),
+        Insert(InsertMessage::Replicate { request, .. }) | Ring(Offer { request, .. }) => Some(*request),
+        _ => None,
+    }
+}
+
+fn replies_to(message: &PeerMessage) -> Option<RequestId> {
+    match message {
+        Stored { request, .. } | Fetched { request, .. } | Hinted { request, .. } => Some(*request),
+        Refused { request, .. } | Forwarded { request, .. } => Some(*request),
+        Equal(equal) => Some(equal.request),
+        Insert(InsertMessage::Reply { request, .. }) | Ring(Compared { request, .. }) => Some(*request),
+        _ => None,
+    }
+}
