@@ -33,6 +33,8 @@ pub struct Totals {
     pub checked: CheckCounts,
     /// How many seeds reached each combination of operation and fragile state.
     pub coverage: BTreeMap<Cell, u64>,
+    /// How many seeds reached each [rare branch](crate::probes).
+    pub probes: BTreeMap<&'static str, u64>,
     /// The seeds that needed each exemption, if the runs have counted them.
     pub exemptions: Option<BTreeMap<Exemption, BTreeSet<u64>>>,
 }
@@ -67,6 +69,9 @@ impl Totals {
         }
         for cell in &report.coverage {
             *self.coverage.entry(*cell).or_default() += 1;
+        }
+        for probe in &report.probes {
+            *self.probes.entry(probe).or_default() += 1;
         }
         if let Some(needed) = &report.exemptions {
             let seeds = self.exemptions.get_or_insert_default();

@@ -42,12 +42,14 @@ pub mod options;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 mod platform;
+pub mod probes;
 pub mod replay;
 pub mod report;
 pub mod scale;
 #[cfg(test)]
 mod scenario_tests;
 mod schedules;
+mod short;
 pub mod shrink;
 mod slowdown;
 mod trace;

@@ -14,6 +14,8 @@ use super::faults::FaultKind;
 pub struct Options {
     /// The seed of all random numbers.
     pub seed: u64,
+    /// Whether the seed is a short one, with smaller defaults and one focus. Default false.
+    pub short: bool,
     /// The number of nodes. Default: usually 5, otherwise 3 to 7, rarely 1 or 9.
     pub nodes: Option<u16>,
     /// The number of zones; nodes are assigned to them in turn. Default: usually 1, otherwise 2 to 4.
@@ -63,6 +65,7 @@ impl Options {
     pub fn new(seed: u64) -> Options {
         Options {
             seed,
+            short: false,
             nodes: None,
             zones: None,
             replicas: None,
@@ -80,6 +83,12 @@ impl Options {
         }
     }
 
+    /// The default options for a short seed.
+    #[must_use]
+    pub fn short(seed: u64) -> Options {
+        Options { short: true, duration: Duration::from_secs(15), ..Options::new(seed) }
+    }
+
     /// The command that reproduces the run.
     #[must_use]
     pub fn command(&self) -> String {
@@ -90,8 +99,8 @@ impl Options {
 impl fmt::Display for Options {
     /// Formats the options as command-line arguments.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let default = Options::new(self.seed);
-        write!(f, "sim --seed {}", self.seed)?;
+        let default = if self.short { Options::short(self.seed) } else { Options::new(self.seed) };
+        write!(f, "sim --seed {}{}", self.seed, if self.short { " --short" } else { "" })?;
         write_flag(f, "nodes", self.nodes)?;
         write_flag(f, "zones", self.zones)?;
         write_flag(f, "clients", self.clients)?;
@@ -134,6 +143,7 @@ mod tests {
     #[test]
     fn command_contains_only_changed_options() {
         assert_eq!(Options::new(7).command(), "starling sim --seed 7");
+        assert_eq!(Options::short(7).command(), "starling sim --seed 7 --short");
         let options = Options {
             nodes: Some(3),
             duration: Duration::from_secs(120),

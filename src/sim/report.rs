@@ -46,6 +46,8 @@ pub struct Report {
     pub checked: CheckCounts,
     /// The combinations of operation and fragile state that the run reached.
     pub coverage: BTreeSet<Cell>,
+    /// The [rare branches](crate::probes) that the run reached.
+    pub probes: BTreeSet<&'static str>,
     /// The exemptions without which the run would have failed, if the options ask for them.
     pub exemptions: Option<BTreeMap<Exemption, Option<Violation>>>,
     /// The injected single faults.

@@ -4,6 +4,8 @@
 //! defaults of `starling sim`:
 //!
 //! `STARLING_SEEDS=1000..4000 cargo test --profile sim -p starling-kv-sim-tests no_seed`
+//!
+//! With `STARLING_SHORT=1`, they are the seeds of `starling sim --short`.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -15,11 +17,15 @@ use std::time::{Duration, Instant};
 use starling_sim::campaign::Totals;
 use starling_sim::coverage::{FRAGILE_STATES, OPERATION_KINDS, is_meaningful};
 use starling_sim::faults::FaultKind;
+use starling_sim::probes::PROBES;
 use starling_sim::shrink::{RUNS_MAX, shrink};
 use starling_sim::{Options, Report, check_counts, run};
 
 /// The seeds of `.ci/run`.
 const FIRST_SEEDS: Range<u64> = 0..100;
+
+/// The short seeds of `.ci/run`.
+const SHORT_SEEDS: Range<u64> = 0..200;
 
 /// The seeds of `.ci/full`, which are enough to judge the coverage matrix.
 const ALL_SEEDS: Range<u64> = 0..300;
@@ -89,30 +95,38 @@ fn tell(failed: &[Report]) {
 #[test]
 fn no_seed_breaks_an_invariant() {
     match requested_seeds() {
-        Some(seeds) => campaign(seeds, Options::new(0).duration),
-        None => campaign(FIRST_SEEDS, FAULTS_FOR),
-    }
+        Some(seeds) if std::env::var_os("STARLING_SHORT").is_some() => campaign(seeds, Options::short(0)),
+        Some(seeds) => campaign(seeds, Options::new(0)),
+        None => campaign(FIRST_SEEDS, Options { duration: FAULTS_FOR, ..Options::new(0) }),
+    };
+}
+
+#[test]
+fn short_seeds_pass_and_reach_the_rare_branches() {
+    let totals = campaign(SHORT_SEEDS, Options::short(0));
+    let missed = Vec::from_iter(PROBES.iter().filter(|probe| !totals.probes.contains_key(*probe)));
+    // The rarest take a few hundred seeds.
+    assert!(missed.len() <= 2, "no seed reached {missed:?}");
 }
 
 #[test]
 #[ignore = "runs in .ci/full"]
 fn whole_campaign_passes_and_fills_the_coverage_matrix() {
-    campaign(ALL_SEEDS, FAULTS_FOR);
+    campaign(ALL_SEEDS, Options { duration: FAULTS_FOR, ..Options::new(0) });
 }
 
 /// Checks that no seed fails, and that the seeds together test enough.
-fn campaign(seeds: Range<u64>, duration: Duration) {
+fn campaign(seeds: Range<u64>, options: Options) -> Totals {
     let begun = Instant::now();
     let counts_exemptions = seeds == ALL_SEEDS;
     // Every fortieth seed runs twice, to compare the traces.
-    let (totals, failed) = run_all(seeds, |seed| Options {
-        twice: seed % 40 == 0,
-        duration,
-        counts_exemptions,
-        ..Options::new(seed)
-    });
+    let (totals, failed) =
+        run_all(seeds, |seed| Options { twice: seed % 40 == 0, seed, counts_exemptions, ..options.clone() });
     let Totals { seeds, simulated, counts, .. } = &totals;
     println!("{seeds} seeds, {simulated:.0?} simulated in {:.1?}: {counts:?}", begun.elapsed());
+    for probe in PROBES {
+        println!("{} seeds reached: {probe}", totals.probes.get(probe).unwrap_or(&0));
+    }
     for (name, needed, first) in totals.exemption_counts() {
         writeln!(std::io::stderr(), "{needed} seeds needed the exemption {name}, first {first:?}").unwrap();
     }
@@ -131,10 +145,11 @@ fn campaign(seeds: Range<u64>, duration: Duration) {
     }
     let cells =
         OPERATION_KINDS.into_iter().flat_map(|(kind, _)| FRAGILE_STATES.map(|(state, _)| (kind, state)));
-    for cell in cells.filter(|cell| is_meaningful(*cell) && *seeds >= ALL_SEEDS.end) {
+    for cell in cells.filter(|cell| is_meaningful(*cell) && !options.short && *seeds >= ALL_SEEDS.end) {
         let reached = totals.coverage.get(&cell).copied().unwrap_or(0);
         assert!(10 * reached >= *seeds, "only {reached} of {seeds} seeds reached {cell:?}");
     }
+    totals
 }
 
 /// Members join, leave and change weight while nodes crash, disks are lost and the network partitions.

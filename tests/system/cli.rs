@@ -52,6 +52,7 @@ fn scenario_accepts_a_seed_and_no_random_options() {
         &["--faults", "crash"],
         &["--only-faults", "1"],
         &["--twice"],
+        &["--short"],
         &["--no-shrink"],
         &["--stop-after", "1"],
     ] {

@@ -40,6 +40,7 @@ prints the timeline of that run and the command that reproduces it, and exits wi
 Examples:
   starling sim --seed 7
   starling sim --seed 1 --count 10000
+  starling sim --seed 1 --count 10000 --short
   starling sim --seed 1 --count 500 --faults crash,partition --stop-after 1
   starling sim --seed 7 --trace faults
   starling sim --seed 7 --trace key=k3
@@ -53,6 +54,9 @@ pub(crate) struct SimArgs {
     /// Number of seeds to run
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
+    /// Run short seeds: small clusters with 15 s of dense faults, each aimed at some rare branches
+    #[arg(long, conflicts_with_all = ["scenario", "scale"])]
+    short: bool,
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
@@ -264,7 +268,7 @@ impl SimArgs {
     }
 
     fn options(&self, seed: u64) -> Result<Options, String> {
-        let mut options = Options::new(seed);
+        let mut options = if self.short { Options::short(seed) } else { Options::new(seed) };
         options.nodes = self.nodes;
         options.zones = self.zones;
         options.clients = self.clients;

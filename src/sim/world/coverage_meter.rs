@@ -1,4 +1,4 @@
-//! Fills in a run's [coverage matrix](crate::coverage). It does not influence the run.
+//! Fills in a run's [coverage matrix](crate::coverage), and notes its [rare branches](crate::probes). It does not influence the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +26,7 @@ const ROUND_MAX: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct CoverageMeter {
     pub(super) reached: BTreeSet<Cell>,
+    pub(super) probes: BTreeSet<&'static str>,
     keys: BTreeMap<Bytes, KeyFacts>,
     /// The latest key of each kind of operation. Listings and watches are counted as meeting these.
     latest: BTreeMap<OperationKind, Bytes>,
@@ -56,6 +57,7 @@ pub(super) fn keys_of(request: &Request) -> Vec<Bytes> {
 impl CoverageMeter {
     /// Called before a host's node handles an input.
     pub(super) fn observe(&mut self, cluster: &Cluster, host: usize, input: &Input) {
+        self.probes.extend(crate::probes::of(input));
         match input {
             _ if !cluster.in_safety_phase => {}
             Input::Client { request, .. }

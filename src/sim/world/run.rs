@@ -157,6 +157,7 @@ pub(super) fn report(world: World, options: &Options) -> Report {
     Report {
         checked: check_counts::count(&history, &seen),
         coverage: coverage.reached,
+        probes: coverage.probes,
         exemptions: (options.counts_exemptions && violations.is_empty())
             .then(|| exemptions::needed(&history)),
         failure: None,

@@ -25,16 +25,19 @@ use crate::network::Network;
 use crate::observer::Observer;
 use crate::options::Options;
 use crate::report::Counts;
+use crate::short;
 use crate::trace::Trace;
 use crate::workload::{Profile, Workload};
 
 /// Draws the hosts, the clients and the kinds of fault.
 pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
+    let options = &if options.short { short::complete(options) } else { options.clone() };
     #[cfg(feature = "planted-bugs")]
     let planted = crate::planted::BugInjector::new(options.planted, options.seed);
     let mut rng = Rng::from_number(options.seed);
     let layout = Layout::draw(&mut rng.fork(), options);
     let swarm = Swarm::draw(&mut rng.fork(), options.faults.as_ref());
+    let swarm = if options.short { short::tune_faults(swarm) } else { swarm };
     #[cfg(feature = "planted-bugs")]
     let swarm = planted.tune_faults(swarm);
     let swarm = Swarm { grows: layout.nodes() > INITIAL_MEMBERS_MAX, ..swarm };
@@ -75,6 +78,9 @@ pub(super) fn draw(options: &Options) -> (Cluster, Clients, Nemesis) {
     };
     let clocks_diverge = !swarm.clocks_agree_within(allowed_ms);
     profile.clocks_agree = !clocks_diverge && !steps;
+    if options.short {
+        short::tune_clients(options.seed, &mut profile);
+    }
 
     let hosts = (0..layout.nodes()).filter_map(|index| {
         let mut config = host::config(index, layout.nodes()).ok()?;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use starling_sim::campaign::Totals;
 use starling_sim::coverage::{Cell, FRAGILE_STATES, OPERATION_KINDS, is_meaningful};
 use starling_sim::faults::FaultKind;
+use starling_sim::probes::PROBES;
 use starling_sim::report::Counts;
 use starling_sim::{Report, check_counts};
 
@@ -185,6 +186,9 @@ pub(super) fn table(totals: &Totals, pace: Pace) -> String {
     for (invariant, count) in &totals.checked {
         let what = format!("{}: {}", check_counts::unit(*invariant), invariant.name());
         row(&format!("  {}", invariant.number()), *count, what);
+    }
+    for probe in PROBES {
+        row("rare branch", totals.probes.get(probe).copied().unwrap_or(0), format!("seeds: {probe}"));
     }
     for (name, seeds, first) in totals.exemption_counts() {
         let example = first.map(|seed| format!(", such as {seed}")).unwrap_or_default();
