@@ -584,6 +584,8 @@ impl World {
             match output {
                 Output::Send { to, message } => self.send(index, &to, message),
                 Output::Respond { session, id, answer } => self.respond(index, session, id, answer),
+                // An earlier output has ended the process, and the host may have a new disk.
+                Output::Disk { .. } if cluster.hosts[index].process.is_none() => {}
                 Output::Disk { ticket, request } => {
                     self.schedule.saw_disk_request(index, ticket, &request);
                     disk_io::submit(cluster, index, ticket, request);
