@@ -499,6 +499,13 @@ impl Client {
         requests::batch::run(&self.cluster, requests).await
     }
 
+    /// The client's clocks and socket, on which a soak test connects its other clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn platform(&self) -> Arc<dyn Platform> {
+        Arc::clone(&self.cluster.platform)
+    }
+
     /// Returns the cluster's members from the client's cached topology. Sends no request.
     #[must_use]
     pub fn members(&self) -> Vec<MemberView> {

@@ -11,7 +11,6 @@ use starling_transport::{BindError, Endpoint};
 
 use super::System;
 use crate::options::Settings;
-use crate::platform::Platform;
 use crate::{Client, ConnectError, Deadlines};
 
 /// Options for [`Client::connect`](crate::Client::connect).
@@ -83,13 +82,6 @@ impl Client {
     #[must_use]
     pub fn local_port(&self) -> u16 {
         self.endpoint().map_or(0, |endpoint| endpoint.local_address().port())
-    }
-
-    /// The client's clocks and socket, on which a soak test connects its other clients.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn platform(&self) -> Arc<dyn Platform> {
-        Arc::clone(&self.cluster.platform)
     }
 
     /// `None` for a simulated client.
