@@ -45,6 +45,8 @@ fn idle_disk_makes_a_checkpoint() {
     let read = DiskRequest::Read { slot: Slot::of_key(&key(1)), key: key(1) };
     disk.submit(Ticket(0), read, &mut Vec::new()).unwrap();
     assert!(is_put_off(&mut disk), "a read counts as activity");
+    // The read is noted only once the store thread is idle.
+    wait_until(&mut disk, |disk| !disk.checkpoints.is_used);
     disk.checkpoints.used_at -= QUIET_SPAN;
     wait_until(&mut disk, |disk| disk.checkpoints.entry > last);
     disk.close().unwrap();
