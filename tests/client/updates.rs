@@ -141,7 +141,7 @@ fn context_is_sent_with_its_own_key() {
         [
             (key.clone(), Some("w".into()), Some(token())),
             (key.clone(), None, Some(token())),
-            (key, None, None)
+            (key, None, Some(token()))
         ]
     );
     // A delete with an empty context must not be sent: the nodes would delete every current value.
