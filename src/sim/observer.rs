@@ -498,7 +498,7 @@ impl Observer {
         }
     }
 
-    pub(super) fn is_collected(&self, key: &Bytes, dot: Dot) -> bool {
+    pub(crate) fn is_collected(&self, key: &Bytes, dot: Dot) -> bool {
         self.keys.get(key).is_some_and(|key| self.key_writes[*key].forgotten().contains(&dot))
     }
 

@@ -24,6 +24,7 @@ use starling_protocol::output::{Notice, Output};
 use starling_protocol::storage::op::MetaKey;
 
 use crate::disk::Disk;
+use crate::observer::Observer;
 use crate::trace::key_of;
 
 /// Whether an output depends on an incarnation, actor or ring version that is not durable.
@@ -38,14 +39,23 @@ pub(crate) fn is_early_start(node: &Node, disk: &Disk, output: &Output) -> bool 
 }
 
 /// Whether the response to a request for this key vouches for a local record that is not durable.
-pub(crate) fn is_early_answer(own: NodeId, disk: &Disk, key: &Bytes, answer: &Answer) -> bool {
+pub(crate) fn is_early_answer(
+    own: NodeId,
+    disk: &Disk,
+    observer: &Observer,
+    key: &Bytes,
+    answer: &Answer,
+) -> bool {
     match answer {
         Answer::Direct(Some(reply)) => is_early_hash(disk, key, reply.hash),
         // With further replies, a value may be durable on another replica.
         Answer::Read(read) if read.replies == [own] => {
             read.values.iter().any(|value| is_early_dot(disk, key, value.dot))
         }
-        Answer::Written(w) => w.acks.contains(&own) && w.dot.is_some_and(|dot| is_early_dot(disk, key, dot)),
+        // While the write waited for other replicas, GC may have removed the record that this node had synced.
+        Answer::Written(written) if written.acks.contains(&own) => {
+            written.dot.is_some_and(|dot| is_early_dot(disk, key, dot) && !observer.is_collected(key, dot))
+        }
         _ => false,
     }
 }

@@ -19,9 +19,9 @@ pub(crate) fn check(host: &mut Host, now: Moment) -> Option<Violation> {
         let is_due = record.gone_from().into_iter().chain(record.due_time()).any(|at| at <= soon);
         is_due.then(|| format!("{key:?}: {record:?}"))
     });
-    let mut meta = host.disk.all_durable_meta().into_keys();
-    let entry = meta.find(|key| matches!(key, HintHolders(_) | HintSuspects | SlotTable | GainedSlots));
-    let garbage = record.or(entry.map(|key| format!("{key:?}")))?;
+    let mut meta = host.disk.all_durable_meta().into_iter();
+    let entry = meta.find(|(key, _)| matches!(key, HintHolders(_) | HintSuspects | SlotTable | GainedSlots));
+    let garbage = record.or(entry.map(|(key, value)| format!("{key:?}: {value:x}")))?;
     let evidence = format!("{} has garbage with all replicas back: {garbage}", host.config.name);
     Some(Violation::general(Invariant::DeletionsForgotten, evidence))
 }

@@ -116,7 +116,8 @@ impl Checkers {
     /// Checks the outputs of an input, before any of them is executed.
     pub(super) fn check_outputs(&mut self, index: usize, host: &Host, now: Moment, outputs: &[Output]) {
         let checks = self.outputs.entry(index).or_default();
-        self.violations.extend(outputs.iter().filter_map(|output| checks.check(host, now, output)));
+        self.violations
+            .extend(outputs.iter().filter_map(|output| checks.check(host, &self.observer, now, output)));
     }
 
     /// A node reports that it has started.

@@ -13,7 +13,7 @@ use starling_protocol::{input::Input, node::Node};
 
 use crate::host::Host;
 use crate::invariants::{durable_outputs::*, preconditions::Preconditions};
-use crate::observer::Origin;
+use crate::observer::{Observer, Origin};
 use crate::trace::{key_of, key_of_request};
 
 /// The state of these checkers for one process.
@@ -44,7 +44,13 @@ impl OutputChecks {
     }
 
     /// Checks an output of the current input.
-    pub(super) fn check(&mut self, host: &Host, now: Moment, output: &Output) -> Option<Violation> {
+    pub(super) fn check(
+        &mut self,
+        host: &Host,
+        observer: &Observer,
+        now: Moment,
+        output: &Output,
+    ) -> Option<Violation> {
         let (node, disk) = (host.node()?, &host.disk);
         let (mut is_early, mut key) = (is_early_start(node, disk, output), None);
         let (mut unmet, mut response) = (None, None);
@@ -77,7 +83,8 @@ impl OutputChecks {
                 &input
         {
             key = key_of_request(ask).cloned();
-            is_early |= key.as_ref().is_some_and(|key| is_early_answer(node.id(), disk, key, answer));
+            is_early |=
+                key.as_ref().is_some_and(|key| is_early_answer(node.id(), disk, observer, key, answer));
             unmet = self.preconditions.check_answer(node, since, ask, answer);
         }
         // If the input has changed the ring, the output may date from before that.
