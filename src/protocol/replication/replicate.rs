@@ -301,7 +301,7 @@ impl Replicate {
         env: &mut ReplicationEnv<'_>,
     ) -> Progress {
         if let Err(problem) = attempt.check_ring(env) {
-            return self.give_up(problem, attempt, env);
+            self.give_up(problem, attempt, env);
         }
         if self.is_answered {
             // Nodes refuse hints that carry the old slot digest, so leave those to anti-entropy.

@@ -49,6 +49,19 @@ fn hint_is_sent_only_after_its_holder_is_registered_durably() {
 }
 
 #[test]
+fn former_replica_stops_looking_for_fallback_nodes() {
+    let mut harness = coordinator();
+    let [first, second] = fallback_nodes(&harness);
+    harness.peers.unreachable = vec![C];
+    harness.send_request(Request::Write(put("v1")));
+    harness.run_disk();
+    harness.sync_disk();
+    let out = harness.change_ring(&[B, C, first, second]);
+    assert_eq!(written_answer(&out).outcome, Outcome::Unknown);
+    assert!(harness.coordinator.is_empty(), "it could choose itself, and would never leave its own list");
+}
+
+#[test]
 fn hint_counts_towards_a_sloppy_quorum_and_not_towards_a_strict_one() {
     for sloppy in [false, true] {
         let mut harness = coordinator();
