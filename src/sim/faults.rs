@@ -57,6 +57,8 @@ pub struct Swarm {
     pub sync_max: Duration,
     /// The probability that a client request or response is lost.
     pub client_loss_per_mille: u32,
+    /// Whether some responses take long to reach their clients.
+    pub delays_responses: bool,
     /// The lowest replication factor that a ring change may set; `None` if the factor stays the same.
     pub replicas_min: Option<u8>,
     /// Whether the cluster is too large to bootstrap at once, so that it grows by joins.
@@ -195,6 +197,7 @@ impl Swarm {
             flush_per_mille: FLUSH_PER_MILLE,
             sync_max: Duration::from_millis(2),
             client_loss_per_mille: 0,
+            delays_responses: false,
             replicas_min: None,
             grows: false,
         }

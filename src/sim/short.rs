@@ -24,7 +24,10 @@ const FOCUSES: [Focus; 10] = [
     (3, &[Delay, ClientLoss, Clog], |clients| (clients.keyed_per_mille, clients.attempts_max) = (500, 4)),
     (3, &[Crash, Backup, Clone, Clog], |clients| clients.direct_reader = true),
     (3, &[Crash, Sync, CrashApplied], |clients| (clients.swappers, clients.watcher) = (true, true)),
-    (4, &[Partition, Delay], |clients| clients.sharers = true),
+    (4, &[Partition, Delay], |clients| {
+        (clients.sharers, clients.swappers) = (true, true);
+        (clients.atomic_clients, clients.atomic_clients_read) = (true, true);
+    }),
     (3, &[WrongClock, VmPause], |clients| (clients.expirer, clients.lessees) = (true, true)),
 ];
 
@@ -48,10 +51,11 @@ pub(super) fn complete(options: &Options) -> Options {
     }
 }
 
-/// Makes faults frequent and brief.
+/// Makes faults frequent and brief, and extends delays to the clients' links.
 pub(super) fn tune_faults(swarm: Swarm) -> Swarm {
     let second = Duration::from_secs(1);
-    Swarm { interval: swarm.interval.min(second), span_max: swarm.span_max.min(6 * second), ..swarm }
+    let (interval, span_max) = (swarm.interval.min(second), swarm.span_max.min(6 * second));
+    Swarm { interval, span_max, delays_responses: swarm.kinds.contains(&Delay), ..swarm }
 }
 
 /// Adds the clients of the focus, and makes tombstone GC start within the run.

@@ -121,9 +121,10 @@ impl Workload {
         for _ in (0..swaps::CLIENTS).filter(|_| profile.swappers) {
             self.start_anywhere(hosts, move |sim| swaps::run(sim, uses_expiry));
         }
+        let mostly_reads = profile.atomic_clients_read;
         for (patience, deadline) in atomic_updates::TIMEOUTS.into_iter().filter(|_| profile.atomic_clients) {
             let plan = self.plan(hosts, patience, deadline);
-            self.start(plan, move |sim| atomic_updates::run(sim, uses_expiry));
+            self.start(plan, move |sim| atomic_updates::run(sim, uses_expiry, mostly_reads));
         }
         if profile.watcher {
             self.start_anywhere(hosts, watches::run);

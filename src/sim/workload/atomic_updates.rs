@@ -20,11 +20,12 @@ pub(super) const TIMEOUTS: [(Duration, Duration); 2] = [
     (Duration::from_millis(5), Duration::from_millis(150)),
 ];
 
-pub(super) async fn run(mut sim: SimClient, uses_expiry: bool) {
-    future::zip(run_task(sim.fork(), uses_expiry), run_task(sim, uses_expiry)).await;
+pub(super) async fn run(mut sim: SimClient, uses_expiry: bool, mostly_reads: bool) {
+    future::zip(run_task(sim.fork(), uses_expiry, mostly_reads), run_task(sim, uses_expiry, mostly_reads))
+        .await;
 }
 
-async fn run_task(mut sim: SimClient, uses_expiry: bool) {
+async fn run_task(mut sim: SimClient, uses_expiry: bool, mostly_reads: bool) {
     loop {
         // A short pause meets the other task's batch, or a reservation.
         let pause_max = Duration::from_millis(if sim.rng.chance(500) { 5 } else { 1_000 });
@@ -36,6 +37,7 @@ async fn run_task(mut sim: SimClient, uses_expiry: bool) {
         let ttl = draw_ttl(&mut sim.rng).filter(|_| value.is_some() && uses_expiry);
         match (sim.rng.index(10), value) {
             (0, _) => get(&sim, register).await,
+            (3.., _) if mostly_reads => inspect(&sim, register).await,
             // The TTL of an overwrite counts from the start of its batch, which the caller cannot see.
             (1 | 2, Some(value)) => set(&sim, register, value).await,
             (_, value) => update(&sim, register, value, ttl).await,
@@ -53,8 +55,20 @@ fn open_register(sim: &SimClient) -> Option<usize> {
 async fn get(sim: &SimClient, register: usize) {
     let (key, place) = begin(sim, register, RegisterAction::Read);
     if let Ok(entry) = sim.client.atomic(key).get().await {
-        end(sim, place, RegisterResult::Shown(Vec::from_iter(entry.value().map(|value| (value.clone(), 0)))));
+        end(sim, place, shown(&entry));
     }
+}
+
+/// Reads with an update that changes nothing. Unlike a get, that always goes through the client's queue.
+async fn inspect(sim: &SimClient, register: usize) {
+    let (key, place) = begin(sim, register, RegisterAction::Read);
+    if let Ok(result) = sim.client.atomic(key).update(|entry| shown(entry)).await {
+        end(sim, place, result);
+    }
+}
+
+fn shown(entry: &AtomicEntry) -> RegisterResult {
+    RegisterResult::Shown(Vec::from_iter(entry.value().map(|value| (value.clone(), 0))))
 }
 
 async fn set(sim: &SimClient, register: usize, value: Bytes) {

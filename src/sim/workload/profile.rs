@@ -64,6 +64,8 @@ pub(crate) struct Profile {
     pub(crate) swappers: bool,
     /// Whether the atomic update clients run. They join the CAS clients in half of their runs.
     pub(crate) atomic_clients: bool,
+    /// Whether most of their updates only read, so that whole batches change nothing.
+    pub(crate) atomic_clients_read: bool,
     /// Whether the watch client runs.
     pub(crate) watcher: bool,
     /// Whether the bulk-insert client runs.

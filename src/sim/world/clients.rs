@@ -19,6 +19,9 @@ use crate::workload::Workload;
 /// The delay between a client and a node.
 const DELAY_MICROS: (u64, u64) = (50, 1_000);
 
+/// The delay of a late response: long enough for other clients to make it outdated.
+const LATE_RESPONSE_MICROS: (u64, u64) = (1_000, 800_000);
+
 /// The clients and their requests in flight. Their tasks run only during [`flush`](Clients::flush).
 pub(super) struct Clients {
     pub(super) workload: Workload,
@@ -146,7 +149,10 @@ impl Clients {
         cluster.checkers.responded(&cluster.hosts, from, (session, id), cluster.now(), &answer);
         self.trace_answer(cluster, from, id, &answer);
         if !is_lost(cluster) {
-            let delay = cluster.random_micros(DELAY_MICROS) + cluster.hosts[from].slowdown.outbound();
+            let is_late =
+                cluster.in_safety_phase && cluster.swarm.delays_responses && cluster.rng.chance(100);
+            let range = if is_late { LATE_RESPONSE_MICROS } else { DELAY_MICROS };
+            let delay = cluster.random_micros(range) + cluster.hosts[from].slowdown.outbound();
             cluster.queue.push_after(queued_for + delay, Event::Answered { id, answer: Box::new(answer) });
         }
     }
