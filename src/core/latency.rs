@@ -122,7 +122,7 @@ impl Pace {
     }
 }
 
-/// What a response time says about a peer's [pace](Pace).
+/// How a response time counts towards a peer's [pace](Pace).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sample {
     Ordinary,

@@ -1,5 +1,5 @@
-//! What a crash would undo. The journal compares the disk before and after each request, so it does not depend on the
-//! log positions in the engine's replies, which may be wrong.
+//! The changes that a crash would undo. The journal compares the disk before and after each request, so it does not depend on
+//! the log positions in the engine's replies, which may be wrong.
 
 use bytes::Bytes;
 use starling_core::id::Lsn;

@@ -146,7 +146,7 @@ fn is_early_hash(disk: &Disk, key: &Bytes, hash: RecordHash) -> bool {
 
 fn is_early_dot(disk: &Disk, key: &Bytes, dot: Dot) -> bool {
     let covers = |stored: &StoredValue| stored.open(key).is_ok_and(|record| record.context().covers(dot));
-    // A timestamp of zero stands for a refusal.
+    // A timestamp of zero means a refusal.
     dot.at.0 > 0 && disk.is_premature(key, |stored| stored.is_some_and(covers))
 }
 

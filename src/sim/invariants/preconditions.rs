@@ -27,7 +27,7 @@ use crate::trace::key_of_request;
 /// A description of the violation, if there is one.
 type Unmet = Option<&'static str>;
 
-/// What one process has sent and received.
+/// The messages that one process has sent and received.
 #[derive(Default)]
 pub(crate) struct Preconditions {
     /// The key of each request to other nodes, when it was last sent, and under which digest.
