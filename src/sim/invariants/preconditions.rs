@@ -114,12 +114,12 @@ impl Preconditions {
         let is_allowed = match (ask, answer) {
             // A read below a majority uses only the old replicas.
             (Request::Read(read), Answer::Read(answer)) if answer.available => {
-                let is_below_majority = 2 * read.r.of(old.len()) <= old.len();
+                let has_both =
+                    |r: Level| has(r, old, 0) && (has(r, new, 0) || 2 * r.of(old.len()) <= old.len());
                 // After a ring change, a write-back or ballot that ends the read restarts, but needs only a majority.
                 let mut served = self.served.get(key).into_iter().flatten();
                 let has_restarted = served.any(|((_, digest), at)| *digest != slot.digest.0 && *at >= since);
-                let r = if has_restarted && !is_below_majority { Level::Majority } else { read.r };
-                has(r, old, 0) && (has(r, new, 0) || is_below_majority)
+                has_both(read.r) || has_restarted && has_both(Level::Majority)
             }
             // A coordinator answers the repetition of an increment from memory.
             (Request::Write(write), _) if write.mutation.is_increment() && write.attempt > 1 => true,
